@@ -8,6 +8,7 @@ PACKAGE := $(VENV)/.package
 READY  := $(VENV)/.ready
 EXTRAS := $(VENV)/.extras
 SOURCES := $(VENV)/sources
+SNAKEMAKE := $(VENV)/snakemake
 JOBS   ?= 2
 
 # Some containers set this variable. Every process that a test starts would then compile all modules again, for 0.3 s.
@@ -17,7 +18,7 @@ unexport PYTHONDONTWRITEBYTECODE
 # is started once; by default, the tests of a file are dealt out to all processes, each with a daemon of its own.
 PYTEST = $(BIN)/pytest -q -n $(JOBS) --dist worksteal
 
-.PHONY: demo test check contract types lint imports bench ratio peers console allocations pictures sim mutants mistakes fuzz properties soak clone powercuts docs release clean
+.PHONY: demo test check contract types lint imports bench ratio peers console allocations pictures sim mutants mistakes fuzz properties soak clone cutoff powercuts docs release clean
 
 demo: $(PACKAGE)
 	@$(BIN)/penstock demo forecast
@@ -27,8 +28,9 @@ test: JOBS := 4
 test: $(READY)
 	$(PYTEST) -m "quick or not slow"
 
-# For continuous integration: everything but what has a target of its own below.
-check: lint types imports docs $(EXTRAS) $(SOURCES)/.ready
+# For continuous integration: everything but what has a target of its own below. Two cores take three of these at once.
+check: JOBS := 3
+check: lint types imports docs $(EXTRAS) $(SOURCES)/.ready $(SNAKEMAKE)/.ready
 	$(PYTEST) -m "not long"
 
 # More random requests to the HTTP API than `make check` has time for: EXAMPLES for each operation.
@@ -40,9 +42,7 @@ lint: $(READY)
 	$(BIN)/ruff check
 	$(BIN)/ruff format --check
 
-# mypy knows packages by their folder's name: the link gives the root the name it is installed under.
 types: $(READY)
-	@mkdir -p .view && ln -sfn .. .view/penstock
 	$(BIN)/mypy
 
 # Each folder imports only from those below it: see docs/architecture.md.
@@ -113,12 +113,16 @@ properties: $(READY)
 
 # Real processes, also those of the examples, killed at random moments: PENSTOCK_ROUNDS kills with the dice of PENSTOCK_SEED; figures are printed.
 soak: $(READY)
-	PENSTOCK_ROUNDS=$${PENSTOCK_ROUNDS:-50} $(BIN)/pytest -q -s $(ENDLESS) -m slow tests/faults tests/cli/test_bench_jobs.py examples
+	PENSTOCK_ROUNDS=$${PENSTOCK_ROUNDS:-50} $(BIN)/pytest -q -s $(ENDLESS) -m slow tests/faults tests/cli/test_bench_jobs.py tests/released examples
 
 # A new node clones MIB mebibytes from three others under load: how long it takes, and the longest gap meanwhile.
 MIB ?= 1024
 clone: $(READY)
 	PYTHONPATH=tests $(BIN)/python -P -m faults.clone --mib $(MIB)
+
+# One of three nodes loses its network while a gigabyte is published: how much the primary grows, and when the node is back.
+cutoff: $(READY)
+	PENSTOCK_FULL=1 $(BIN)/pytest -q -s $(ENDLESS) -m slow tests/faults/test_cut_off.py
 
 # Data folders as power cuts could leave them, at IMAGES random moments, and 0.3 times as many of a cluster, twice: do
 # daemons start on them, with all that they confirmed?
@@ -132,7 +136,7 @@ release: $(READY)
 	rm -rf dist build
 	$(BIN)/python -m build --outdir dist .
 	$(BIN)/twine check --strict dist/*
-	$(BIN)/pytest -q $(ENDLESS) tests/release tests/test_packaging.py
+	$(BIN)/pytest -q $(ENDLESS) tests/release tests/test_packaging.py tests/web/test_wheel.py
 
 # What users install: the package with MPI and the console.
 $(PACKAGE): pyproject.toml
@@ -159,6 +163,12 @@ $(SOURCES)/.ready: $(EXTRAS)
 	@cd $(SOURCES) && for each in *.tar.gz; do tar -xzf $$each; done
 	@touch $@
 
+# Snakemake does not go with all versions of the tools above: its packages have a folder of their own.
+$(SNAKEMAKE)/.ready: $(EXTRAS) tests/adapters/snakemake.txt
+	@rm -rf $(SNAKEMAKE)
+	@$(BIN)/python -m pip install --quiet --quiet --disable-pip-version-check --no-deps --target $(SNAKEMAKE) -r tests/adapters/snakemake.txt
+	@touch $@
+
 clean:
-	rm -rf $(VENV) .view build dist *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
+	rm -rf $(VENV) build dist src/*.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +

@@ -1,6 +1,6 @@
 """Penstock: a durable job queue and topic log that feeds an MPI pool.
 
-This module is the public API. Start with `connect`; README.md and docs/ explain the rest.
+This module is the public API. Start with `connect`, and with `penstock --help` in a shell.
 """
 
 from penstock.client.async_client import AsyncClient

@@ -13,22 +13,23 @@ import secrets
 import socket
 import threading
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 
 from ..client import Client
 from ..client.tables.locks import Lock
 from ..peers.errors import Conflict, InvalidArgument, LeaseLost, PenstockError, SessionExpired
-from .allocation import FAILED, FAILED_START, REFUSED, WAITING, Allocation, Listed
-from .allocator import ENDING, REMOVED
+from .allocation import FAILED, FAILED_START, REFUSED, UNKNOWN, WAITING, Allocation, Listed
+from .allocator import ACTIVE, ENDING, REMOVED
 from .credentials import connection_of, withdraw_token
 from .decisions import KEPT_MS, decide
 from .learned import AllocatorRecords
-from .manager import IDS_MAX, PREFIX, Manager, ManagerFailed, ManagerTimedOut, check_program, run_program
-from .managers import MANAGERS
+from .manager import IDS_MAX, PREFIX, Jobs, Manager, ManagerFailed, ManagerTimedOut, check_program, run_program
+from .managers import MANAGERS, check_options
 from .records import AGENT, OUTPUT_MAX, Records
-from .script import output_of, script_of
+from .script import job_name, output_of, script_of
 
 log = logging.getLogger("penstock")
 
@@ -55,28 +56,37 @@ class Agent:
 
     def turn(self) -> None:
         """Raises Conflict if another agent has taken over, and what the client raises if the broker is away."""
-        listings = {name: Listing(manager) for name, manager in MANAGERS.items()}
         faults: dict[str, str] = {}  # by name of the allocator
-        for name in self._records.names():
-            fault = ""
-            try:  # a wrong row stops its own allocator only
-                records = self._records.get(name)
-                if (manager := records.settings.manager) not in listings:
-                    raise InvalidArgument(f"manager is {manager!r}", f"managers are {', '.join(listings)}")
-                listing = listings[manager]
-                if any(map(_is_of_interest, records.allocations)):
-                    listing.ask()
-                fault = listing.fault
+        found = {name: records for name in self._records.names() if (records := self._read(name, faults))}
+        listings = {name: Listing(manager, self._jobs(name, found.values())) for name, manager in MANAGERS.items()}
+        for name, records in found.items():
+            listing = listings[records.settings.manager]
+            with _noted(name, faults):
                 self._serve(records, listing.jobs)
-            except PenstockError as error:
-                if error.retryable or isinstance(error, Conflict):
-                    raise
-                fault = str(error)
-            if fault:
-                faults[name] = fault
-                if self._reported[0].get(name) != fault:
-                    log.warning("%s: %s", name, fault)
+            if listing.fault:
+                faults[name] = listing.fault
+        for name, fault in faults.items():
+            if self._reported[0].get(name) != fault:
+                log.warning("%s: %s", name, fault)
         self._report(faults)
+
+    def _read(self, name: str, faults: dict[str, str]) -> AllocatorRecords | None:
+        """None: its rows are wrong, which stops this allocator only."""
+        with _noted(name, faults):
+            records = self._records.get(name)
+            if (manager := records.settings.manager) not in MANAGERS:
+                raise InvalidArgument(f"manager is {manager!r}", f"managers are {', '.join(MANAGERS)}")
+            if (
+                records.settings.state == ACTIVE
+            ):  # an earlier version may have taken them; others only come to their end
+                check_options(MANAGERS[manager], records.settings.options)
+            return records
+        return None
+
+    def _jobs(self, manager: str, found: Iterable[AllocatorRecords]) -> Jobs:
+        """The jobs that this manager may list."""
+        allocations = [each for records in found if records.settings.manager == manager for each in records.allocations]
+        return {job_name(each.tag): _id_of(each) for each in allocations if _is_of_interest(each)}
 
     def _serve(self, records: AllocatorRecords, listing: Mapping[str, Listed] | None) -> None:
         name, settings = records.name, records.settings
@@ -89,16 +99,27 @@ class Agent:
             for each in decision.allocations
         ]
         self._records.write(self._lock, records, decision.learned, allocations)
-        for first in range(0, len(decision.cancel), IDS_MAX):
-            jobs = [each.job for each in decision.cancel[first : first + IDS_MAX]]
-            log.info("%s: cancels %s", name, " ".join(jobs))
-            run_program([manager.CANCEL, *jobs])
+        failed = self._cancel(name, manager, [each.job for each in decision.cancel])
         for is_lasting in decision.submit:
             if not self._submit(records, is_lasting):
                 break  # the others would fail, too
         self._records.forget(self._lock, name, decision.forget)
         if settings.state in (REMOVED, ENDING) and not any(each.is_alive for each in allocations):
             self._records.remove(self._lock, records)
+        if failed:
+            raise failed
+
+    def _cancel(self, name: str, manager: Manager, jobs: Sequence[str]) -> ManagerFailed | None:
+        """What went wrong: a job that cannot be cancelled, since its node does not answer, stops no others."""
+        failed = None
+        for first in range(0, len(jobs), IDS_MAX):
+            some = jobs[first : first + IDS_MAX]
+            log.info("%s: cancels %s", name, " ".join(some))
+            try:
+                run_program([manager.CANCEL, *some])
+            except ManagerFailed as error:
+                failed = error
+        return failed
 
     def _submit(self, records: AllocatorRecords, is_lasting: bool) -> bool:
         """Write the record of an allocation, and then submit it. Returns whether the manager has accepted it."""
@@ -107,6 +128,7 @@ class Agent:
         made = Allocation(tag, settings.nodes, settings.time_ms, now_ms, since_ms=now_ms, is_lasting=is_lasting)
         made = replace(made, output=output_of(settings, tag), request=settings.request, user=self._user)
         self._records.write(self._lock, records, learned, [made])
+        variables: dict[str, str] = {}
         try:
             variables = connection_of(self._client, self._endpoints, settings, tag)
             script = script_of(name, settings, made, manager, variables)
@@ -118,6 +140,8 @@ class Agent:
             if error.retryable:
                 raise
             log.warning("%s: %s", name, error)
+            if variables:
+                withdraw_token(self._client, tag)
             self._records.write(
                 self._lock, records, learned, [replace(made, reason=REFUSED, note=error.message[-NOTE_MAX:])]
             )
@@ -142,7 +166,8 @@ class Agent:
             return allocation
         self._records.put(self._lock, f"output/{name}/{allocation.tag}", text)
         if size <= OUTPUT_MAX:
-            path.unlink(missing_ok=True)
+            with suppress(OSError):  # the folder may be read-only here
+                path.unlink()
         if allocation.reason in (FAILED, FAILED_START) and text.strip():
             return replace(allocation, note=text.strip()[-NOTE_MAX:])
         return allocation
@@ -198,25 +223,36 @@ def run_agent(
 
 
 class Listing:
-    """What a manager lists, asked for once in a turn. `jobs`: by tag; None: it did not answer, and nothing follows from
-    that. `fault`: why."""
+    """What a manager says about our jobs. `jobs`: by tag; None: it did not answer, and nothing follows from that.
+    `fault`: why."""
 
-    def __init__(self, manager: Manager) -> None:
+    def __init__(self, manager: Manager, jobs: Jobs) -> None:
         self.jobs: dict[str, Listed] | None = {}
         self.fault = ""
-        self._manager = manager
-        self._was_asked = False
-
-    def ask(self) -> None:
-        if self._was_asked:
-            return
-        self._was_asked = True
         try:
-            found = self._manager.listing(run_program)
+            found = manager.listing(run_program, jobs) if jobs else {}
         except ManagerFailed as error:
             self.jobs, self.fault = None, str(error)
         else:
-            self.jobs = {name.removeprefix(PREFIX): job for name, job in found.items() if name.startswith(PREFIX)}
+            self.jobs = {name.removeprefix(PREFIX): job for name, job in found.items()}
+
+
+@contextmanager
+def _noted(name: str, faults: dict[str, str]) -> Iterator[None]:
+    """What is wrong with one allocator stops no others, unless the broker is away or another agent works."""
+    try:
+        yield
+    except PenstockError as error:
+        if error.retryable or isinstance(error, Conflict):
+            raise
+        faults[name] = str(error)
+
+
+def _id_of(allocation: Allocation) -> str | None:
+    """See `Jobs`. A submission that failed may have reached the manager all the same."""
+    if allocation.is_alive:
+        return allocation.job
+    return "" if allocation.reason in (REFUSED, UNKNOWN) else None
 
 
 def _is_of_interest(allocation: Allocation) -> bool:

@@ -24,7 +24,8 @@ FAILED: Final = "failed"  # its pools have ended with an error after they were r
 UNKNOWN: Final = "unknown"
 
 SUBMIT_MS: Final = 300_000  # after this time, a submission without an answer has not reached the manager
-MISSING_MS: Final = 60_000  # after this time, an allocation that the manager does not list has ended
+MISSING_MS: Final = 60_000  # after this time, one that was cancelled and that the manager does not list has ended
+LOST_MS: Final = 3_600_000  # after this time, one that the manager does not list is cancelled, so that it surely ends
 START_MS: Final = 300_000  # a pool has so long to become ready
 TIME_UP_MS: Final = 120_000  # an allocation that ends so shortly before its time has used it up
 
@@ -32,7 +33,8 @@ TIME_UP_MS: Final = 120_000  # an allocation that ends so shortly before its tim
 class Listed(NamedTuple):
     """An allocation as the manager lists it. `state`: `WAITING`, `STARTING` for all that have their nodes, or `ENDED`.
     `note`: the manager's reason in words. `is_hopeless`: it would wait for ever. `how`: a reason for its end, if the
-    manager names one; "": its script has ended, `failed` or not."""
+    manager names one; "": its script has ended, `failed` or not. `is_forgotten`: it ended so long ago that the manager
+    knows no more."""
 
     job: str
     state: str
@@ -40,6 +42,7 @@ class Listed(NamedTuple):
     is_hopeless: bool = False
     how: str = ""
     failed: bool = False
+    is_forgotten: bool = False
 
 
 @dataclass(frozen=True)
@@ -111,10 +114,14 @@ def followed(
         return _entered(now, _state_by(pools, now), now_ms) if pools else now
     if listed is None:
         return _missing(now, pools, now_ms)
-    if now.missing_ms or listed.job != now.job or (listed.note and listed.note != now.note):
-        now = replace(now, job=listed.job, note=listed.note or now.note, missing_ms=0)
+    note = listed.note or now.note
+    if now.reason and listed.state == ENDED:
+        note = now.note  # why it was cancelled says more than that it was
+    if now.missing_ms or listed.job != now.job or note != now.note:
+        now = replace(now, job=listed.job, note=note, missing_ms=0)
     if listed.state == ENDED:
-        return _ended(now, listed.how or _how(now, listed.failed, now_ms), now_ms)
+        is_unknown = listed.is_forgotten and not now.was_ready
+        return _ended(now, UNKNOWN if is_unknown else listed.how or _how(now, listed.failed, now_ms), now_ms)
     if listed.is_hopeless and not now.reason:
         now = replace(now, reason=REFUSED)
     now = _entered(now, WAITING if listed.state == WAITING else _state_by(pools, now), now_ms)
@@ -131,17 +138,22 @@ def _state_by(pools: Sequence[PoolInfo], now: Allocation) -> str:
 
 
 def _missing(now: Allocation, pools: Sequence[PoolInfo], now_ms: int) -> Allocation:
-    """The manager does not list it."""
+    """The manager does not list it, and has not said that it has ended. It counts until that is sure: otherwise there
+    would be one more allocation again and again."""
     if any(pool.phase != "stopping" for pool in pools):
+        now = replace(now, missing_ms=0) if now.missing_ms else now
         return _entered(now, _state_by(pools, now), now_ms)
     if now.state == SUBMITTING:
         is_lost = bool(now.reason) or now_ms - now.made_ms > SUBMIT_MS
         return _ended(now, UNKNOWN, now_ms) if is_lost else now
     if not now.missing_ms:
         return replace(now, missing_ms=now_ms)
-    if now_ms - now.missing_ms < MISSING_MS:
-        return now
-    return _ended(now, _how(now, False, now_ms) if now.was_ready else UNKNOWN, now_ms)
+    lost_ms = now_ms - now.missing_ms
+    if now.reason and lost_ms >= MISSING_MS:
+        return _ended(now, UNKNOWN, now_ms)
+    if not now.reason and lost_ms >= LOST_MS:
+        return replace(now, reason=UNKNOWN, note="it was missing in the list of the manager", missing_ms=now_ms)
+    return now
 
 
 def _how(now: Allocation, failed: bool, now_ms: int) -> str:
@@ -159,4 +171,6 @@ def _entered(was: Allocation, state: str, now_ms: int) -> Allocation:
     if was.state == state:
         return was
     started_ms = was.started_ms or (now_ms if state in (STARTING, WORKING, DRAINING) else 0)
+    if state == WAITING:  # the manager has put it back
+        started_ms = 0
     return replace(was, state=state, since_ms=now_ms, started_ms=started_ms)

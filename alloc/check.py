@@ -12,7 +12,7 @@ from typing import Final
 from ..client import Client
 from ..client.types.info import Reason
 from ..peers.errors import PenstockError
-from .allocation import ENDED, WAITING, Allocation
+from .allocation import ENDED, WAITING, Allocation, Listed
 from .credentials import connection_of, withdraw_token
 from .learned import AllocatorRecords
 from .manager import run_program
@@ -42,10 +42,12 @@ def check(client: Client, endpoints: Sequence[str], records: AllocatorRecords) -
         yield Reason("accepted", f"{manager.NAME} has accepted it as job {job}")
         said = ""
         while True:
-            listed = manager.listing(run_program).get(job_name(tag))
+            listed = manager.listing(run_program, {job_name(tag): job}).get(job_name(tag))
             checked = records._replace(allocations=(allocation,))
             phases = {pool.phase for pool in pools_of(checked, client.pools()).get(tag, ())}
-            if listed is None or listed.state == ENDED:
+            if listed is None:
+                listed = Listed(job, WAITING, f"{manager.NAME} does not list it")
+            if listed.state == ENDED:
                 raise CheckFailed(f"it has ended, and no pool was ready. It printed:\n{_printed(allocation)}")
             if listed.is_hopeless:
                 raise CheckFailed(f"it would wait for ever: {listed.note}")

@@ -8,6 +8,7 @@ from typing import Final
 
 from ..client import Client
 from ..peers.errors import NotFound
+from ..peers.texts.ssh_addresses import is_ssh
 from .allocator import Allocator
 from .script import job_name
 
@@ -19,6 +20,8 @@ def connection_of(client: Client, endpoints: Sequence[str], allocator: Allocator
     the jobs of their queues, and do what the allocator allows. It outlives the allocation by no more than
     `WAITING_S`."""
     if client.whoami().kind is None:
+        if any(map(is_ssh, endpoints)):  # whoever needs such a way reaches no node by its own address
+            return {"PENSTOCK_ENDPOINT": " ".join(endpoints)}
         members = [each.endpoint for each in client.cluster().members if each.endpoint]
         return {"PENSTOCK_ENDPOINT": " ".join(dict.fromkeys([*endpoints, *members]))}
     scope = [*(f"pull:{queue}" for queue in allocator.queue_names), *allocator.scope]

@@ -42,6 +42,10 @@ def decide(records: AllocatorRecords, seen: Seen) -> Decision:
     learned = replace(learned, spare_ms=(learned.spare_ms or seen.now_ms) if is_spare else 0)
     if is_spare and seen.now_ms - learned.spare_ms >= SPARE_MS:
         after = _without_spare(after, -missing)
+    # More than allowed: one that was taken for ended has come back, or the user allows fewer now.
+    surplus = sum(each.nodes for each in after if each.is_useful) - allocator.max_nodes
+    if surplus > 0:
+        after = _without_spare(after, surplus + allocator.nodes - 1)
     if allocator.state in (REMOVED, ENDING):
         doomed = [each.state in (SUBMITTING, WAITING) or allocator.state == ENDING for each in after]
         after = [_cancelled(each) if ends else each for each, ends in zip(after, doomed, strict=True)]

@@ -10,7 +10,18 @@ from typing import Any, Final, NamedTuple
 from ..client.types.demand import KindDemand
 from ..client.types.info import PoolInfo
 from ..peers.units import moment_text
-from .allocation import FAILED, FAILED_START, IDLE, REFUSED, WORKING, Allocation, Listed
+from .allocation import (
+    CANCELLED,
+    FAILED,
+    FAILED_START,
+    IDLE,
+    NODE_LOST,
+    REFUSED,
+    TIME,
+    WORKING,
+    Allocation,
+    Listed,
+)
 from .allocator import Allocator
 from .demand import longest_s, shares_of, why_not
 
@@ -99,13 +110,15 @@ def learn(
 
 
 def _failures(learned: Learned, before: Sequence[Allocation], after: Sequence[Allocation], now_ms: int) -> Learned:
-    """An allocation that was cancelled or pre-empted, or whose node was lost, is no failure."""
+    """What the cluster does to an allocation that works is no failure, and neither is a pre-emption. But if somebody
+    else ends it before a pool was ready, the next one may fare no better: a failing prolog takes node after node."""
     is_over = False
     for was, now in ((was, now) for was, now in zip(before, after, strict=True) if was is not now):
         is_over |= now.was_busy and not was.was_busy
         if not was.is_alive or now.is_alive:
             continue
-        if now.reason in (REFUSED, FAILED_START) or (now.reason == FAILED and not now.was_busy):
+        is_unasked = now.reason in (CANCELLED, NODE_LOST, TIME) and not was.reason and not now.was_ready
+        if is_unasked or now.reason in (REFUSED, FAILED_START) or (now.reason == FAILED and not now.was_busy):
             next_ms = now_ms + min(PAUSE_MAX_MS, PAUSE_MS << min(learned.failures, 10))
             learned = replace(learned, failures=learned.failures + 1, failed_ms=now_ms, next_ms=next_ms)
             learned = replace(learned, reason=now.reason, tag=now.tag)

@@ -27,4 +27,7 @@ def check_options(manager: Manager, options: Sequence[str]) -> None:
     for word in options:
         name = word.partition("=")[0].removeprefix("-l")  # PBS has `-l walltime=` and `-lwalltime=`
         if name in manager.REFUSED or (not word.startswith("--") and word[:2] in manager.REFUSED):
-            raise InvalidArgument(f"options has {word}, which Penstock sets", "see the options of `penstock alloc add`")
+            hint = "see the options of `penstock alloc add`"
+            if name == "--clusters" or word[:2] == "-M":
+                hint = "set the variable SLURM_CLUSTERS for the agent, so that all programs of Slurm know the cluster"
+            raise InvalidArgument(f"options has {word}, which Penstock sets", hint)

@@ -1,17 +1,23 @@
-"""PBS: batch scripts, `qsub`, `qselect`, `qstat` and `qdel`. Written after the manual of OpenPBS, and tested only with
-stand-ins for these programs."""
+"""PBS: batch scripts, `qsub`, `qselect`, `qstat` and `qdel`. Written after the manual and the source of OpenPBS, and
+tested only with stand-ins for these programs."""
 
 from __future__ import annotations
 
 import getpass
-import json
+import re
 import shlex
+from collections.abc import Iterator, Sequence
+from typing import Final
 
-from .allocation import STARTING, WAITING, Listed
+from .allocation import ENDED, STARTING, WAITING, Listed
 from .allocator import Allocator
-from .manager import Manager, ManagerFailed, Run
+from .manager import Jobs, Manager, ManagerFailed, Run
 
 MARGIN_S = 30  # between the start of the allocation, from which its time counts, and that of the script
+QUEUED: Final = ("Q", "H", "W", "T")
+OVER: Final = ("F", "X")
+HOPELESS: Final = "Can Never Run"  # so the scheduler of PBS comments a job that asks for more than there is
+FORGOTTEN: Final = re.compile("Unknown Job Id|Job has finished", re.IGNORECASE)
 
 
 class Pbs(Manager):
@@ -26,9 +32,11 @@ class Pbs(Manager):
         parts = ["select=1", f"ncpus={allocator.cpus}"]
         parts += [f"ngpus={allocator.gpus}"] if allocator.gpus else []
         parts += [f"mem={allocator.memory_bytes >> 20}mb"] if allocator.memory_bytes else []
-        options = [f"-N {name}", f"-o {output}", "-j oe", "-r n", f"-l walltime={minutes // 60}:{minutes % 60:02}:00"]
+        options = [f"-N {name}", "-o /dev/null", "-j oe", "-r n", f"-l walltime={minutes // 60}:{minutes % 60:02}:00"]
         options += [f"-l {':'.join(parts)}", shlex.join(allocator.options)]
-        return [f"#PBS {option}" for option in options if option]
+        # The shell writes the output: PBS copies it only at the end, and does so by programs that take a path with a
+        # space for two.
+        return [*(f"#PBS {option}" for option in options if option), f"exec >{shlex.quote(output)} 2>&1"]
 
     def ends(self, allocator: Allocator) -> str:
         return f"$(($(date +%s) + {allocator.time_ms // 1000 - MARGIN_S}))"
@@ -36,21 +44,37 @@ class Pbs(Manager):
     def launcher(self, allocator: Allocator) -> list[str]:
         return []  # there is one node, and the script runs on it
 
-    def listing(self, run: Run) -> dict[str, Listed]:
-        """Only what has not ended: the list of all others may be very long."""
-        ids = run(["qselect", "-u", getpass.getuser()]).split()
-        if not ids:
-            return {}
-        text = run(
-            ["qstat", "-f", "-F", "json", *ids]
-        )  # fails if one has ended meanwhile: then the next turn asks again
+    def listed(self, run: Run, jobs: Jobs) -> dict[str, Listed]:
+        """Asks for details of our own jobs only."""
+        own = ["qselect", "-u", getpass.getuser()]
+        alive = {*run(own).split()}
+        ids = [id for id in jobs.values() if id in alive]
+        if len(alive) > len(ids):  # `qsub` may not have answered
+            ids += [id for name, known in jobs.items() if known == "" for id in run([*own, "-N", name]).split()]
+        return dict(_read(run(["qstat", "-f", *ids]), [*jobs])) if ids else {}
+
+    def asked(self, run: Run, name: str, id: str) -> Listed | None:
         try:
-            jobs = json.loads(text).get("Jobs", {})
-            return {job["Job_Name"]: _listed(id, job) for id, job in jobs.items()}
-        except (ValueError, KeyError, AttributeError) as error:
-            raise ManagerFailed(f"qstat has printed something unexpected: {error!r}") from error
+            return dict(_read(run(["qstat", "-f", id]), [name])).get(name)
+        except ManagerFailed as error:
+            if not FORGOTTEN.search(error.message):
+                raise
+            return Listed(id, ENDED, is_forgotten=True)
 
 
-def _listed(id: str, job: dict[str, str]) -> Listed:
-    waits = job["job_state"] in ("Q", "H", "W", "T")
-    return Listed(id, WAITING if waits else STARTING, job.get("comment", "") if waits else "")
+def _read(text: str, names: Sequence[str]) -> Iterator[tuple[str, Listed]]:
+    """The plain format: as JSON, `qstat` prints names and variables such as 005 as numbers that are none, and only the
+    first of several jobs. Long lines go on after a tab."""
+    for part in re.split(r"^Job Id: ", text.replace("\n\t", ""), flags=re.MULTILINE)[1:]:
+        id, _, lines = part.partition("\n")
+        job = dict(re.findall(r"^    (\w+) = (.*)$", lines, re.MULTILINE))
+        if (name := job.get("Job_Name", "")) in names and "job_state" in job:
+            yield name, _listed(id.strip(), job["job_state"], job.get("comment", ""))
+
+
+def _listed(id: str, state: str, comment: str) -> Listed:
+    if state in OVER:
+        return Listed(id, ENDED)
+    if state in QUEUED:
+        return Listed(id, WAITING, comment, is_hopeless=comment.startswith(HOPELESS))
+    return Listed(id, STARTING)

@@ -8,7 +8,7 @@ from typing import Any
 from ..client.types.demand import KindDemand
 from ..client.types.info import Reason
 from ..peers.units import age_text, moment_text
-from .allocation import STARTING, SUBMITTING, WAITING, WORKING
+from .allocation import LOST_MS, STARTING, SUBMITTING, WAITING, WORKING
 from .allocator import ACTIVE, PAUSED
 from .decisions import missing_nodes
 from .learned import AllocatorRecords, Seen, misfit
@@ -18,6 +18,9 @@ FAILURES = {
     "refused": "the manager refused the last allocation",
     "failed_start": "no pool became ready in the last allocation",
     "failed": "the pools of the last allocation failed without having run a job",
+    "cancelled": "somebody, or a failing prolog of its node, ended the last allocation before a pool was ready",
+    "node_lost": "the last allocation lost its node before a pool was ready",
+    "time": "no pool became ready in the time of the last allocation",
 }
 
 
@@ -79,7 +82,14 @@ def _of_allocations(records: AllocatorRecords, seen: Seen) -> Iterator[tuple[str
         yield "at_max", f"it has {nodes} of at most {settings.max_nodes} nodes"
     for each in alive:
         age_ms = seen.now_ms - each.since_ms
-        if each.state in (SUBMITTING, WAITING):
+        if each.missing_ms:
+            missing = age_text((seen.now_ms - each.missing_ms) / 1000)
+            yield (
+                "not_listed",
+                f"{settings.manager} has not listed {name}/{each.tag} for {missing}, but does not say that its job "
+                f"{each.job} has ended: until then it counts. The agent cancels it after {age_text(LOST_MS / 1000)}",
+            )
+        elif each.state in (SUBMITTING, WAITING):
             yield (
                 "waiting",
                 f"{name}/{each.tag} waits since {age_text(age_ms / 1000)}: {each.note or 'no reason given'}",

@@ -24,8 +24,8 @@ from ..client.tables.locks import Lock
 from ..client.tables.transaction import Transaction
 from ..client.types.demand import KindDemand
 from ..client.types.info import PoolInfo
-from ..peers.access import ALLOCATORS
-from ..peers.errors import AlreadyExists, InvalidArgument, NotFound
+from ..peers.access import ALLOCATORS, is_protected
+from ..peers.errors import AlreadyExists, InvalidArgument, NotFound, shown
 from .allocation import Allocation, Listed
 from .allocator import Allocator, checked_name
 from .learned import AllocatorRecords, Learned, Seen
@@ -52,6 +52,13 @@ class Records:
     """`table`: its name. Those who may change its rows can run programs as the user of the agent."""
 
     def __init__(self, client: Client, table: str = ALLOCATORS) -> None:
+        """Raises InvalidArgument for a table that everybody with the right to all queues may change."""
+        if not is_protected(table):
+            raise InvalidArgument(
+                f"{shown(table)} is no name for a table with allocators: managers could change it, and so run programs "
+                "as the user of the agent",
+                f"take {ALLOCATORS}, or a name such as {ALLOCATORS}.gpu",
+            )
         self.client = client
         self.table = client.table(table)
 
@@ -83,7 +90,7 @@ class Records:
         except TypeError as error:
             raise InvalidArgument(
                 f"the row allocators/{name} of the table {self.table.name} has no settings of an allocator",
-                f"delete it: penstock table rm {self.table.name} allocators/{name}",
+                f"delete it: penstock table delete {self.table.name} allocators/{name}",
             ) from error
         known = Learned() if learned is None else Learned.from_row(learned.value)
         if known.resumed_ms != allocator.resumed_ms:

@@ -30,7 +30,6 @@ def script_of(
     Any command that fails ends the script. So a mistake in `setup` costs an allocation, and not the jobs that it would
     run.
     """
-    launcher = [] if allocator.is_world else manager.launcher(allocator)  # a world starts its processes itself
     ranks = str(allocator.node_ranks or f'"${manager.CPUS}"')
     if allocator.is_world:
         ranks = f"$(({allocator.node_ranks or manager.CPUS} * {allocator.nodes}))"
@@ -44,7 +43,7 @@ def script_of(
         f'export PATH="$PATH":{shlex.quote(str(Path(sys.executable).parent))}',
         *(f"export {variable}={shlex.quote(value)}" for variable, value in variables.items()),
         f"export PENSTOCK_ENDS={manager.ends(allocator)}",
-        " ".join(["exec", *launcher, "\\"]),
+        " ".join(["exec", *manager.launcher(allocator), "\\"]),
         f"    penstock pool start --ranks {ranks} {shlex.join(options)}",
     ]
     return "\n".join([*lines, ""])

@@ -2,40 +2,78 @@
 
 from __future__ import annotations
 
+import logging
+import re
 import shlex
+from collections.abc import Iterator, Sequence
+from functools import lru_cache
+from itertools import takewhile
 from typing import Final
 
 from .allocation import CANCELLED, ENDED, NODE_LOST, PREEMPTED, STARTING, TIME, WAITING, Listed
 from .allocator import Allocator
-from .manager import Manager, Run
+from .manager import Jobs, Manager, ManagerFailed, Run
 
-# Pending, but for no time in the future: `sbatch` accepts a job that asks for more time than its partition allows.
-HOPELESS: Final = {
-    "AccountNotAllowed": "the partition does not accept this account",
-    "BadConstraints": "no node has what the options ask for",
-    "InvalidAccount": "the account is not valid",
-    "InvalidQOS": "the quality of service is not valid",
-    "PartitionConfig": "the partition does not allow so much time, or so many nodes",
-    "PartitionTimeLimit": "the partition does not allow so much time",
-    "QOSNotAllowed": "the partition does not accept this quality of service",
+log = logging.getLogger("penstock")
+
+DIRECTIVE: Final = "#SBATCH "
+NAMES_MAX: Final = 2_000  # in one call: Linux takes no word of more than 128 KiB
+# A name comes second, but is none of others, so it has no separator. What follows the fourth one may have any.
+LISTED: Final = ("squeue", "--all", "-h", "-t", "all", "-o", "%i|%j|%T|%r|%S")
+FORGOTTEN: Final = "Invalid job id"  # what squeue says to the id of a job that has ended some minutes ago
+
+# Why a job is pending, as `squeue` says it: the first pattern that matches counts. With True, it would wait for ever:
+# `sbatch` accepts a job that asks for more than it may have. A limit for each job, or for each of its nodes, is never
+# met; one for all jobs of a user, an account or a quality of service (QOS) is, when others have ended.
+REASONS: Final = [
+    (re.compile(pattern), words, is_hopeless)
+    for pattern, words, is_hopeless in [
+        ("AccountNotAllowed", "the partition does not accept this account", True),
+        ("BadConstraints", "no node has what the options ask for", True),
+        ("DependencyNeverSatisfied", "the job on which it depends has failed", True),
+        ("InvalidAccount", "the account is not valid", True),
+        ("InvalidQOS", "the quality of service is not valid", True),
+        ("MaxMemPerLimit", "a node, or a CPU, may not have so much memory", True),
+        ("PartitionConfig", "the partition does not allow so much time, or so many nodes", True),
+        ("PartitionTimeLimit", "the partition does not allow so much time", True),
+        ("QOSNotAllowed", "the partition does not accept this quality of service", True),
+        ("Reservation(Deleted|Invalid)", "its reservation is gone", True),
+        (
+            "JobHoldMaxRequeue|.*requeued.held.*|.*requeued in held state",
+            "Slurm could not start it, and holds it",
+            True,
+        ),
+        (r"(Assoc|QOS)Max\w*WallDurationPerJobLimit", "a job of yours may not take so much time", True),
+        (r"(Assoc|QOS)Max\w*Per(Job|Node)(Limit)?", "a job of yours may not have so much", True),
+        (r"QOSMin\w*", "the quality of service is for larger jobs", True),
+        ("AssocGrpCpuLimit", "your account uses all CPUs that it may", False),
+        ("AssocGrpNodeLimit", "your account uses all nodes that it may", False),
+        (r"AssocGrp\w*", "your account uses all that it may", False),
+        (r"QOSGrp\w*", "the jobs of this quality of service use all that they may", False),
+        ("BeginTime", "its time has not come yet", False),
+        ("JobHeldAdmin", "an administrator holds it back", False),
+        ("JobHeldUser", "it is held back: scontrol release releases it", False),
+        ("Licenses", "others use the licenses that it needs", False),
+        ("None", "Slurm has not looked at it yet", False),
+        ("PartitionDown", "its partition is down", False),
+        ("PartitionInactive", "its partition is inactive", False),
+        ("PartitionNodeLimit", "its partition has too few nodes, or they are down", False),
+        ("Priority", "others are before it", False),
+        (r"QOSMaxJobsPerUserLimit|AssocMaxJobsLimit|MaxJobsPerAccount", "you have as many jobs as you may", False),
+        (r"QOSMax\w*PerUser(Limit)?|Max\w*PerAccount", "your jobs use all that they may", False),
+        ("ReqNodeNotAvail", "a node that it needs is not available", False),
+        ("Reservation", "its reservation has not begun", False),
+        ("Resources", "it is the next one, and waits for free nodes", False),
+    ]
+]
+# States, as `squeue` names them. A job in any other one has its nodes, also in those of later versions of Slurm.
+QUEUED: Final = ("PENDING", "REQUEUED", "REQUEUE_FED")
+HELD: Final = {
+    "REQUEUE_HOLD": "it has run, and was put back and held",
+    "RESV_DEL_HOLD": "its reservation was deleted",
+    "SPECIAL_EXIT": "it has run, and was put back and held",
 }
-REASONS: Final = {
-    "AssocGrpCpuLimit": "your account uses all CPUs that it may",
-    "AssocGrpNodeLimit": "your account uses all nodes that it may",
-    "BeginTime": "its time has not come yet",
-    "JobHeldAdmin": "an administrator holds it back",
-    "JobHeldUser": "it is held back: scontrol release releases it",
-    "None": "Slurm has not looked at it yet",
-    "PartitionDown": "its partition is down",
-    "PartitionInactive": "its partition is inactive",
-    "PartitionNodeLimit": "its partition has too few nodes, or they are down",
-    "Priority": "others are before it",
-    "QOSMaxJobsPerUserLimit": "you have as many jobs as you may",
-    "ReqNodeNotAvail": "a node that it needs is not available",
-    "Resources": "it is the next one, and waits for free nodes",
-}
-HAS_NODES: Final = ("CONFIGURING", "RUNNING", "COMPLETING", "SUSPENDED", "STOPPED", "SIGNALING", "STAGE_OUT")
-QUEUED: Final = ("PENDING", "REQUEUED", "REQUEUE_HOLD", "REQUEUE_FED", "RESV_DEL_HOLD", "SPECIAL_EXIT")
+OVER: Final = ("COMPLETED", "FAILED", "LAUNCH_FAILED", "OUT_OF_MEMORY", "RECONFIG_FAIL")
 HOW: Final = {
     "BOOT_FAIL": NODE_LOST,
     "CANCELLED": CANCELLED,
@@ -52,7 +90,10 @@ class Slurm(Manager):
     SUBMIT = ("sbatch", "--parsable")
     CANCEL = "scancel"
     CPUS = "SLURM_CPUS_ON_NODE"
-    REFUSED = ("-t", "--time", "-N", "--nodes", "-J", "--job-name", "-o", "--output", "-e", "--error", "-a", "--array")
+    REFUSED = (
+        *("-t", "--time", "-N", "--nodes", "-J", "--job-name", "-o", "--output", "-e", "--error", "-a", "--array"),
+        *("-M", "--clusters"),  # squeue would not find the job: see `check_options`
+    )
 
     def header(self, allocator: Allocator, name: str, output: str) -> list[str]:
         minutes = -(-allocator.time_ms // 60_000)
@@ -63,30 +104,77 @@ class Slurm(Manager):
         options += [f"--nodes={allocator.nodes}", f"--ntasks-per-node={tasks}", size]
         options += [f"--gres=gpu:{allocator.gpus}"] if allocator.gpus else []
         options += [f"--mem={allocator.memory_bytes >> 20}M"] if allocator.memory_bytes else []
-        return [f"#SBATCH {option}" for option in (*options, shlex.join(allocator.options)) if option]
+        return [DIRECTIVE + line for line in (*map(shlex.quote, options), shlex.join(allocator.options)) if line]
 
     def ends(self, allocator: Allocator) -> str:
-        return '$(squeue -h -j "$SLURM_JOB_ID" -o %e)'
+        # In seconds since 1970: users may have set another format, and a local time may come twice. Sites may print
+        # notices before it.
+        return '$(SLURM_TIME_FORMAT=%s squeue -h -j "$SLURM_JOB_ID" -o %e | tail -n 1)'
 
     def launcher(self, allocator: Allocator) -> list[str]:
-        # srun does not inherit the number of CPUs from sbatch since 22.05.
-        return ["srun", "--ntasks-per-node=1", f'--cpus-per-task="${self.CPUS}"', "--kill-on-bad-exit=0"]
+        # srun does not inherit the number of CPUs from sbatch since 22.05. With `sbatch --export=NONE`, which is a rule
+        # at some sites, it would hand on none of the variables of the script.
+        if allocator.is_world:  # mpiexec calls srun
+            return ["env", "SLURM_EXPORT_ENV=ALL"]
+        cpus = f'--cpus-per-task="${self.CPUS}"'
+        return ["srun", "--export=ALL", "--ntasks-per-node=1", cpus, "--kill-on-bad-exit=0"]
 
-    def listing(self, run: Run) -> dict[str, Listed]:
+    def given(self, script: str) -> list[str]:
+        """All of them: variables such as SBATCH_PARTITION beat the script, and the command line beats them."""
+        head = takewhile(lambda line: line.startswith("#"), script.splitlines())
+        return [word for line in head if line.startswith(DIRECTIVE) for word in shlex.split(line[len(DIRECTIVE) :])]
+
+    def listed(self, run: Run, jobs: Jobs) -> dict[str, Listed]:
         """Slurm lists jobs for some minutes after their end (`MinJobAge`)."""
-        found = {}
-        for line in run(["squeue", "--me", "-h", "-t", "all", "-o", "%i|%j|%T|%r|%S"]).splitlines():
-            job, name, state, reason, start = line.split("|", 4)
-            found[name] = _listed(job, state, reason.strip("()").partition(",")[0], start)
+        names, found = [*jobs], dict[str, Listed]()
+        for first in range(0, len(names), NAMES_MAX):
+            some = names[first : first + NAMES_MAX]
+            found |= dict(_read(run([*LISTED, "--me", f"--name={','.join(some)}"]), some))
         return found
+
+    def asked(self, run: Run, name: str, id: str) -> Listed | None:
+        try:
+            return dict(_read(run([*LISTED, "-j", id]), [name])).get(name)
+        except ManagerFailed as error:
+            if FORGOTTEN not in error.message:
+                raise
+            return Listed(id, ENDED, is_forgotten=True)
+
+
+def _read(text: str, names: Sequence[str]) -> Iterator[tuple[str, Listed]]:
+    """Other lines are notices of the site, or belong to jobs with a line break in their name."""
+    known = {*names}
+    for line in text.splitlines():
+        match line.split("|", 4):
+            case [job, name, state, reason, start]:
+                if name in known:
+                    yield name, _listed(job, state, reason.strip("()").partition(",")[0], start)
+            case _:
+                _skip(line)
+
+
+@lru_cache(maxsize=256)  # said once: the next turn gets the same line again
+def _skip(line: str) -> None:
+    log.warning("squeue has printed something that is no job of the agent: %r", line[:200])
 
 
 def _listed(job: str, state: str, reason: str, start: str) -> Listed:
+    if state in HELD:
+        return Listed(job, WAITING, f"{HELD[state]} ({state})", is_hopeless=True)
     if state in QUEUED:
-        if reason in HOPELESS:
-            return Listed(job, WAITING, f"{HOPELESS[reason]} ({reason})", is_hopeless=True)
-        words = f"{REASONS[reason]} ({reason})" if reason in REASONS else reason
+        words, is_hopeless = _why(reason)
+        if is_hopeless:
+            return Listed(job, WAITING, words, is_hopeless=True)
         return Listed(job, WAITING, words if start == "N/A" else f"{words}; Slurm expects its start at {start}")
-    if state in HAS_NODES:
+    if state not in HOW and state not in OVER:
         return Listed(job, STARTING)
-    return Listed(job, ENDED, how=HOW.get(state, ""), failed=state != "COMPLETED")
+    note = f"Slurm says {state} ({reason})" if state in HOW and reason != "None" else ""
+    return Listed(job, ENDED, note, how=HOW.get(state, ""), failed=state != "COMPLETED")
+
+
+def _why(reason: str) -> tuple[str, bool]:
+    """Why a job is pending, in words, and whether it would be for ever."""
+    for pattern, words, is_hopeless in REASONS:
+        if pattern.fullmatch(reason):
+            return f"{words} ({reason})", is_hopeless
+    return reason, False

@@ -5,16 +5,15 @@ Each is called with a value and its key, and raises InvalidArgument, which names
 
 from __future__ import annotations
 
-import ipaddress
 import re
 from collections.abc import Callable
 from typing import Any
 
 from ..peers.errors import InvalidArgument
+from ..peers.texts.endpoints import EXAMPLE, parse, read_all, to_listen
 
 ANY_HOST = re.compile(r"tcp://(0\.0\.0\.0|\*|\[::\]):")  # every address of this machine, and none to connect to
 PUBLIC_KEY = re.compile(r"[0-9A-Za-z.:+=^!/*?&<>()\[\]{}@%$#-]{40}")  # in Z85
-IPC_PATH_MAX = 107  # bytes; the kernel cuts longer paths, and then clients cannot find the socket
 Reader = Callable[[Any, str], Any]
 
 
@@ -36,12 +35,10 @@ def texts(value: Any, key: str) -> tuple[str, ...]:
 
 
 def endpoints(value: Any, key: str) -> tuple[str, ...]:
-    endpoints = texts(value, key)
-    if not endpoints:
-        raise refuse(key, value, 'give at least one endpoint, such as "tcp://127.0.0.1:7470"')
-    for endpoint in endpoints:
-        _check_endpoint(endpoint, key)
-    return endpoints
+    given = texts(value, key)
+    if not given:
+        raise refuse(key, value, f'give at least one endpoint, such as "{EXAMPLE}"')
+    return tuple(read_all(given, key, to_listen))
 
 
 def public_key(value: Any, key: str) -> str:
@@ -51,10 +48,7 @@ def public_key(value: Any, key: str) -> str:
 
 
 def endpoint(value: Any, key: str) -> str:
-    if not isinstance(value, str):
-        raise refuse(key, value, 'give an endpoint, such as "tcp://127.0.0.1:7471"')
-    _check_endpoint(value, key)
-    return value
+    return to_listen(value, key)
 
 
 def flag_or_auto(value: Any, key: str) -> bool | str:
@@ -63,26 +57,6 @@ def flag_or_auto(value: Any, key: str) -> bool | str:
     raise refuse(key, value, 'give true, false or "auto"')
 
 
-def _check_endpoint(endpoint: str, key: str) -> None:
-    scheme, _, rest = endpoint.partition("://")
-    if scheme == "ipc" and rest:
-        if len(rest.encode()) > IPC_PATH_MAX:
-            raise refuse(key, endpoint, f"the path of an ipc socket has at most {IPC_PATH_MAX} bytes")
-        return
-    host, _, port = rest.rpartition(":")
-    if scheme == "tcp" and host and (port == "*" or (port.isdecimal() and int(port) < 65536)):
-        return
-    raise refuse(key, endpoint, 'give "tcp://HOST:PORT" (PORT may be *: any free one) or "ipc://PATH"')
-
-
 def reachable(endpoint: str) -> bool:
-    """Whether other machines can reach this endpoint. A host name counts as reachable, unless it is localhost."""
-    if not endpoint.startswith("tcp://"):
-        return False
-    host = endpoint.removeprefix("tcp://").rpartition(":")[0].strip("[]")
-    if host == "localhost":
-        return False
-    try:
-        return not ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        return True
+    """Whether other machines can reach this endpoint."""
+    return parse(endpoint).is_reachable

@@ -46,5 +46,16 @@ def has_counts(outcomes: Fields) -> bool:
     return len(outcomes) > 2
 
 
+def has_retried(job_records: Fields) -> bool:
+    """Whether the row of a queue says how many dead jobs were submitted again. The preview did not count them."""
+    return len(job_records) > 2
+
+
+def acked_in(outcomes: Fields) -> tuple[bytes, bytes]:
+    """The jobs that ended by an ack, in the row of a queue. Until 0.2.0 nobody remembered them."""
+    packed: tuple[bytes, bytes] = outcomes[3] if len(outcomes) > 3 else (b"", b"")
+    return packed
+
+
 def _filled(fields: Fields, *defaults: Any) -> Fields:
     return *fields, *defaults[len(fields) :]

@@ -17,18 +17,22 @@ import signal
 import sys
 from collections.abc import Sequence
 from types import FrameType
-from typing import Final, NoReturn
+from typing import Final, NoReturn, TextIO
 
 import click
 
 from ..peers.errors import PenstockError
 from ..peers.version import VERSION
-from .common.exit_codes import INTERRUPTED, OK, SIGNALLED, USAGE, PipeClosed, exit_code, print_error
+from .common import output
+from .common.exit_codes import INTERRUPTED, OK, SIGNALLED, USAGE, PipeClosed, Refused, exit_code, print_error
 from .common.options import Root
+from .common.placed_arguments import arguments_hint, option_hint
 from .lazy_commands import LazyCommands
 
 TERMINATED: Final = SIGNALLED + signal.SIGTERM
-BROKEN_PIPE: Final = SIGNALLED + signal.SIGPIPE
+BROKEN_PIPE: Final = SIGNALLED + getattr(signal, "SIGPIPE", 13)  # which Windows does not have
+NOT_ON_WINDOWS: Final = ("fcntl", "pwd", "resource", "termios")  # modules of Python
+NO_ARGUMENTS: Final = getattr(click.exceptions, "NoArgsIsHelpError", ())  # click 8.1 prints the help by itself
 COMMANDS: Final = {  # by section of the help: each command, and the module that defines it under the same name
     "Run a broker": {
         "up": "commands.daemon",
@@ -41,6 +45,7 @@ COMMANDS: Final = {  # by section of the help: each command, and the module that
         "metrics": "metrics.metrics",
         "check": "commands.data_folder",
         "backup": "commands.data_folder",
+        "look": "commands.data_folder",
         "export": "commands.transfer",
         "import": "commands.transfer",
     },
@@ -78,6 +83,7 @@ COMMANDS: Final = {  # by section of the help: each command, and the module that
         "node": "commands.cluster",
     },
     "Other commands": {
+        "relay": "local.relay",
         "simulate": "commands.simulate",
         "demo": "demo.demo",
         "bench": "bench.bench",
@@ -88,6 +94,9 @@ COMMANDS: Final = {  # by section of the help: each command, and the module that
 
 class TopLevel(Root):
     """`penstock` itself: its help lists the commands in sections, before the options."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        return super().parse_args(ctx, ["--version"] if args == ["-v"] else args)
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         self.format_commands(ctx, formatter)
@@ -125,7 +134,7 @@ Exit codes:
 @click.group(
     cls=TopLevel, epilog=EPILOG, context_settings={"help_option_names": ["-h", "--help"], "show_default": False}
 )
-@click.version_option(VERSION, prog_name="penstock")
+@click.version_option(VERSION, "-V", "--version", prog_name="penstock")
 def cli() -> None:
     """A durable job queue and topic log that feeds an MPI pool.
 
@@ -148,21 +157,26 @@ def run(arguments: Sequence[str] | None = None) -> int:
     try:
         code = cli.main(arguments, prog_name="penstock", standalone_mode=False, auto_envvar_prefix="PENSTOCK")
         sys.stdout.flush()
-    except click.exceptions.NoArgsIsHelpError as error:
-        click.echo(error.format_message(), err=True)
-        return USAGE
     except click.ClickException as error:
-        _print_usage_error(error, arguments)
+        if isinstance(error, NO_ARGUMENTS):
+            click.echo(error.format_message(), err=True)
+        else:
+            _print_usage_error(error, arguments)
         return USAGE
     except (click.Abort, KeyboardInterrupt):
         return INTERRUPTED
     except (PipeClosed, BrokenPipeError):
-        # The interpreter flushes stdout again when it exits, and would print an error about the closed pipe.
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+        _drop_output(sys.stdout)
         return BROKEN_PIPE
     except (PenstockError, OSError) as error:
         print_error(error, _json_asked(arguments))
         return exit_code(error)
+    except ModuleNotFoundError as error:
+        if error.name not in NOT_ON_WINDOWS:
+            raise
+        away = Refused("Windows lacks what this command needs", "run it on Linux, and reach it from here: --endpoint")
+        print_error(away, _json_asked(arguments))
+        return exit_code(away)
     return code if isinstance(code, int) else OK
 
 
@@ -177,8 +191,12 @@ def main(arguments: Sequence[str] | None = None) -> NoReturn:
         sys.exit(TERMINATED)
 
     signal.signal(signal.SIGTERM, end)
+    output.prepare()
     try:
         code = run(arguments)
+    except BrokenPipeError:  # nobody reads the error either
+        _drop_output(sys.stdout, sys.stderr)
+        code = BROKEN_PIPE
     except BaseException as error:
         # Code that the signal interrupts may turn SystemExit into another exception, such as an import of a C module.
         if ended and not isinstance(error, SystemExit):
@@ -187,9 +205,21 @@ def main(arguments: Sequence[str] | None = None) -> NoReturn:
     sys.exit(TERMINATED if ended else code)
 
 
+def _drop_output(*streams: TextIO) -> None:
+    """Nobody reads these streams. The interpreter flushes them when it exits, and would fail with the closed pipe."""
+    for stream in streams:
+        os.dup2(os.open(os.devnull, os.O_WRONLY), stream.fileno())
+
+
 def _print_usage_error(error: click.ClickException, arguments: Sequence[str] | None) -> None:
-    path = error.ctx.command_path if isinstance(error, click.UsageError) and error.ctx else "penstock"
-    print_error(UsageError(error.format_message(), f"see {path} --help"), _json_asked(arguments))
+    context = error.ctx if isinstance(error, click.UsageError) else None
+    path = context.command_path if context is not None else "penstock"
+    message, hint = error.format_message(), getattr(error, "hint", "")
+    if isinstance(error, click.NoSuchOption) and (hint := option_hint(error)):
+        message = error.message  # without the guess of click
+    if context is not None:
+        hint = hint or arguments_hint(error, context)
+    print_error(UsageError(message, hint or f"see {path} --help"), _json_asked(arguments))
 
 
 class UsageError(PenstockError):

@@ -18,7 +18,7 @@ from .connection.base_connection import Consistency
 from .connection.steps import Steps
 from .jobs.async_jobs import AsyncJob, AsyncJobArray, AsyncSchedules
 from .jobs.commands import CommandResult
-from .jobs.completions import Completions
+from .jobs.completed import AsyncCompleted
 from .jobs.functions import FUNCTIONS_QUEUE
 from .messages.async_messages import AsyncConsumer, AsyncMessage, AsyncProducer, AsyncWatch
 from .messages.replay import Replay, Start, Stop
@@ -167,6 +167,7 @@ class AsyncClient(
     submit = awaited(Client.submit, AsyncJob)
     submit_many = awaited(Client.submit_many, AsyncJobArray)
     submit_command = awaited(Client.submit_command, AsyncJob[CommandResult])
+    submit_commands = awaited(Client.submit_commands, AsyncJobArray)
     call = awaited(Client.call)
     search_jobs = awaited(Client.search_jobs)
     jobs = awaited(Client.jobs, AsyncJobArray)
@@ -205,8 +206,9 @@ class AsyncClient(
         return self._array(*parse_array_id(array_id))
 
     @like(Client.as_completed)
-    def as_completed(self, jobs: Iterable[AsyncJob], timeout: Duration | None = None) -> AsyncIterator[AsyncJob]:
-        return self._completed(jobs, timeout)
+    def as_completed(self, jobs: Iterable[AsyncJob], timeout: Duration | None = None) -> AsyncCompleted:
+        check = jobs._check_exist() if isinstance(jobs, AsyncJobArray) else None
+        return AsyncCompleted(self._connection, jobs, timeout, check)
 
     @like(Client.map)
     def map(
@@ -222,22 +224,12 @@ class AsyncClient(
 
     async def _mapped(self, submitted: Steps[AsyncJobArray], timeout: Duration | None) -> AsyncIterator[Any]:
         jobs = await self._run(submitted)
-        completions = Completions(jobs, timeout)
-        ended: set[int] = set()
+        reading = jobs._in_order(timeout)
         try:
-            for job in jobs:
-                while job.offset not in ended:
-                    ended.update(each.offset for each in await self._run(completions.more()))
-                yield await job.result()
+            while not reading.over:
+                for outcome in await self._run(reading.more()):
+                    yield outcome.result()
         finally:
-            if not completions.over:
+            if not reading.all_ended:
                 with suppress(PenstockError):  # the client may be closed by now
                     await jobs.cancel()
-
-    async def _completed(self, jobs: Iterable[AsyncJob], timeout: Duration | None) -> AsyncIterator[AsyncJob]:
-        if isinstance(jobs, AsyncJobArray):
-            await self._run(jobs._check_exist())
-        completions = Completions(jobs, timeout)
-        while not completions.over:
-            for job in await self._run(completions.more()):
-                yield job

@@ -6,12 +6,13 @@ from collections.abc import Iterable
 from typing import Any
 
 from ..peers.limits import ITEMS_MAX, OFFSET_MAX
-from ..peers.units import Moment, moment_ms
+from ..peers.units import Moment
 from ..peers.users.audit import Report, Verifier
 from .connection.steps import Steps
 from .session.request import Request
 from .types.audit import AuditRecord
 from .types.checks import how_many, several
+from .types.moments import past_ms
 
 
 class AuditReading:
@@ -29,7 +30,7 @@ class AuditReading:
         self._wanted: dict[str, Any] = {} if user is None else {"user": user}
         self._wanted |= {} if key is None else {"key": key}
         self._wanted |= {} if ops is None else {"ops": several(ops, "ops", "operations")}
-        self._since = {} if since is None else {"since_ms": moment_ms(since, "since")}
+        self._since = {} if since is None else {"since_ms": past_ms(since, "since")}
         self._limit = None if limit is None else how_many(limit, "limit")
         self.first = self._next = self._end = 0  # records have the numbers 1, 2, 3 ...
         self.newest = ""  # the hash of the last one

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
 from typing import Any, Generic, TypeVar, Unpack
 
+from ..peers import values
 from ..peers.errors import InvalidArgument, PenstockError
 from ..peers.headers import COMMAND
 from ..peers.transport.curve import raw
@@ -13,12 +15,13 @@ from ..peers.units import Duration
 from .connection import operations
 from .connection.base_connection import BaseConnection, Consistency
 from .connection.steps import Steps
-from .jobs.commands import command_job
+from .jobs.call import call
+from .jobs.commands import COMMANDS_QUEUE, command_job
 from .jobs.functions import TaskLike, function_job
 from .jobs.job import BaseJob
 from .jobs.job_array import BaseJobArray
 from .jobs.schedules import BaseSchedules
-from .jobs.submit import Gather, submit_many
+from .jobs.submit import Gather, PackedJobs, submit_many, with_queue
 from .messages.base_consumer import BaseConsumer
 from .messages.delivery import Delivery
 from .messages.events import BaseWatch, EventStream
@@ -26,6 +29,7 @@ from .messages.message import BaseMessage
 from .messages.producer import BaseProducer
 from .messages.replay import Replay, Start, Stop, pack_start
 from .session.request import Request
+from .types.checks import several
 from .types.info import Staleness
 from .types.job_ids import Span
 from .types.job_search import JobFilter
@@ -210,12 +214,33 @@ class BaseClient(Generic[P, C, M, J, A, S, W, U]):
         given: dict[str, Any] = dict(options)
         if (id := given.pop("id", None)) is not None:
             given["ids"] = [id]
-        job: J = (yield from self._submit_all(queue, [args], task, given, once))[0]
+        job: J = (yield from self._submit_all(queue, [args], task, {**given, "once": once}, is_single=True))[0]
         return job
+
+    def _call(
+        self,
+        queue: str,
+        args: Any,
+        task: str | None,
+        timeout: Duration | None,
+        keep: bool,
+        options: Mapping[str, Any],
+    ) -> Steps[Any]:
+        given = dict(options)
+        create = given.pop("create", False)
+        steps = partial(call, self._connection, queue, args, task, timeout, keep, given)
+        return with_queue(queue, create, steps, task)
 
     def _submit_command(self, queue: str, command: Any, cwd: Any, env: Any, options: JobOptions) -> Steps[J]:
         call = command_job(command, cwd, env, final="max_failures" not in options)
-        return self._submit(queue, call, task=COMMAND, **options)
+        given: JobOptions = {"create": queue == COMMANDS_QUEUE, **options}  # nobody has mistyped that one
+        return self._submit(queue, call, task=COMMAND, **given)
+
+    def _submit_commands(self, queue: str, commands: Any, cwd: Any, env: Any, options: Mapping[str, Any]) -> Steps[A]:
+        final = "max_failures" not in options
+        each = several(commands, "commands", 'programs with their words, such as [["./simulate", "--x", "3"]]')
+        calls = [command_job(command, cwd, env, final) for command in each]
+        return self._submit_all(queue, calls, COMMAND, {"create": queue == COMMANDS_QUEUE, **options})
 
     def _submit_many(
         self,
@@ -230,7 +255,9 @@ class BaseClient(Generic[P, C, M, J, A, S, W, U]):
         jobs = yield from self._submit_all(queue, many_args, task, options)
         if gather is not None:
             target, args, *more = gather
-            last: JobOptions = {"after": jobs, **(more[0] if more else {})}
+            last: dict[str, Any] = {"after": jobs, **(more[0] if more else {})}
+            if (once := options.get("once")) is not None:
+                last["once"] = f"{once}/gather"
             jobs.gather = yield from (
                 self._submit(target, args, **last)
                 if isinstance(target, str)
@@ -261,9 +288,18 @@ class BaseClient(Generic[P, C, M, J, A, S, W, U]):
         many_args: Iterable[Any],
         task: str | None,
         options: Mapping[str, Any],
-        once: str | None = None,
+        is_single: bool = False,
     ) -> Steps[A]:
-        return self._array(queue, *(yield from submit_many(self._submitter(queue), many_args, task, options, once)))
+        packed = [values.pack(args) for args in several(many_args, "many_args", "values, one for each job")]
+        return (yield from self._submit_packed(queue, packed, task, options, is_single))
+
+    def _submit_packed(
+        self, queue: str, packed: PackedJobs, task: str | None, options: Mapping[str, Any], is_single: bool = False
+    ) -> Steps[A]:
+        given = dict(options)
+        create = given.pop("create", False)
+        steps = partial(submit_many, self._submitter(queue), packed, task, given, is_single)
+        return self._array(queue, *(yield from with_queue(queue, create, steps, task)))
 
 
 class _Submitting:

@@ -23,9 +23,9 @@ from .connection.base_connection import Consistency
 from .connection.closing import Closing
 from .connection.steps import once_each
 from .connection.sync_methods import SyncMethods
-from .jobs.call import call
 from .jobs.commands import COMMANDS_QUEUE, CommandResult
-from .jobs.completions import Completions, drain
+from .jobs.completed import Completed
+from .jobs.completions import drain
 from .jobs.functions import FUNCTIONS_QUEUE
 from .jobs.job import Job
 from .jobs.job_array import JobArray
@@ -73,8 +73,9 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
     an answer; nothing is done twice. Its producers and consumers share the connection. After a fork, connect again in
     the child. Use it in a `with`, or close it.
 
-    A duration is seconds, a text ("500ms", "10s", "1h30m", "7d") or a timedelta. A point in time is a datetime (local
-    time if it has no time zone) or seconds since 1970.
+    A duration is seconds, a text ("500ms", "10s", "1h30m", "7d") or a timedelta. A point in time is a datetime, a text
+    ("2030-01-31 18:00", "18:00", "15m" for 15 minutes ago, "+15m" for in 15 minutes), both local if they have no time
+    zone, or seconds since 1970.
     """
 
     PRODUCER, CONSUMER, JOB, ARRAY = Producer, Consumer, Job, JobArray
@@ -188,11 +189,10 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
     ) -> Iterator[Message]:
         """Read messages of a topic without a group: nothing is leased, and nothing is acked.
 
-        `start`, and `stop`, which is not included: an offset (an int) or a time (a datetime, or seconds since 1970 as a
-        float); `start` may also be "earliest" or "latest". Without `stop` the replay ends at the present end of the
-        topic; with `wait` it goes on until no message has come for so long (None: for ever). `consistency` as in
-        `list_queues`; a local replay does not wait. Messages past their retention are left out. Raises NotFound,
-        InvalidArgument.
+        `start`, and `stop`, which is not included: an offset (an int) or a time (seconds since 1970 are a float);
+        `start` may also be "earliest" or "latest". Without `stop` the replay ends at the present end of the topic; with
+        `wait` it goes on until no message has come for so long (None: for ever). `consistency` as in `list_queues`; a
+        local replay does not wait. Messages past their retention are left out. Raises NotFound, InvalidArgument.
         """
         return self._replayed(self._replay(topic, start, stop, wait, consistency), consistency)
 
@@ -202,7 +202,7 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
 
     def create_group(self, topic: str, group: str, start: Start = "earliest", *, exist_ok: bool = False) -> GroupInfo:
         """Create a group of a topic. `start`: "earliest" (all messages that are kept), "latest" (only those to come),
-        an offset (an int), or a time (a datetime, local if it has no time zone, or seconds since 1970 as a float).
+        an offset (an int), or a time (seconds since 1970 are a float).
 
         Raises AlreadyExists (not with `exist_ok`), NotFound, InvalidArgument.
         """
@@ -239,15 +239,16 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
         return self._run(operations.command("group_delete", topic=topic, group=group))
 
     def status(self) -> dict[str, Any]:
-        """The state of the daemon: node, role, endpoints, uptime, storage, counters; docs/protocol.md lists the
-        keys."""
+        """The state of the daemon, as `penstock status --json` prints it: node, role, endpoints, uptime, storage,
+        counters."""
         return self._run(operations.ask("status"))
 
     def watch(self, patterns: str | Iterable[str] = "*", after: str | None = "now", about: str | None = None) -> Watch:
         """Events from now on, or `after` the cursor of an event ("earliest" or None: all that the daemon still has).
 
-        `patterns`: types of events, also with wildcards, such as "job.failed" or "queue.*"; docs/protocol.md lists
-        them. `about`: only events of this queue or topic, or of this job ("render/42") or these jobs ("render/0-99").
+        `patterns`: types of events, also with wildcards, such as "job.failed" or "queue.*". They begin with queue,
+        topic, group, job, message, schedule, session, node or member. `about`: only events of this queue or topic, or
+        of this job ("render/42") or these jobs ("render/0-99").
         Raises InvalidArgument for a pattern that matches no type.
         """
         return self._run(self._watch(patterns, after, about))
@@ -277,8 +278,10 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
         """Remove a node for good: its id is never used again. Raises NotFound, NoQuorum."""
         return self._run(operations.command("cluster_remove", node=node))
 
-    def cluster_transfer(self, to: int) -> None:
-        """Make the node `to` the primary. Raises NotFound, and NoQuorum if it is not up to date."""
+    def cluster_transfer(self, to: int) -> int | None:
+        """Make the node `to` the primary. Returns which node is the primary then: another one if `to` has not taken
+        over within an election time-out, since it does not answer or lacks entries. Raises NotFound, InvalidArgument,
+        NoQuorum."""
         return self._run(operations.transfer(to))
 
     def snapshot_node(self) -> SnapshotInfo:
@@ -315,7 +318,7 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
         tasks: TaskNames = None,
         room: Room | None = None,
         lease: Duration = "30s",
-        prefetch: int = 1000,
+        prefetch: int | None = None,
         renew: bool = True,
     ) -> Consumer:
         """A consumer of a queue, or of a group of a topic. A group that does not exist is created, from `start` on (as
@@ -326,7 +329,9 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
         the queue. A map has such a list for each queue.
         `room`: receive only jobs that need no more than this of a pool; see `Consumer.room`.
         `lease`: how long a message belongs to this consumer; `renew` extends the leases in the background.
-        `prefetch`: how many messages are leased in advance; 0 leases only what is asked for.
+        `prefetch`: how many messages are leased in advance; 0 leases only what is asked for. By default it follows how
+        long messages take, so that consumers share slow ones: as many as the application works on in 0.2 s, at most
+        1000. Those that wait behind a slow one are given back to the queue.
         """
         options = {"tasks": tasks, "room": room, "lease": lease, "prefetch": prefetch, "renew": renew}
         return self._run(self._open_consumer(queue, group, start, **options))
@@ -450,8 +455,8 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
         return folding.count
 
     def answered(self, once: str) -> dict[str, Any] | None:
-        """The answer to the request with this `once`, as docs/protocol.md has it; None: it was not carried out within
-        the last 24 hours. Of a transaction it has `version`, `sums` and `offsets`."""
+        """What the daemon answered to the request with this `once`; None: it was not carried out within the last 24
+        hours. Of a transaction it has `version`, `sums` and `offsets`."""
         return self._run(answered(once))
 
     def hold(self, lease: Duration = "5s") -> Hold:
@@ -470,7 +475,8 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
         `task`: the name of the task, if the queue serves several. `once`: if the same user has submitted a job with
         this text within the last 24 hours, nothing is done, and that job is returned: see `transaction`. `options`,
         such as priority, delay, id or after: see JobOptions in `penstock/client/types/message_options.py`. Raises
-        InvalidArgument, NotFound, QueueFull, and AlreadyExists (whose `job` is the other one) if the id is taken.
+        InvalidArgument, NotFound (unless `create`), QueueFull, and AlreadyExists (whose `job` is the other one) if the
+        id is taken.
         """
         return self._run(self._submit(queue, args, task=task, once=once, **options))
 
@@ -490,8 +496,10 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
         `ids`, `delays`, `dues` or `afters`, with one value for each job, replace id, delay, due and after (see
         ArrayOptions). `gather`: (queue or task, arguments) of one more job, the `gather` of the result. It runs when
         all others are done, and is cancelled if one of them fails. With a third item {"on_failure": "release"} it runs
-        in any case; `current_job().parent_outcomes()` has what became of them. Raises as `submit`; then some of the
-        batches may be durable.
+        in any case; `current_job().parent_outcomes()` has what became of them.
+
+        Raises as `submit`. Some jobs may be submitted then: `stored_ids` of the error has their ids, which
+        `job_array` takes. In a queue with a limit they are the first ones. `once` makes it safe to repeat the call.
         """
         return self._run(self._submit_many(queue, many_args, task, gather, options))
 
@@ -514,6 +522,19 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
         """
         return self._run(self._submit_command(queue, command, cwd, env, options))
 
+    def submit_commands(
+        self,
+        commands: Iterable[Sequence[str | PathLike[str]]],
+        *,
+        queue: str = COMMANDS_QUEUE,
+        cwd: str | PathLike[str] | None = None,
+        env: Mapping[str, str] | None = None,
+        **options: Unpack[ArrayOptions],
+    ) -> JobArray:
+        """Submit many programs at once: `submit_many` for programs, with queue, cwd and env as `submit_command` has
+        them. `needs=[{"cores": 4}, {"memory": "8GiB", "time_limit": "2h"}, ...]` says what each of them needs."""
+        return self._run(self._submit_commands(queue, commands, cwd, env, options))
+
     def call(
         self,
         queue: str,
@@ -531,7 +552,7 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
         the connection is lost. options: those of `submit` without if_exists. Raises JobFailed (with traceback and
         rank), JobCancelled, Timeout, and what `submit` raises.
         """
-        return self._run(call(self._connection, queue, args, task, timeout, keep, options))
+        return self._run(self._call(queue, args, task, timeout, keep, options))
 
     def job(self, job_id: str) -> Job:
         """The job of this id ("forecast/42"). It sends no request. Raises InvalidArgument."""
@@ -597,18 +618,15 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
         `once`: as for `move`. Raises NotFound, QueueFull."""
         return self._run(once_each(once, self._retry_dead(queue, limit, fresh)))
 
-    def as_completed(self, jobs: Iterable[Job], timeout: Duration | None = None) -> Iterator[Job]:
+    def as_completed(self, jobs: Iterable[Job], timeout: Duration | None = None) -> Completed:
         """Yield each job as soon as it has ended; its `result` is there then. `timeout` is a duration.
 
+        The loop may add jobs: `running = client.as_completed(jobs)`, and in it `running.add(client.submit(...))`.
         Raises Timeout, and NotFound for a job that never existed.
         """
         if isinstance(jobs, JobArray):
             self._run(jobs._check_exist())
-        return self._completed(Completions(jobs, timeout))
-
-    def _completed(self, completions: Completions[Job]) -> Iterator[Job]:
-        while not completions.over:
-            yield from self._run(completions.more())
+        return Completed(self._connection, jobs, timeout)
 
     def map(
         self,
@@ -629,15 +647,13 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
         return self._mapped(self._run(self._map(function, iterables, queue, pickled, options)), timeout)
 
     def _mapped(self, jobs: JobArray, timeout: Duration | None) -> Iterator[Any]:
-        completions = Completions(jobs, timeout)
-        ended: set[int] = set()
+        reading = jobs._in_order(timeout)
         try:
-            for job in jobs:
-                while job.offset not in ended:
-                    ended.update(each.offset for each in self._run(completions.more()))
-                yield job.result()
+            while not reading.over:
+                for outcome in self._run(reading.more()):
+                    yield outcome.result()
         finally:
-            if not completions.over:
+            if not reading.all_ended:
                 with suppress(PenstockError):  # the client may be closed by now
                     jobs.cancel()
 

@@ -2,21 +2,28 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from ..peers.queue_options import QUEUE
 from ..peers.units import age_text, count_text, size_text
+from .types.queues import QueueInfo
 
 if TYPE_CHECKING:
     from .overview import QueueCounts
-    from .types.cluster_info import ClusterInfo
+    from .types.cluster_info import ClusterInfo, MemberInfo
     from .types.info import PoolInfo
-    from .types.queues import QueueInfo, TopicInfo
+    from .types.job_search import JobRow
+    from .types.queues import TopicInfo
+    from .types.users import ClientInfo
 
 LATE_S: Final = 60.0  # a message that has waited for so long deserves a look
+FULL: Final = 0.95  # of the limits of a queue: a batch may find no room
 LOW_ROOM: Final = 1 << 30  # bytes that may still be published
-CLUSTER, SCHEDULE = "cluster", "schedule"  # kinds of concerns, beside those of queues and topics
+MANY_LEASED: Final = 10_000  # messages that one client keeps from all others
+MOST: Final = 0.5  # of the newest messages of a full queue
+CLUSTER, SCHEDULE, CLIENT = "cluster", "schedule", "client"  # kinds of concerns, beside those of queues and topics
 
 
 class Concern(NamedTuple):
@@ -47,7 +54,41 @@ def of_cluster(cluster: ClusterInfo) -> list[Concern]:
         elif member.room_bytes is not None and member.room_bytes < LOW_ROOM:
             room = size_text(member.room_bytes)
             found.append(Concern(CLUSTER, name, f"room for {room} of messages", True, "penstock cluster status"))
+    if risk := risk_of(cluster):
+        found.append(Concern(CLUSTER, "Cluster", risk, True, "penstock cluster status"))
     return found
+
+
+def risk_of(cluster: ClusterInfo) -> str:
+    """Why the loss of one more node would stop the cluster, and what helps; "": it would not. A daemon that never was a
+    part of a cluster is no concern."""
+    voters = [member for member in cluster.members if member.voter]
+    is_single = len(cluster.members) == 1 and cluster.members[0].listen is None
+    if cluster.primary is None or is_single or cluster.majority.spare > 0:
+        return ""
+    missing = [member for member in voters if not cluster.answers(member)]
+    if missing:
+        why = f"{len(voters) - len(missing)} of {len(voters)} nodes with a vote answer"
+    else:
+        why = f"only {_nodes(voters)} {'has' if len(voters) == 1 else 'have'} a vote"
+    learners = [member for member in cluster.members if not member.voter]
+    silent = [member for member in learners if not cluster.answers(member)]
+    if silent:
+        remedy = (
+            f"{_nodes(silent)} would get one, but the primary does not reach {'it' if len(silent) == 1 else 'them'}"
+        )
+    elif learners:
+        remedy = f"{_nodes(learners)} will get one after copying the log"
+    elif missing:
+        remedy = f"start {_nodes(missing)}, or replace {'it' if len(missing) == 1 else 'them'}"
+    else:
+        remedy = "add a node"
+    return f"one more loss stops it: {why}; {remedy}"
+
+
+def _nodes(members: Sequence[MemberInfo]) -> str:
+    numbers = ", ".join(str(member.node) for member in members)
+    return f"node {numbers}" if len(members) == 1 else f"nodes {numbers}"
 
 
 def of_queues(rows: Iterable[QueueCounts]) -> list[Concern]:
@@ -65,11 +106,34 @@ def of_schedules(stopped: Iterable[str]) -> list[Concern]:
     ]
 
 
+def of_clients(clients: Iterable[ClientInfo]) -> list[Concern]:
+    """Who holds so many messages that others may wait for them, the most first."""
+    found = sorted((each for each in clients if each.leased >= MANY_LEASED), key=lambda each: -each.leased)
+    return [
+        Concern(CLIENT, f"Client {each.name}", f"has leased {count_text(each.leased)} messages", False,
+                f"penstock client kick {each.id}")
+        for each in found
+    ]  # fmt: skip
+
+
+def filled(concern: Concern, newest: Sequence[JobRow]) -> Concern:
+    """Says of a full queue who fills it, if that is mostly one client. `newest`: its last jobs."""
+    counts = Counter(job.submitter for job in newest if job.submitter)
+    ((who, count),) = counts.most_common(1) or ((None, 0),)
+    return concern if count <= MOST * len(newest) else concern._replace(text=f"{concern.text}, mostly by {who}")
+
+
+def is_full(info: QueueInfo | TopicInfo) -> bool:
+    return isinstance(info, QueueInfo) and (info.fullness or 0) >= FULL
+
+
 def explained(
     concern: Concern, info: QueueInfo | TopicInfo, pools: Sequence[PoolInfo] = (), now_ms: int = 0
 ) -> Concern:
-    """Says whether anybody works on a queue: the figures of all queues do not tell. `info`: of the queue; `pools`: all
-    there are; `now_ms`: the time of the daemon."""
+    """Says whether a queue is full, and whether anybody works on it: the figures of all queues do not
+    tell. `info`: of the queue; `pools`: all there are; `now_ms`: the time of the daemon."""
+    if is_full(info):
+        concern = concern._replace(text=f"{concern.text}, full")
     if info.kind != QUEUE or not info.ready or info.paused:
         return concern
     if info.consumers == 0:

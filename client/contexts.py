@@ -6,7 +6,6 @@ Whoever reads the file may do what the user may. So it is for its owner alone, a
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import json
 import os
 import re
@@ -15,20 +14,23 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from ..peers.durable_file import make_folder, write_durably
+from ..peers.durable_file import alone_in, make_folder, write_durably
 from ..peers.errors import InvalidArgument, NotFound
+from ..peers.texts.decoding import text_of
+from ..peers.texts.secret_files import mode_if_open
 from ..peers.users.addresses import Token
 
-OPEN_TO_OTHERS = 0o077
 NAME = re.compile(r"[\w.-]{1,100}")
 
 
 @dataclass
 class Contexts:
-    """`current`: the context that is used if nothing else is said; "": none."""
+    """`current`: the context that is used if nothing else is said; "": none. `published`: where the address of its
+    cluster is published, if somebody has logged in with that, by the name of the context."""
 
     current: str = ""
     tokens: dict[str, Token] = field(default_factory=dict)
+    published: dict[str, str] = field(default_factory=dict)
 
     def token(self, name: str) -> Token:
         """Raises NotFound."""
@@ -48,20 +50,21 @@ def load() -> Contexts:
     file = path()
     try:
         with file.open("rb") as opened:
-            mode = os.fstat(opened.fileno()).st_mode
-            if mode & OPEN_TO_OTHERS:
+            if mode := mode_if_open(os.fstat(opened.fileno())):
                 raise InvalidArgument(
-                    f"{file} can be read by others (mode {mode & 0o777:04o})",
+                    f"{file} can be read by others (mode {mode})",
                     f"chmod 600 {file}; log in again if somebody may have read it",
                 )
-            content = tomllib.load(opened)
-        tokens = {name: Token.parse(row["token"]) for name, row in content.get("contexts", {}).items()}
-        return Contexts(str(content.get("current", "")), tokens)
+            content = tomllib.loads(text_of(opened.read(), str(file)))
+        rows = content.get("contexts", {})
+        tokens = {name: Token.parse(row["token"]) for name, row in rows.items()}
+        published = {name: str(row["published"]) for name, row in rows.items() if "published" in row}
+        return Contexts(str(content.get("current", "")), tokens, published)
     except FileNotFoundError:
         return Contexts()
     except OSError as fault:
         raise InvalidArgument(f"cannot read {file}: {fault.strerror}", "it has to be a file of this user") from fault
-    except (tomllib.TOMLDecodeError, UnicodeDecodeError, AttributeError, KeyError, TypeError) as fault:
+    except (tomllib.TOMLDecodeError, AttributeError, KeyError, TypeError) as fault:
         raise InvalidArgument(f"{file} is damaged: {fault}", "delete it, and log in again") from fault
 
 
@@ -70,22 +73,21 @@ def changing() -> Iterator[Contexts]:
     """The contexts, which are written at the end of the `with`. Other processes wait until then."""
     file = path()
     make_folder(file.parent)
-    folder = os.open(file.parent, os.O_RDONLY)
-    try:
-        fcntl.flock(folder, fcntl.LOCK_EX)
+    with alone_in(file.parent):
         contexts = load()
         yield contexts
         write_durably(file, _text(contexts).encode())
-    finally:
-        os.close(folder)
 
 
-def save(name: str, token: Token, use: bool = True) -> None:
-    """Add a context or replace one. `use`: it becomes the current one."""
+def save(name: str, token: Token, use: bool = True, published: str = "") -> None:
+    """Add a context or replace one. `use`: it becomes the current one. `published`: where its address is."""
     if not NAME.fullmatch(name):
         raise InvalidArgument(f"the name of a context is {name!r}", "take letters, digits, '.', '_' and '-'")
     with changing() as contexts:
         contexts.tokens[name] = token
+        contexts.published.pop(name, None)
+        if published:
+            contexts.published[name] = published
         if use:
             contexts.current = name
 
@@ -94,4 +96,5 @@ def _text(contexts: Contexts) -> str:
     lines = [f"current = {json.dumps(contexts.current)}"]
     for name, token in contexts.tokens.items():
         lines += ["", f"[contexts.{json.dumps(name)}]", f"user = {json.dumps(token.user)}", f'token = "{token}"']
+        lines += [f"published = {json.dumps(contexts.published[name])}"] if name in contexts.published else []
     return "\n".join([*lines, ""])

@@ -8,21 +8,24 @@ which functions a pool can find, `client/jobs/futures.py` how the futures learn 
 from __future__ import annotations
 
 import threading
+import weakref
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent import futures
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from itertools import islice
+from types import TracebackType
 from typing import Any, TypeVar, Unpack
 
-from ..peers.errors import InvalidArgument, NotFound, PermissionDenied
+from ..peers.errors import Closed, InvalidArgument, PenstockError
 from .client import Client
+from .connection.forks import after_fork_in_child
+from .connection.operations import describe
 from .connection.steps import Deadline
 from .factory import connect
 from .jobs.functions import FUNCTIONS_QUEUE, TaskLike, function_job
 from .jobs.futures import FutureReader, JobFuture, withdraw
-from .jobs.idle import pool_command
-from .jobs.submit import pack_job
+from .jobs.submit import pack_job, with_queue
 from .types.message_options import JobOptions
 
 T = TypeVar("T")
@@ -75,6 +78,8 @@ class Executor(futures.Executor):
         self._readers: dict[str, FutureReader] = {}
         self._lock = threading.Lock()
         self._closed = False
+        self._fault: Closed | None = None  # in the child of a fork
+        _executors.add(self)
 
     @property
     def num_workers(self) -> int:
@@ -85,8 +90,8 @@ class Executor(futures.Executor):
         """Run a function, or a task, with these arguments in a pool. The future has its result.
 
         Without a pool the call waits, and a warning is logged. Raises InvalidArgument if a pool could not find the
-        function or if an argument cannot travel, NotFound if there is no such queue (the usual one, `functions`, is
-        created), and RuntimeError after `shutdown`.
+        function or if an argument cannot travel, NotFound if there is no such queue (the usual one, `functions`, and
+        those of tasks are created), and RuntimeError after `shutdown`.
         """
         if isinstance(fn, TaskLike):
             future: JobFuture = fn.options(**self._options).submit(_Sender(self._send), *args, **kwargs)
@@ -108,7 +113,8 @@ class Executor(futures.Executor):
 
         `timeout`: in seconds, from this call on. `chunksize` changes nothing: a pool gathers short calls by itself.
         `buffersize`: how many calls may be ahead of the result that is read; None: all. The calls that no pool has
-        begun are cancelled when one fails, or when nobody asks for the next result any more.
+        begun are cancelled when one fails, or when nobody asks for the next result any more; after Ctrl-C also those
+        that run.
         """
         return self.starmap(fn, zip(*iterables, strict=False), timeout, chunksize, buffersize, unordered)
 
@@ -151,6 +157,20 @@ class Executor(futures.Executor):
         else:
             threading.Thread(target=self._finish, name="end of an executor").start()
 
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        if isinstance(error, KeyboardInterrupt):
+            with suppress(PenstockError):
+                self.cancel_all()
+        self.shutdown()
+
+    def _forked(self) -> None:
+        self._lock = threading.Lock()
+        self._fault = Closed("this executor was made in the parent process", "make a new one after the fork")
+        for reader in self._readers.values():
+            reader.forked(self._fault)
+
     def _finish(self) -> None:
         for reader in self._readers.values():
             reader.join()
@@ -160,45 +180,62 @@ class Executor(futures.Executor):
     def _send(
         self, queue: str, args: Any, *, task: str | None = None, pickled: bool = False, **options: Any
     ) -> JobFuture:
+        if self._fault is not None:
+            raise self._fault
+        create = options.pop("create", queue == FUNCTIONS_QUEUE)  # nobody has mistyped that one
         job = pack_job(args, task, options)
         with self._lock:
             if self._closed:
                 raise RuntimeError("cannot schedule new futures after shutdown")
             reader = self._readers.get(queue)
             if reader is None:
-                self._check_exists(queue, task)  # here, and not in each future
+                self._check_exists(queue, task, create)  # here, and not in each future
                 reader = self._readers[queue] = FutureReader(self._client.producer(queue))
             return reader.submit(job, pickled)
 
-    def _check_exists(self, queue: str, task: str | None) -> None:
-        try:
-            self._client.describe(queue)
-        except NotFound as fault:
-            if queue == FUNCTIONS_QUEUE:  # nobody has mistyped that: the calls wait there for the first pool
-                with suppress(PermissionDenied):
-                    self._client.create_queue(queue, exist_ok=True)
-                    return
-            remedy = f"start its pool, which creates it: {pool_command(queue, task)}"
-            raise NotFound(fault.message, remedy) from None
+    def _check_exists(self, queue: str, task: str | None, create: Any) -> None:
+        """With `create`, the calls wait in the new queue for the first pool."""
+        self._client._run(with_queue(queue, create, lambda: describe(queue), task))
 
 
 def _results_in_order(begun: deque[JobFuture], calls: Iterator[JobFuture], deadline: Deadline) -> Iterator[Any]:
-    try:
+    with _withdrawn(begun):
         while begun:
             result = begun[0].result(deadline.left_s)
             begun.popleft()
             begun.extend(islice(calls, 1))
             yield result
-    finally:
-        withdraw(begun)
 
 
 def _results_as_they_come(begun: deque[JobFuture], deadline: Deadline) -> Iterator[Any]:
-    try:
+    with _withdrawn(begun):
         for future in futures.as_completed(begun, deadline.left_s):
             yield future.result()
-    finally:
-        withdraw(begun)
+
+
+@contextmanager
+def _withdrawn(calls: Iterable[JobFuture]) -> Iterator[None]:
+    """At its end, cancel the calls that no pool has begun. Ctrl-C does not reach the processes of a pool, as it does
+    those that a program has started itself: so it cancels those that run, too."""
+    try:
+        yield
+    except KeyboardInterrupt:
+        withdraw(calls, running=True)
+        raise
+    except BaseException:
+        withdraw(calls)
+        raise
+
+
+_executors: weakref.WeakSet[Executor] = weakref.WeakSet()
+
+
+def _after_fork_in_child() -> None:
+    for executor in list(_executors):
+        executor._forked()
+
+
+after_fork_in_child(_after_fork_in_child)
 
 
 class _Sender:

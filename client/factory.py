@@ -12,14 +12,18 @@ from typing import Any
 
 from ..peers import wire
 from ..peers.errors import InvalidArgument
+from ..peers.transport.open_files import check_free_files
 from ..peers.units import Duration, duration_ms
 from .async_client import AsyncClient
 from .client import Client
 from .connection.async_connection import AsyncConnection
 from .connection.async_methods import Opening, like
+from .connection.base_connection import FILES
 from .connection.connection import Connection
 from .login import remember, resolve
 from .trace_choice import chosen_tracing
+
+SELECTOR_LOOP = "take another one: asyncio.run(main(), loop_factory=asyncio.SelectorEventLoop)"
 
 
 def connect(
@@ -35,10 +39,12 @@ def connect(
 ) -> Client:
     """Connect to a daemon or a cluster.
 
-    `endpoint`: the address of a node ("tcp://host:port", "ipc:///path"), or a list of several. None: the addresses in
-    the environment variable PENSTOCK_ENDPOINT, separated by spaces, or else tcp://127.0.0.1:7470. `retry_for` (seconds,
-    "1m" or a timedelta): how long a request looks for a node that can serve it before it fails with Timeout, or with
-    NoQuorum if nodes answer but there is no primary. If nobody answers at first, a warning is logged after 2 s.
+    `endpoint`: the address of a node ("tcp://host:port", "ipc:///path", or "ssh://user@host" for a daemon that only a
+    login on its machine reaches), or a list of several, also as a text with commas. None: the addresses in the
+    environment variable PENSTOCK_ENDPOINT, or else tcp://127.0.0.1:7470.
+    `retry_for` (seconds, "1m" or a timedelta): how long a request looks for a node that can serve it before it fails
+    with Timeout, or with NoQuorum if nodes answer but there is no primary. A person whom ssh asks for something has
+    longer. If nobody answers at first, a warning is logged after 2 s.
     `read_only`: any node answers reads from its own copy, which may be old (`Client.staleness`); writes are refused.
     If the daemon has users: `endpoint` may be an address ("penstock1:..."), with `user` and `password`; or `token` is a
     text ("pstk1_...") that says where to connect and contains a key. Without them the client uses the token in
@@ -46,11 +52,11 @@ def connect(
     `user` alone, that of this user.
     `name`: who this client is, as jobs show it that it submits or works on; None: program, host and process id, such as
     "submit.py on node3:4711".
-    `tracing`: make spans for OpenTelemetry, so that a job continues the trace of its submitter (docs/traces.md). None:
-    only if PENSTOCK_TRACING is 1.
+    `tracing`: make spans for OpenTelemetry, so that a job continues the trace of its submitter. None: only if
+    PENSTOCK_TRACING is 1.
 
-    Raises Timeout if no node answers, LimitReached if a node takes no further clients until then, NoQuorum,
-    Unauthenticated, InvalidArgument.
+    Raises Timeout if no node answers, LimitReached if a node takes no further clients until then or this process has no
+    file descriptors left, NoQuorum, Unauthenticated, InvalidArgument.
     """
     hello, retry_for_ms = _checked(retry_for, read_only, name)
     traces = chosen_tracing(tracing)
@@ -79,6 +85,8 @@ def connect_async(
     tracing: bool | None = None,
 ) -> Opening[AsyncClient]:
     async def connected() -> AsyncClient:
+        if isinstance(asyncio.get_running_loop(), getattr(asyncio, "ProactorEventLoop", ())):  # the default of Windows
+            raise InvalidArgument("this event loop cannot watch sockets", SELECTOR_LOOP)
         hello, retry_for_ms = _checked(retry_for, read_only, name)
         traces = chosen_tracing(tracing)
         if password is None:
@@ -99,7 +107,9 @@ def connect_async(
 
 
 def _checked(retry_for: Duration, read_only: bool, name: str | None) -> tuple[dict[str, Any], int]:
-    """The arguments of `hello`, and `retry_for` in ms. Raises InvalidArgument."""
+    """The arguments of `hello`, and `retry_for` in ms. Raises InvalidArgument, and LimitReached if this process has no
+    descriptors for a client."""
+    check_free_files(FILES)
     if name is not None and not isinstance(name, str):
         raise InvalidArgument(f"name is of type {type(name).__name__}", "give text")
     hello: dict[str, Any] = {"version": wire.VERSION, "client": name or _default_name()}

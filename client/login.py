@@ -14,24 +14,27 @@ import os
 import time
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from pathlib import Path
 from typing import Any
 
 from ..peers import wire
 from ..peers.access import LOGIN, PASSWORD
 from ..peers.errors import InvalidArgument, Unauthenticated
+from ..peers.texts.decoding import read_text
+from ..peers.texts.endpoints import EXAMPLE, read_all
+from ..peers.texts.ssh_addresses import is_ssh, to_reach
 from ..peers.transport.curve import new_keys, raw
-from ..peers.users.addresses import ADDRESS_PREFIX, Address, Token
+from ..peers.users.addresses import Address, Token
 from ..peers.users.passwords import check_password, password_keys
 from . import contexts
 from .coming_daemon import refuse_coming
 from .connection.base_connection import BaseConnection
 from .connection.connection import Connection
-from .connection.credentials import Credentials, mismatch
+from .connection.credentials import Credentials, mechanism_of, mismatch
+from .far_address import address_behind, address_of
 from .session.request import Request
+from .whereabouts import address_in, nodes_at, read_published
 
-DEFAULT_ENDPOINT = "tcp://127.0.0.1:7470"
-SCHEMES = ("tcp://", "ipc://")
+DEFAULT_ENDPOINT = EXAMPLE
 LOG_IN = "log in again: penstock login"
 RENEW_BEFORE_MS = 6 * 3_600_000  # the end of a login, which lasts twice as long
 RENEW_AGAIN_MS = 60_000
@@ -81,7 +84,7 @@ def change_password(
 def _with_password(address: str | Address, user: str, password: str, retry_for_ms: int) -> Iterator[Connection]:
     """A connection with the key that belongs to a password."""
     if isinstance(address, str):
-        address = Address.parse(address)
+        address = address_of(address)
     secret = password_keys(address.realm, user, password).secret
     credentials = Credentials.of(Token(address, secret, user), "this user and password", REFUSED_PASSWORD)
     hello = {"version": wire.VERSION, "client": f"login of {user}"}
@@ -101,13 +104,20 @@ def known_address(connection: BaseConnection) -> Address:
     return Address(connection.credentials.token.address.realm, dict(nodes.keys), nodes.members_index)
 
 
+def published_address(connection: BaseConnection) -> Address:
+    """The nodes as they name themselves: for others, who may not reach them as this client does. Raises
+    Unauthenticated."""
+    address = known_address(connection)
+    return address._replace(nodes=connection.session.known_nodes.listed or address.nodes)
+
+
 def resolve(
     endpoint: str | Sequence[str] | None, user: str | None, password: str | None, token: str | None, retry_for_ms: int
 ) -> tuple[list[str], Credentials | None]:
     """Where to connect, and with which key; None: without one. Raises InvalidArgument, and what `log_in` raises."""
-    if endpoint is None:
-        endpoint = os.environ.get("PENSTOCK_ENDPOINT", "").split() or None
-    endpoints, address = _read(endpoint)
+    endpoints, address = _read(endpoint, "endpoint")
+    if endpoint is None and (text := os.environ.get("PENSTOCK_ENDPOINT", "").strip()):
+        endpoints, address = _read(text, "PENSTOCK_ENDPOINT")
     if password is not None:
         if token is not None or not user:
             raise InvalidArgument("a password needs a user, and a token needs neither", NO_KEY)
@@ -126,15 +136,19 @@ def resolve(
     if found is None:
         refuse_coming(endpoints or [DEFAULT_ENDPOINT])
         return endpoints or [DEFAULT_ENDPOINT], None
-    nodes = found.token.address.nodes if address is None else address.nodes
+    before = found.token.address
+    if address is None:
+        address = before if endpoints or not found.context else present(contexts.load(), found.context)
     if endpoints and token is None:
-        nodes = {each: nodes[each] for each in endpoints if each in nodes}  # some may have been removed since
-        if not nodes:
+        known = {each: before.nodes[each] for each in endpoints if each in before.nodes}  # others may have been removed
+        address = before._replace(nodes=known or nodes_at(endpoints, found))
+        if not address.nodes:
             return endpoints, None
     elif endpoints:
-        nodes = _keys_at(endpoints, nodes)
-    known = found.token.address._replace(nodes=nodes)
-    return [*nodes], found.at(known)
+        address = before._replace(nodes=_keys_at(endpoints, found))
+    if not address.nodes.keys() <= before.nodes.keys():
+        address = address._replace(members_index=-1)  # what the login knows of its cluster is out of date
+    return [*address.nodes], found.at(address)
 
 
 def default_endpoints(user: str | None = None) -> list[str]:
@@ -142,29 +156,38 @@ def default_endpoints(user: str | None = None) -> list[str]:
     return resolve(None, user, None, None, 0)[0]
 
 
-def _read(endpoint: str | Sequence[str] | None) -> tuple[list[str], Address | None]:
+def _read(endpoint: str | Sequence[str] | None, name: str) -> tuple[list[str], Address | None]:
     """The endpoints that were given, or the address."""
     if endpoint is None:
         return [], None
-    endpoints = [endpoint] if isinstance(endpoint, str) or not isinstance(endpoint, Sequence) else list(endpoint)
-    if len(endpoints) == 1 and isinstance(endpoints[0], str) and endpoints[0].startswith(ADDRESS_PREFIX):
-        return [], Address.parse(endpoints[0])
-    wrong = [each for each in endpoints if not isinstance(each, str) or not each.startswith(SCHEMES)]
-    if wrong or not endpoints:
-        raise InvalidArgument(
-            f"endpoint is {wrong[0] if wrong else endpoint!r}", 'give one or more such as "tcp://127.0.0.1:7470"'
-        )
-    return endpoints, None
+    given = [endpoint] if isinstance(endpoint, str) or not isinstance(endpoint, Sequence) else list(endpoint)
+    if len(given) == 1 and isinstance(given[0], str) and (address := address_in(given[0])) is not None:
+        return [], address
+    if not given:
+        raise InvalidArgument(f"{name} is {endpoint!r}", f'give one or more such as "{EXAMPLE}"')
+    return [*dict.fromkeys(read_all(given, name, to_reach))], None
 
 
-def _keys_at(endpoints: list[str], nodes: dict[str, str]) -> dict[str, str]:
+def _keys_at(endpoints: list[str], found: Credentials) -> dict[str, str]:
     """The keys of the nodes at these endpoints, which may lead through a tunnel if there is only one node."""
+    nodes = found.token.address.nodes
     sole = next(iter(nodes.values())) if len(nodes) == 1 else None
-    keys = {each: nodes.get(each, sole) for each in endpoints}
-    unknown = [each for each, key in keys.items() if key is None]
-    if unknown:
+    keys = {each: key for each in endpoints if (key := nodes.get(each, sole)) is not None}
+    if unknown := [each for each in endpoints if each not in keys]:
+        keys |= nodes_at(unknown, found)
+    if unknown := [each for each in endpoints if each not in keys]:
         raise InvalidArgument(f"the token has no key for {unknown[0]}", f"its nodes are {', '.join(nodes)}")
-    return {each: key for each, key in keys.items() if key is not None}
+    return keys
+
+
+def present(known: contexts.Contexts, name: str) -> Address:
+    """Where the cluster of this context is. If no node answers there, it may have moved: then the published address
+    says where it is. Raises NotFound."""
+    address, url = known.token(name).address, known.published.get(name)
+    if url is None or any(map(mechanism_of, address.nodes)):
+        return address
+    published = read_published(url)
+    return published if published.realm == address.realm else address
 
 
 def _address_of(endpoints: list[str]) -> Address:
@@ -173,6 +196,8 @@ def _address_of(endpoints: list[str]) -> Address:
         if not endpoints or token.address.nodes.keys() & {*endpoints}:
             return token.address
     where = endpoints[0] if endpoints else DEFAULT_ENDPOINT
+    if is_ssh(where):
+        return address_behind(where)
     # Without the key of the node, a password would go to whoever listens there.
     probe = Credentials.of(Token(Address("", {}), new_keys().secret))
     raise mismatch(where, probe) or InvalidArgument(
@@ -202,8 +227,8 @@ def _found(address: Address | None) -> Credentials | None:
     if not text and (file := os.environ.get("PENSTOCK_TOKEN_FILE")):
         source = f"the token in {file}"
         try:
-            text = Path(file).read_text(encoding="utf-8")
-        except (OSError, UnicodeDecodeError) as fault:
+            text = read_text(file)
+        except OSError as fault:
             raise InvalidArgument(
                 f"cannot read PENSTOCK_TOKEN_FILE {file}: {fault}", "give a file with a token"
             ) from fault
@@ -228,8 +253,9 @@ def remember(connection: BaseConnection) -> None:
     credentials, session = connection.credentials, connection.session
     if credentials is None:
         return
-    if session.known_nodes.members_index > credentials.token.address.members_index:
-        _update(credentials, address=known_address(connection))
+    known, before = session.known_nodes, credentials.token.address
+    if known.members_index > before.members_index and (before.members_index >= 0 or session.endpoint in known.listed):
+        _update(credentials, address=known_address(connection))  # not if this client was told of a tunnel, for once
     if credentials.token.is_login and not session.read_only:
         connection.timers.append(Renewal(connection, credentials))
         with connection.lock:

@@ -26,7 +26,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
-from functools import lru_cache, wraps
+from functools import cache, lru_cache, wraps
 from typing import Any, ParamSpec, Protocol, TypeVar
 
 from opentelemetry import context as contexts
@@ -338,7 +338,18 @@ def _context_of(sender: Sender) -> Context:
     return W3C.extract({TRACE: traceparent, **({TRACE_STATE: state} if state else {})}, Context())
 
 
+@cache
+def _names_of_system() -> tuple[str, ...]:
+    """The attributes that say which system this is. OpenTelemetry has renamed one, and asks to send the new name, or
+    both, only to those who want that."""
+    wanted = os.environ.get("OTEL_SEMCONV_STABILITY_OPT_IN", "").replace(" ", "").split(",")
+    if "messaging/dup" in wanted:
+        return "messaging.system", "messaging.system.name"
+    return ("messaging.system.name",) if "messaging" in wanted else ("messaging.system",)
+
+
 def _attributes(queue: str, operation: str = "", kind: str = "") -> dict[str, AttributeValue]:
     """By the conventions of OpenTelemetry for messaging."""
-    found: dict[str, AttributeValue] = {"messaging.system": "penstock", "messaging.destination.name": queue}
+    found: dict[str, AttributeValue] = {**dict.fromkeys(_names_of_system(), "penstock")}
+    found["messaging.destination.name"] = queue
     return found | ({"messaging.operation.name": operation, "messaging.operation.type": kind} if operation else {})

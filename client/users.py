@@ -73,6 +73,11 @@ class BaseUsers:
         answer = yield Request("user_set", {"name": name, **changes})
         return UserInfo.from_body(answer.body)
 
+    def _without(self, op: str, name: str) -> Steps[tuple[str, ...]]:
+        """Remove a user or a role. Returns the schedules that stop with it."""
+        answer = yield Request(op, {"name": name})
+        return tuple(answer.body.get("stopped_schedules", ()))
+
     def _list(self) -> Steps[list[UserInfo]]:
         return [*map(UserInfo.from_body, (yield from operations.ask("users"))["items"])]
 
@@ -139,7 +144,8 @@ class Users(SyncMethods, BaseUsers):
         return self._run(self._get(name))
 
     def set_roles(self, name: str, roles: Iterable[str]) -> UserInfo:
-        """Give a user these roles, and no others. Raises NotFound, and InvalidArgument for the last admin."""
+        """Give a user these roles, and no others. Schedules of the user stop if he may no longer push to their queues,
+        and go on when he may again. Raises NotFound, and InvalidArgument for the last admin."""
         return self._run(self._change(name, roles=_texts(roles, "roles")))
 
     def set_password(self, name: str, password: str) -> tuple[str, ...]:
@@ -161,10 +167,11 @@ class Users(SyncMethods, BaseUsers):
         """Let a disabled user connect again, also with the keys from before. Raises NotFound."""
         return self._run(self._change(name, disabled=False))
 
-    def remove(self, name: str) -> None:
-        """Remove a user and revoke all keys. Jobs stay, but belong to nobody. Raises NotFound, and InvalidArgument for
+    def remove(self, name: str) -> tuple[str, ...]:
+        """Remove a user and revoke all keys. Jobs stay, but belong to nobody. Returns the names of the schedules that
+        have stopped with him, at most 100; `Schedules.give` lets them go on. Raises NotFound, and InvalidArgument for
         the last admin."""
-        return self._run(operations.command("user_remove", name=name))
+        return self._run(self._without("user_remove", name))
 
     def roles(self) -> list[RoleInfo]:
         """All roles, the built-in ones first."""
@@ -175,9 +182,10 @@ class Users(SyncMethods, BaseUsers):
         InvalidArgument."""
         return self._run(self._set_role(name, grants))
 
-    def remove_role(self, name: str) -> None:
-        """Remove a role. Users who have it lose it. Raises NotFound, InvalidArgument."""
-        return self._run(operations.command("role_remove", name=name))
+    def remove_role(self, name: str) -> tuple[str, ...]:
+        """Remove a role. Users who have it lose it. Returns the names of the schedules that have stopped, at most 100,
+        since their owners may no longer push. Raises NotFound, InvalidArgument."""
+        return self._run(self._without("role_remove", name))
 
     def tokens(self, user: str | None = None) -> list[TokenInfo]:
         """The tokens of a user. None: one's own, or for admins those of all users. Raises NotFound."""

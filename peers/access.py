@@ -6,18 +6,20 @@ right on a queue or topic holds for its dead letters, too.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple, TypeAlias
 
 from .errors import InvalidArgument, shown
 from .kinds import NAME_PATTERN
 
 SEE: Final = "see"  # that it exists, its figures and events: contained in each other right
+READ: Final = "read"  # look at all jobs, messages and rows, and change nothing
 PUSH: Final = "push"  # publish; and status, result, log, cancel, retry and forget of one's own jobs
 PULL: Final = "pull"  # take and settle, peek, read; status and history of all jobs
 MANAGE: Final = "manage"  # create, configure, delete, purge, pause, move; jobs, schedules and groups of others
 ADMIN: Final = "admin"  # everything; it has no pattern
-RIGHTS = (SEE, PUSH, PULL, MANAGE, ADMIN)
+RIGHTS = (SEE, READ, PUSH, PULL, MANAGE, ADMIN)  # what allows least comes first
+FIRST_RIGHTS = (SEE, PUSH, PULL, MANAGE, ADMIN)  # those that all releases know
 ISSUE: Final = "issue"  # in the scope of a token: it may make further tokens. It has no pattern, and no role has it
 EVERYTHING = "*"  # the pattern of all queues and topics
 # The table of `penstock alloc`; others begin with it and a dot. Whoever changes it decides what runs as another
@@ -33,6 +35,11 @@ NODE: Final = "node"  # the key of a node: its owner may do everything anyway. T
 KEY_BYTES = 32
 
 
+def is_protected(name: str) -> bool:
+    """Whether only those may change this table to whom it was granted by name."""
+    return f"{name}.".startswith(f"{ALLOCATORS}.")
+
+
 class Grant(NamedTuple):
     """`pattern`: the name of a queue or topic, `PREFIX.*` or `*`; "" for `admin` and `issue`."""
 
@@ -40,11 +47,11 @@ class Grant(NamedTuple):
     pattern: str = ""
 
     @classmethod
-    def parse(cls, text: str) -> Grant:
-        """Raises InvalidArgument."""
+    def parse(cls, text: str, rights: Sequence[str] = RIGHTS) -> Grant:
+        """`rights`: which ones there are. Raises InvalidArgument."""
         right, colon, pattern = text.partition(":")
-        if right not in (*RIGHTS, ISSUE):
-            raise InvalidArgument(f"{shown(text)} has no right", f"rights are {', '.join(RIGHTS)}: say push:forecast")
+        if right not in (*rights, ISSUE):
+            raise InvalidArgument(f"{shown(text)} has no right", f"rights are {', '.join(rights)}: say push:forecast")
         if right in (ADMIN, ISSUE):
             if colon:
                 raise InvalidArgument(f"{shown(text)} has a pattern", f"it holds everywhere: say just {right}")
@@ -64,13 +71,14 @@ class Grant(NamedTuple):
         if self.right == ADMIN:
             return True
         if self.pattern == EVERYTHING:
-            return self.right == SEE or not f"{name}.".startswith(f"{ALLOCATORS}.")
+            return self.right == SEE or not is_protected(name)
         return any(map(self._matches, _with_origins(name)))
 
     def includes(self, other: Grant) -> bool:
         """Whether this grant allows all that the other one does. What covers the text of a pattern covers all names
         that fit it."""
-        return self.right == ADMIN or (other.right in (self.right, SEE) and self.covers(other.pattern))
+        contained = (PULL, READ, SEE) if self.right == PULL else (self.right, SEE)
+        return self.right == ADMIN or (other.right in contained and self.covers(other.pattern))
 
     def _matches(self, name: str) -> bool:
         if self.pattern.endswith(".*"):

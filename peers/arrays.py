@@ -1,5 +1,9 @@
 """NumPy arrays as bytes: the data of msgpack extension type 78, [dtype, shape, bytes in C order].
 
+What consists of arrays is extension type 79, [name, parts...]: masked arrays, tables of pandas and sparse matrices of
+SciPy. Whoever packs it packs the parts, and refuses what they contain besides. A process that has such an object has
+imported its library, so nothing is imported to pack it.
+
 Shape and dtype are checked against the number of bytes before any memory is reserved: otherwise a few bytes could ask
 for gigabytes, or get whatever the memory held before.
 """
@@ -7,7 +11,9 @@ for gigabytes, or get whatever the memory held before.
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING, Any
+import sys
+from importlib import import_module
+from typing import TYPE_CHECKING, Any, Final
 
 import msgpack
 
@@ -17,7 +23,13 @@ if TYPE_CHECKING:
     import numpy
 
 HEAD_MAX = 1 << 16  # bytes for dtype and shape: enough for a thousand fields
+MORE_DTYPES = "ml_dtypes"  # the module with those of machine learning, such as bfloat16
 BIN_MARKS = {0xC4: 1, 0xC5: 2, 0xC6: 4}  # msgpack's bin formats -> how many bytes of length follow
+
+MASKED, TABLE, SERIES = "masked", "table", "series"
+COMPRESSED: Final = ("csr", "csc", "bsr")
+SPARSE: Final = frozenset(f"{kind}_{what}" for kind in (*COMPRESSED, "coo", "dia") for what in ("matrix", "array"))
+NUMBERS: Final = "biufcmM"  # kinds of dtypes whose columns are plain arrays
 
 
 def pack_array(array: numpy.ndarray[Any, Any]) -> bytes:
@@ -25,6 +37,11 @@ def pack_array(array: numpy.ndarray[Any, Any]) -> bytes:
     subclass of arrays that means more than its numbers, such as a masked array."""
     import numpy  # the caller has imported it already; importing penstock must not
 
+    if isinstance(array, numpy.ma.MaskedArray):
+        raise InvalidArgument(
+            f"a {type(array).__name__} cannot be packed",
+            "x.filled(numpy.nan) marks what is masked; or send x.data and numpy.ma.getmaskarray(x)",
+        )
     if type(array) not in (numpy.ndarray, numpy.memmap, numpy.recarray):
         raise InvalidArgument(f"a {type(array).__name__} cannot be packed", "numpy.asarray(x) is a plain array")
     dtype = _packed_dtype(array.dtype)
@@ -65,8 +82,14 @@ def unpack_array(data: bytes) -> numpy.ndarray[Any, Any]:
 
 def _packed_dtype(dtype: numpy.dtype[Any]) -> Any:
     """The dtype as text; that of a structured array as a list of its fields. Raises InvalidArgument."""
+    import numpy
+
     if dtype.fields is None and not dtype.hasobject:
-        return dtype.str
+        if numpy.dtype(dtype.str) == dtype:
+            return dtype.str
+        more = sys.modules.get(MORE_DTYPES)  # whoever has such an array has imported it
+        if more is not None and getattr(more, dtype.name, None) is dtype.type:
+            return dtype.name
     from numpy.lib.format import dtype_to_descr
 
     try:
@@ -85,7 +108,12 @@ def _dtype_of(packed: Any) -> numpy.dtype[Any]:
     import numpy
 
     if type(packed) is str:
-        dtype = numpy.dtype(packed)
+        try:
+            dtype = numpy.dtype(packed)
+        except TypeError:
+            if not packed.isidentifier():
+                raise
+            dtype = numpy.dtype(getattr(import_module(MORE_DTYPES), packed))
         if dtype.fields is not None or dtype.subdtype is not None:
             raise TypeError(f"the dtype is {dtype}")
     elif type(packed) is list and packed:
@@ -105,3 +133,120 @@ def _fields_of(packed: list[Any]) -> list[tuple[Any, ...]]:
         (name, _fields_of(dtype) if type(dtype) is list else dtype, *map(tuple, shape))
         for name, dtype, *shape in packed
     ]
+
+
+# -- what consists of arrays ------------------------------------------------------------------------------------------
+
+
+def parts_of(value: Any) -> list[Any] | None:
+    """The name of what this is, and its parts. None: it is nothing of these, or has parts that are no plain arrays."""
+    kind = type(value)
+    if (numpy := sys.modules.get("numpy")) is not None and kind is numpy.ma.MaskedArray:
+        mask = None if value.mask is numpy.ma.nomask else value.mask
+        is_usual = value.fill_value == numpy.ma.default_fill_value(value)
+        return [MASKED, value.data, mask, None if is_usual else numpy.asarray(value.fill_value)]
+    if kind.__module__.startswith("scipy.sparse") and kind.__name__ in SPARSE:
+        return [kind.__name__, [*value.shape], *_sparse_parts(value)]
+    pandas = sys.modules.get("pandas")
+    if pandas is None or kind not in (getattr(pandas, "DataFrame", None), getattr(pandas, "Series", None)):
+        return None
+    columns = [value] if kind is pandas.Series else [value.iloc[:, place] for place in range(value.shape[1])]
+    labels = [_labels(value.index), None if kind is pandas.Series else _labels(value.columns)]
+    found = [_items(column) for column in columns]
+    if labels[0] is None or (labels[1] is None and kind is pandas.DataFrame) or any(each is None for each in found):
+        return None
+    return (
+        [SERIES, *labels, found, value.attrs, value.name]
+        if kind is pandas.Series
+        else [TABLE, *labels, found, value.attrs]
+    )
+
+
+def made_of(parts: Any) -> Any:
+    """What `parts_of` has taken apart. Raises what the library raises if the parts do not fit, or if it is missing."""
+    name, *rest = parts
+    if name == MASKED:
+        data, mask, fill = rest
+        masked = import_module("numpy").ma
+        return masked.MaskedArray(data, masked.nomask if mask is None else mask, fill_value=fill)
+    if name in SPARSE:
+        return _sparse_of(name, *rest)
+    if name not in (TABLE, SERIES):
+        raise ValueError(f"{name!r} is unknown")
+    return _pandas_of(name == TABLE, *rest)
+
+
+# -- SciPy -------------------------------------------------------------------------------------------------------------
+
+
+def _sparse_parts(value: Any) -> list[Any]:
+    match value.format:
+        case "coo":
+            return [value.data, [*value.coords]]
+        case "dia":
+            return [value.data, value.offsets]
+        case _:
+            return [value.data, value.indices, value.indptr]
+
+
+def _sparse_of(name: str, shape: list[int], data: Any, *places: Any) -> Any:
+    kind = getattr(import_module("scipy.sparse"), name)
+    if name.startswith("coo"):
+        return kind((data, tuple(places[0])), shape=tuple(shape))
+    made = kind((data, *places), shape=tuple(shape))
+    if name.startswith(COMPRESSED):
+        made.check_format(full_check=True)  # otherwise a wrong index would read or write any memory
+    return made
+
+
+# -- pandas ------------------------------------------------------------------------------------------------------------
+
+
+def _pandas_of(is_table: bool, rows: Any, names: Any, columns: Any, attributes: Any, name: Any = None) -> Any:
+    pandas = import_module("pandas")
+    index = _index_of(pandas, rows)
+    found = [_series_of(pandas, items, index) for items in columns]
+    if is_table:
+        made = pandas.DataFrame(dict(enumerate(found)), index)
+        made.columns = _index_of(pandas, names)
+    else:
+        (made,) = found
+        made.name = name
+    made.attrs = attributes
+    return made
+
+
+def _items(column: Any) -> Any:
+    """An array, or the type and a list of texts or other plain values. None: it has a type that only pandas has."""
+    if type(column.dtype).__module__.startswith("numpy") and column.dtype.kind in NUMBERS:
+        return column.to_numpy()
+    kind = str(column.dtype)
+    return [kind, column.tolist()] if kind in ("object", "str") else None
+
+
+def _series_of(pandas: Any, items: Any, index: Any) -> Any:
+    kind, values = items if type(items) is list else (None, items)
+    if type(values) is not list and getattr(values, "ndim", 0) != 1:  # pandas would repeat it for each row, of billions
+        raise TypeError("a column is no list")
+    if kind is None:
+        return pandas.Series(values, index)
+    # Before pandas 3, texts are objects; there, "str" would make texts of missing values.
+    return pandas.Series(values, index, dtype=object if kind == "object" else pandas.Series([""]).dtype)
+
+
+def _labels(index: Any) -> list[Any] | None:
+    """The labels of rows or columns. None: they have several levels, or a type that only pandas has."""
+    if type(index).__name__ == "RangeIndex":
+        return [index.name, [index.start, index.stop, index.step]]
+    items = None if index.nlevels > 1 else _items(index)
+    return None if items is None else [index.name, items, getattr(index, "freqstr", None)]
+
+
+def _index_of(pandas: Any, labels: list[Any]) -> Any:
+    name, items, *steady = labels
+    if not steady:
+        return pandas.RangeIndex(*items, name=name)
+    made = pandas.Index(_series_of(pandas, items, None), name=name)
+    if steady[0] is not None:
+        made.freq = steady[0]
+    return made

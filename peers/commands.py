@@ -351,6 +351,11 @@ class AddSchedule(NamedTuple):
     keys: tuple[str | None, ...] | None = None
     kinds: JobKinds = ()
 
+    @property
+    def job(self) -> AppendMessages:
+        """What the schedule does at each due time."""
+        return AppendMessages(self.queue, 1, self.size, self.plain, self.properties, self.keys, self.kinds)
+
 
 class RemoveSchedule(NamedTuple):
     name: str
@@ -377,6 +382,13 @@ class FireSchedule(NamedTuple):
 
 class RunSchedule(NamedTuple):
     name: str
+
+
+class GiveSchedule(NamedTuple):
+    """From now on the schedule belongs to this user, with the jobs that it creates."""
+
+    name: str
+    user: str
 
 
 class SetClock(NamedTuple):
@@ -638,6 +650,7 @@ KINDS: dict[int, type[Any]] = {
     49: Call,
     50: ForgetJobs,
     51: SetClock,
+    52: GiveSchedule,
     55: SeekGroup,
     56: RetryGroup,
     62: EndLeases,

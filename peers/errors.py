@@ -11,9 +11,12 @@ from typing import Any, Final
 
 class PenstockError(Exception):
     """The base of all errors of Penstock. `code` is its name in the protocol, `retryable` says whether trying again can
-    help, and `hint` says what would be right (it may be empty)."""
+    help, and `hint` says what would be right (it may be empty). If a call sends several messages or jobs and is refused
+    on the way, `stored` is how many were stored before, and `stored_ids` has their ids, such as "work/0-4999"."""
 
     retryable: bool = False
+    stored: int = 0
+    stored_ids: str = ""
 
     def __init__(self, message: str, hint: str = "") -> None:
         super().__init__(message)
@@ -62,7 +65,7 @@ class QueueFull(PenstockError):
 
 
 class LimitReached(PenstockError):
-    """A limit of the daemon is reached: the message names it. `retryable`: waiting can help."""
+    """A limit of the daemon or of this machine is reached: the message names it. `retryable`: waiting can help."""
 
     def __init__(self, message: str, hint: str = "", retryable: bool = False) -> None:
         super().__init__(message, hint)
@@ -84,14 +87,17 @@ class LeaseLost(PenstockError):
 
 class NotPrimary(PenstockError):
     """This node is a replica. `endpoint` is that of the primary, if it is known; `key`: its public key, if there are
-    users."""
+    users; `machine`: where this node runs, if it says so (see peers/transport/machine.py)."""
 
     retryable = True
 
-    def __init__(self, message: str, hint: str = "", endpoint: str | None = None, key: str = "") -> None:
+    def __init__(
+        self, message: str, hint: str = "", endpoint: str | None = None, key: str = "", machine: str = ""
+    ) -> None:
         super().__init__(message, hint)
         self.endpoint = endpoint
         self.key = key
+        self.machine = machine
 
 
 class NoQuorum(PenstockError):
@@ -125,7 +131,7 @@ class Timeout(PenstockError):
 
 
 class ProtocolError(PenstockError):
-    """The other side does not follow docs/protocol.md."""
+    """The other side does not follow the protocol of Penstock."""
 
 
 class InternalError(PenstockError):
@@ -231,6 +237,8 @@ def to_body(error: PenstockError) -> dict[str, Any]:
         body["endpoint"] = error.endpoint
         if error.key:
             body["key"] = error.key
+        if error.machine:
+            body["machine"] = error.machine
     if isinstance(error, AlreadyExists) and error.job is not None:
         body["job"] = error.job
     if isinstance(error, LeaseLost) and error.ranges:
@@ -247,7 +255,7 @@ def from_body(code: str, body: Mapping[str, Any]) -> PenstockError:
     if kind is None:
         return ProtocolError(f"the daemon answered with an unknown code {code!r}: {message}", hint)
     if kind is NotPrimary:
-        return NotPrimary(message, hint, body.get("endpoint"), str(body.get("key", "")))
+        return NotPrimary(message, hint, body.get("endpoint"), str(body.get("key", "")), str(body.get("machine", "")))
     if kind is AlreadyExists:
         return AlreadyExists(message, hint, body.get("job"))
     if kind is LeaseLost:

@@ -52,6 +52,9 @@ ERROR = "penstock-error"  # the last error that a consumer reported
 JOB = "penstock-job"
 STATUS = "penstock-status"
 
+# set by the daemon on the results of jobs
+ARGUMENTS = "penstock-arguments"  # the body of the job, if it is short: its message is gone
+
 LOST = "penstock-lost"  # on an empty message: why its data was given up
 
 # What the daemon of another cluster may have set on a message that is restored. Other code relies on these kinds.

@@ -15,7 +15,7 @@ from functools import lru_cache
 from math import ceil
 from typing import Any, Final, NamedTuple
 
-from .kinds import Bytes, Integer, Nullable, Row
+from .kinds import Integer, Memory, Nullable, Row
 from .limits import INTEGER_MAX
 
 MINUTE_MS: Final = 60_000
@@ -44,7 +44,7 @@ class Needs(NamedTuple):
 
 NOTHING: Final = Needs()
 NEEDS: Final = Row(
-    ranks=Integer(0, 1_000_000), cores=Integer(0, 1_000_000), gpus=Integer(0, 10_000), memory_bytes=Bytes(0)
+    ranks=Integer(0, 1_000_000), cores=Integer(0, 1_000_000), gpus=Integer(0, 10_000), memory_bytes=Memory(0)
 )
 # The options of jobs that say it, as users name them, in the order of `Needs`.
 NEED_OPTIONS: Final = dict(zip(("ranks", "cores", "gpus", "memory"), NEEDS.places.values(), strict=True))
@@ -122,6 +122,14 @@ def rounded_ms(limit_ms: int) -> int:
     """The time limit of a job as kinds have it: at least as long."""
     step_ms = _step_ms(limit_ms)
     return -(-limit_ms // step_ms) * step_ms
+
+
+def with_round_memory(text: str | None, steps: int) -> str | None:
+    """The kind with this text, with its memory rounded up to one of so many steps between two powers of 2."""
+    kind = kind_of(text)
+    size = kind.needs.memory_bytes
+    step = max(1, (1 << max(0, size.bit_length() - 1)) // steps)
+    return kind._replace(needs=kind.needs._replace(memory_bytes=-(-size // step) * step)).text
 
 
 def rounded_down(room: Room) -> Room:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from enum import StrEnum
+from typing import Any, Final
 
 
 class JobStatus(StrEnum):
@@ -30,3 +31,18 @@ SEARCHED: Mapping[str, frozenset[str]] = {  # what a search may ask for, and whi
     "unfinished": UNFINISHED,
     "ended": frozenset([*ENDED, RETRIED]),
 }
+
+
+REPORT_MS: Final = 500  # pools say that a job has begun when it has run for a moment: this much later at most
+
+
+def began_ms(leased_ms: float, started_ms: float) -> float:
+    """When the work on a job began, as far as anybody knows. `leased_ms`: when its consumer got it; `started_ms`: when
+    that has reported that it has begun; 0: never, as for short jobs."""
+    return started_ms if started_ms - leased_ms > REPORT_MS else leased_ms
+
+
+def status_in(answer: Mapping[str, Any]) -> str:
+    """The status of a job in an answer of a node. One that was acked is done, without an outcome. Clients up to 0.2.0
+    would wait for that outcome, so the answer says "expired" to them."""
+    return JobStatus.DONE if answer.get("acked") else str(answer["status"])

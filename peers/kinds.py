@@ -21,7 +21,7 @@ from .limits import (
     RATE_PERIOD_MAX_MS,
     ROW_KEY_BYTES,
 )
-from .units import duration_ms, duration_text, moment_ms, rate_of, size_bytes
+from .units import MOMENT_SECONDS, duration_ms, duration_text, moment_ms, plain, rate_of, refusal, size_bytes
 
 NAME_PATTERN = re.compile(r"[A-Za-z0-9._][A-Za-z0-9._-]{0,199}(?:\.dead){0,4}")  # dead letters of the longest name, too
 
@@ -32,10 +32,12 @@ def _is_name(text: str) -> bool:
 
 
 class Kind:
-    """The base of all kinds. `words`: what is right, after the word "give". `metavar`: what --help calls a value."""
+    """The base of all kinds. `words`: what is right, after the word "give". `metavar`: what --help calls a value.
+    `example`: of a text that users may give, if it is not obvious."""
 
     words: str
     metavar = "VALUE"
+    example = ""
 
     def fits(self, value: Any) -> bool:
         """Whether this value, as it travels, is right."""
@@ -83,6 +85,7 @@ class Bytes(Integer):
     """A size. Users may also give a text such as "64MiB"."""
 
     metavar = "SIZE"
+    example = "64MiB"
 
     def __init__(self, low: int, high: int = INTEGER_MAX) -> None:
         super().__init__(low, high)
@@ -92,10 +95,21 @@ class Bytes(Integer):
         return super().pack(size_bytes(given, name), name)
 
 
+class Memory(Bytes):
+    """Memory of processes. A batch manager takes a plain number for MB, so a small one in a text is refused."""
+
+    def pack(self, given: Any, name: str) -> Any:
+        size = super().pack(given, name)
+        if isinstance(given, str) and 0 < size < 2**20 and plain(given).isdecimal():
+            raise refusal(given, name, "size", "a plain number is in bytes", f"for MiB, write {size}M")
+        return size
+
+
 class Milliseconds(Integer):
     """A duration. Users give seconds, a text such as "10s", or a timedelta; its name for them has no `_ms`."""
 
     metavar = "DURATION"
+    example = "10m"
 
     def pack(self, given: Any, name: str) -> int:
         value = duration_ms(given, name)
@@ -113,6 +127,10 @@ class Moment(Integer):
     def __init__(self) -> None:
         super().__init__(0, MOMENT_MAX_MS)
 
+    def is_meant(self, value: int) -> bool:
+        """Whether somebody who wrote this number meant milliseconds since 1970, and not seconds or a date."""
+        return value == 0 or value >= MOMENT_SECONDS.start * 1000
+
     def pack(self, given: Any, name: str) -> int:
         return moment_ms(given, name)
 
@@ -128,6 +146,7 @@ class Rate(Kind):
     """(messages, period_ms). Users give a text such as "100/s"."""
 
     metavar = "RATE"
+    example = "100/s"
     words = f"[1 to {RATE_MAX} messages, in 1 to {RATE_PERIOD_MAX_MS} ms]"
 
     def fits(self, value: Any) -> bool:

@@ -14,7 +14,8 @@ How to add an operation that changes something:
 An operation that only reads has no command: its function is in `broker/requests/reads.py` or `job_reads.py`.
 
 The check of arguments, whether a request is counted or gets into the audit log, and wrong requests for the tests are
-derived. Describe the operation in docs/protocol.md, too: a test compares its tables with this one.
+derived. `Effect` says what else a node has to know of a change. Describe the operation in docs/protocol.md, too: a test
+compares its tables with this one.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from typing import Any, NamedTuple
 
 from . import commands as cmd
 from . import limits
-from .access import ADMINS, ANYONE, HOLDER, KINDS_OF_KEYS, MANAGE, OVERSEER, PULL, PUSH, SEE, Rule, may
+from .access import ADMINS, ANYONE, HOLDER, KINDS_OF_KEYS, MANAGE, OVERSEER, PULL, PUSH, READ, SEE, Rule, may
 from .errors import InvalidArgument, shown
 from .headers import SET_BY_CLIENTS, TASK
 from .job_needs import ROOM
@@ -39,6 +40,7 @@ from .kinds import (
     Integer,
     Kind,
     ListOf,
+    Moment,
     Name,
     Nullable,
     OneOf,
@@ -74,26 +76,45 @@ class NamedQueue(NamedTuple):
     own: str = ""
 
 
+class Effect(NamedTuple):
+    """What a node has to know of an operation that changes something, beside its command.
+
+    settles: it ends messages or leases, and so makes room on the disk. It is not refused while the storage is full,
+    unless one of the arguments named here has something to store. None: it makes no room. sweeps: it may end any number
+    of messages. access: it may end sessions of others, or take rights away."""
+
+    settles: tuple[str, ...] | None = None
+    sweeps: bool = False
+    access: bool = False
+
+
+CHANGES, SETTLES, SWEEPS, ACCESS = Effect(), Effect(settles=()), Effect(sweeps=True), Effect(access=True)
+
+
 class Operation:
-    """One row of the table. `args`: the kinds of the arguments, by name."""
+    """One row of the table. `args`: the kinds of the arguments, by name. `effect` None: it changes nothing."""
 
     def __init__(
         self,
         rule: Rule,
         command: Callable[..., cmd.Command] | None,
-        counted: bool,
+        effect: Effect | None,
         payload: bool,
         args: dict[str, Kind | Optional],
     ) -> None:
         self.rule = rule
         self.command = command  # None: more than the arguments is needed to make it, or the operation only reads
-        self.counted = counted
+        self.counted = effect is not None
+        self.effect = effect or Effect()
         self.payload = payload
+        self.always_stores = payload and self.effect.settles is None
         self.kinds = {name: arg.kind if isinstance(arg, Optional) else arg for name, arg in args.items()}
         self.required = [name for name, arg in args.items() if not isinstance(arg, Optional)]
         self.defaults = {
             name: arg.default for name, arg in args.items() if isinstance(arg, Optional) and arg.default is not None
         }
+        # The argument that says on how many messages it works; "": none does.
+        self.bulk = next((name for name in ("limit", "count") if command is not None and name in self.kinds), "")
         # (argument, place in each of its rows, or ITSELF or EACH; the rights that are needed there)
         self._queues = [
             (name, place, frozenset([right]) if right else rule.rights, "" if right else rule.own)
@@ -118,6 +139,13 @@ class Operation:
             if name not in checked:
                 raise InvalidArgument(f"{name} is missing", f"give {self.kinds[name].words}")
         return checked
+
+    def stores(self, args: Mapping[str, Any], has_payload: bool) -> bool:
+        """Does a request with these checked arguments store more than the results of jobs? `has_payload`: its command
+        has one, or its answer is to be kept."""
+        if self.effect.settles is None:
+            return self.always_stores or has_payload
+        return any(args.get(name) for name in self.effect.settles)
 
     def queues(self, args: Mapping[str, Any]) -> Iterator[NamedQueue]:
         """The queues and topics that checked arguments name."""
@@ -152,13 +180,17 @@ OF_OPTIONS = {name: right for name, option in OPTIONS.items() for _, right in _q
 
 
 def _uncounted(rule: Rule, **args: Kind | Optional) -> Operation:
-    return Operation(rule, None, False, False, args)
+    return Operation(rule, None, None, False, args)
 
 
 def _counted(
-    rule: Rule, command: Callable[..., cmd.Command] | None = None, payload: bool = False, **args: Kind | Optional
+    rule: Rule,
+    command: Callable[..., cmd.Command] | None = None,
+    effect: Effect = CHANGES,
+    payload: bool = False,
+    **args: Kind | Optional,
 ) -> Operation:
-    return Operation(rule, command, True, payload, args)
+    return Operation(rule, command, effect, payload, args)
 
 
 def _limit(high: int, default: int = 1_000) -> Optional:
@@ -178,11 +210,16 @@ WAIT_MS = Optional(Integer(0, limits.WAIT_MAX_MS), 0)
 BYTES = _limit(2**40, 4 << 20)
 AFTER_NAME = Optional(Name(empty=True), "")
 LIMIT = _limit(limits.ITEMS_MAX)
-MOMENT = Integer(0, limits.MOMENT_MAX_MS)  # ms since 1970
+MOMENT = Moment()
 NODE = Integer(1, limits.NODE_MAX)
 REASON = Optional(Text(limits.REASON_MAX), "")
 WANTED = ListOf(Nullable(SET_BY_CLIENTS[TASK]), limits.WANTED_MAX)  # tasks; nil: jobs that name none
 SOURCES = ListOf(Row(queue=NAME, group=Name(empty=True), tasks=Nullable(WANTED)), limits.SOURCES_MAX)
+FILTER: dict[str, Any] = {  # which jobs are wanted
+    "queue": NAME, "status": Optional(OneOf(*SEARCHED)), "task": Optional(Text()), "submitter": Optional(Text(), ""),
+    "since_ms": Optional(MOMENT), "until_ms": Optional(MOMENT), "text": Optional(Text(), ""),
+    "after": Optional(Integer(-1, limits.OFFSET_MAX), -1),
+}  # fmt: skip
 MESSAGE: dict[str, Any] = {property.name: Optional(property.kind) for property in PROPERTIES.values()}
 KEY, PREFIX = RowKey(), Optional(RowKey(empty=True), "")
 VERSION = Integer(-1, limits.OFFSET_MAX)  # 0: there is no such row; -1: there is one
@@ -216,8 +253,9 @@ FAILURE = Row(
 )
 
 GROUP_OWNER = may(MANAGE, own=PULL)
-JOB_READER, JOB_OWNER = may(PULL, MANAGE, own=PUSH), may(MANAGE, own=PUSH)  # of all jobs; of one's own
-SUBMITTER = may(PUSH, PULL, MANAGE)  # who may only push gets an answer about own jobs
+JOB_READER, JOB_OWNER = may(READ, PULL, MANAGE, own=PUSH), may(MANAGE, own=PUSH)  # of all jobs; of one's own
+READER = may(READ, PULL)
+SUBMITTER = may(READ, PUSH, PULL, MANAGE)  # who may only push gets an answer about own jobs
 
 OPERATIONS = {
     # sessions
@@ -234,66 +272,72 @@ OPERATIONS = {
         may(MANAGE), name=NAME, kind=OneOf(QUEUE, TOPIC, TABLE), options=Optional(MAP), lease=Optional(LEASE)
     ),
     "configure": _counted(may(MANAGE), name=NAME, options=Optional(MAP)),
-    "delete": _counted(may(MANAGE), cmd.Delete, name=NAME),
-    "purge": _counted(may(MANAGE), cmd.Purge, name=NAME),
+    "delete": _counted(may(MANAGE), cmd.Delete, SWEEPS, name=NAME),
+    "purge": _counted(may(MANAGE), cmd.Purge, SWEEPS, name=NAME),
     "pause": _counted(may(MANAGE), partial(cmd.Pause, paused=True), name=NAME),
     "resume": _counted(may(MANAGE), partial(cmd.Pause, paused=False), name=NAME),
     "group_create": _counted(may(PULL), topic=NAME, group=OTHER_NAME, start=START, at=AT),
     "group_seek": _counted(GROUP_OWNER, topic=NAME, group=OTHER_NAME, start=START, at=AT),
     "group_retry": _counted(GROUP_OWNER, cmd.RetryGroup, topic=NAME, group=OTHER_NAME, limit=_limit(limits.RETRY_MAX)),
     "group_delete": _counted(GROUP_OWNER, cmd.DeleteGroup, topic=NAME, group=OTHER_NAME),
-    "trim": _counted(may(MANAGE), cmd.TrimTopic, topic=NAME, before=POSITION),
+    "trim": _counted(may(MANAGE), cmd.TrimTopic, SWEEPS, topic=NAME, before=POSITION),
     "list": _uncounted(ANYONE, kind=Optional(OneOf(QUEUE, TOPIC, TABLE)), limit=LIMIT, after=AFTER_NAME),
     "overview": _uncounted(ANYONE, after=Optional(Text(100), ""), until=Optional(POSITION, 0), limit=LIMIT),
     "describe": _uncounted(may(SEE), name=NAME, group=Optional(Name(empty=True))),
     "peek": _uncounted(
-        may(PULL),
+        READER,
         name=NAME, group=GROUP, limit=_limit(limits.ITEMS_MAX, 10), skip=Optional(Integer(0, limits.ITEMS_MAX), 0)
     ),
     "read": _uncounted(
-        may(PULL), topic=NAME, start=START, at=AT, offset=Optional(POSITION), messages=_limit(limits.READ_MAX),
+        READER, topic=NAME, start=START, at=AT, offset=Optional(POSITION), messages=_limit(limits.READ_MAX),
         bytes=BYTES, wait_ms=WAIT_MS,
     ),
     "status": _uncounted(OVERSEER),
     # messages
-    "append": _counted(may(PUSH), queue=NAME, count=COUNT, **MESSAGE, jobs=Optional(FLAG), payload=True),
+    "append": _counted(
+        may(PUSH), queue=NAME, count=COUNT, **MESSAGE, jobs=Optional(FLAG), join=Optional(FLAG), payload=True
+    ),
     "pull": _uncounted(
         may(PULL), queue=Optional(NAME), group=GROUP, tasks=Optional(WANTED), queues=Optional(SOURCES),
         messages=Integer(1, 10**9), bytes=BYTES, lease_ms=_limit(limits.DELAY_MAX_MS, 30_000), wait_ms=WAIT_MS,
         shared=Optional(FLAG, False), room=Optional(ROOM),
     ),
-    "ack": _counted(HOLDER, cmd.Ack, lease=LEASE, ranges=Ranges()),
+    "ack": _counted(HOLDER, cmd.Ack, SETTLES, lease=LEASE, ranges=Ranges()),
     "nack": _counted(
-        HOLDER, lease=LEASE, ranges=Ranges(), delay_ms=Optional(Integer(0, limits.DELAY_MAX_MS)), error=Optional(BIN),
+        HOLDER, effect=SETTLES,
+        lease=LEASE, ranges=Ranges(), delay_ms=Optional(Integer(0, limits.DELAY_MAX_MS)), error=Optional(BIN),
         reason=REASON,
     ),
-    "reject": _counted(HOLDER, lease=LEASE, ranges=Ranges(), reason=REASON, error=Optional(BIN), error_text=REASON),
+    "reject": _counted(
+        HOLDER, effect=SETTLES,
+        lease=LEASE, ranges=Ranges(), reason=REASON, error=Optional(BIN), error_text=REASON,
+    ),
     "release": _counted(
-        HOLDER, cmd.Release,
+        HOLDER, cmd.Release, SETTLES,
         lease=LEASE, ranges=Optional(Ranges()), delay_ms=Optional(Integer(0, limits.DELAY_MAX_MS)),
         interrupted=Optional(Text(limits.REASON_MAX)),
     ),
     "extend": _counted(
-        HOLDER,
+        HOLDER, effect=SETTLES,
         leases=ListOf(LEASE, limits.LEASES_MAX), lease_ms=Integer(1, limits.DELAY_MAX_MS), ranges=Optional(Ranges()),
     ),
     "complete": _counted(
-        HOLDER, lease=LEASE, ranges=Ranges(), payload=True,
+        HOLDER, effect=Effect(settles=("outputs",)), lease=LEASE, ranges=Ranges(), payload=True,
         outputs=Optional(ListOf(Row(queue=QueueName(PUSH), count=COUNT), limits.OUTPUTS_MAX, 0)),
     ),
     # tables
-    "rows_get": _uncounted(ANYONE, rows=ListOf(Row(table=TABLE_TO_READ, key=KEY), limits.ROWS_MAX)),
+    "rows_get": _uncounted(READER, rows=ListOf(Row(table=NAME, key=KEY), limits.ROWS_MAX)),
     "rows_scan": _uncounted(
-        may(PULL),
+        READER,
         table=NAME, prefix=PREFIX, after=PREFIX, reverse=Optional(FLAG, False), limit=_limit(limits.ROWS_MAX),
         keys_only=Optional(FLAG, False),
     ),
     "rows_changes": _uncounted(
-        may(PULL), table=NAME, after=POSITION, prefix=PREFIX, key=Optional(KEY), limit=_limit(limits.ROWS_MAX),
+        READER, table=NAME, after=POSITION, prefix=PREFIX, key=Optional(KEY), limit=_limit(limits.ROWS_MAX),
         wait_ms=WAIT_MS,
     ),
     "transact": _counted(
-        ANYONE,
+        ANYONE, effect=Effect(settles=("put", "add", "send")),
         expect=_changes(table=TABLE_TO_READ, key=KEY, version=VERSION),
         put=_changes(
             table=TABLE_TO_CHANGE, key=KEY, version=Nullable(VERSION), ttl_ms=Nullable(Integer(1, limits.DELAY_MAX_MS)),
@@ -312,18 +356,26 @@ OPERATIONS = {
     "job_status": _uncounted(
         JOB_READER, queue=NAME, offsets=ListOf(Integer(-1, limits.OFFSET_MAX), limits.STATUSES_MAX, 0)
     ),
+    "job_ranges": _uncounted(JOB_READER, queue=NAME, offset=POSITION, count=Integer(1, limits.OFFSET_MAX)),
     "job_find": _uncounted(SUBMITTER, queue=NAME, ids=ListOf(PROPERTIES["id"].of_one, limits.STATUSES_MAX)),
     "job_result": _uncounted(JOB_READER, queue=NAME, offset=POSITION, wait_ms=WAIT_MS),
     "jobs": _uncounted(
-        SUBMITTER,
-        queue=NAME, status=Optional(OneOf(*SEARCHED)), task=Optional(Text()), submitter=Optional(Text(), ""),
-        since_ms=Optional(MOMENT), until_ms=Optional(MOMENT), text=Optional(Text(), ""),
-        order=Optional(OneOf(OLDEST, NEWEST), OLDEST), limit=_limit(limits.ITEMS_MAX, 100),
-        after=Optional(Integer(-1, limits.OFFSET_MAX), -1), bodies=Optional(FLAG, False),
+        SUBMITTER, **FILTER, order=Optional(OneOf(OLDEST, NEWEST), OLDEST), limit=_limit(limits.ITEMS_MAX, 100),
+        bodies=Optional(FLAG, False),
     ),
+    "job_matches": _uncounted(SUBMITTER, **FILTER),
     "job_counts": _uncounted(may(SEE), queue=NAME),
+    "job_courses": _uncounted(
+        JOB_READER, queue=NAME, offset=POSITION, count=COUNT, times=Optional(FLAG, False)
+    ),
+    "job_parts": _uncounted(JOB_READER, queue=NAME, offset=POSITION, count=COUNT, blocks=_limit(2**32, 1)),
+    "job_errors": _uncounted(SUBMITTER, queue=NAME, after=Optional(POSITION, 0)),
     "demand": _uncounted(may(SEE), queues=ListOf(NAME, limits.DEMAND_MAX)),
-    "outcomes": _uncounted(SUBMITTER, queue=NAME, after=POSITION, limit=_limit(10**6), bytes=BYTES, wait_ms=WAIT_MS),
+    "outcomes": _uncounted(
+        SUBMITTER,
+        queue=NAME, after=POSITION, limit=_limit(10**6), bytes=BYTES, wait_ms=WAIT_MS, jobs=Optional(Ranges()),
+        bodies=Optional(FLAG, True),
+    ),
     "job_info": _uncounted(JOB_READER, queue=NAME, offset=POSITION),
     "job_explain": _uncounted(JOB_READER, queue=NAME, offset=POSITION),
     "job_progress": _counted(
@@ -334,7 +386,7 @@ OPERATIONS = {
     "job_save": _counted(
         may(PULL), queue=NAME, offset=POSITION, lease=LEASE, name=Optional(SAVED_NAME, ""), payload=True
     ),
-    "job_saved": _uncounted(may(PULL), queue=NAME, offset=POSITION, name=Optional(SAVED_NAME, "")),
+    "job_saved": _uncounted(READER, queue=NAME, offset=POSITION, name=Optional(SAVED_NAME, "")),
     "job_cancel": _counted(JOB_OWNER, cmd.Cancel, queue=NAME, offset=POSITION, count=_limit(limits.CANCEL_MAX, 1)),
     "job_retry": _counted(
         JOB_OWNER, cmd.Retry,
@@ -397,7 +449,7 @@ OPERATIONS = {
     "pools": _uncounted(ANYONE, limit=LIMIT, after=Optional(SESSION, 0)),
     # clients
     "clients": _uncounted(ADMINS, limit=LIMIT, after=Optional(SESSION, 0)),
-    "client_kick": _counted(ADMINS, session=SESSION),
+    "client_kick": _counted(ADMINS, effect=ACCESS, session=SESSION),
     # the cluster
     "cluster": _uncounted(OVERSEER),
     "cluster_add": _counted(
@@ -425,19 +477,20 @@ OPERATIONS = {
     "schedule_pause": _counted(JOB_OWNER, partial(cmd.PauseSchedule, paused=True, reason=""), name=OTHER_NAME),
     "schedule_resume": _counted(JOB_OWNER, partial(cmd.PauseSchedule, paused=False, reason=""), name=OTHER_NAME),
     "schedule_run": _counted(JOB_OWNER, cmd.RunSchedule, name=OTHER_NAME),
+    "schedule_give": _counted(ADMINS, name=OTHER_NAME, user=OTHER_NAME),
     "schedules": _uncounted(ANYONE, limit=LIMIT, after=AFTER_NAME),
     "schedule": _uncounted(JOB_READER, name=OTHER_NAME),
     # users
     "whoami": _uncounted(ANYONE),
     "users": _uncounted(ADMINS),
     "user_set": _counted(
-        ADMINS, cmd.SetUser, name=OTHER_NAME, roles=Optional(ListOf(OTHER_NAME, limits.ROLES_MAX, 0)),
+        ADMINS, cmd.SetUser, ACCESS, name=OTHER_NAME, roles=Optional(ListOf(OTHER_NAME, limits.ROLES_MAX, 0)),
         disabled=Optional(FLAG), create=Optional(FLAG, False),
     ),
-    "user_remove": _counted(ADMINS, cmd.RemoveUser, name=OTHER_NAME),
+    "user_remove": _counted(ADMINS, cmd.RemoveUser, ACCESS, name=OTHER_NAME),
     "roles": _uncounted(ADMINS),
-    "role_set": _counted(ADMINS, cmd.SetRole, name=OTHER_NAME, grants=ListOf(GRANT, limits.GRANTS_MAX, 0)),
-    "role_remove": _counted(ADMINS, cmd.RemoveRole, name=OTHER_NAME),
+    "role_set": _counted(ADMINS, cmd.SetRole, ACCESS, name=OTHER_NAME, grants=ListOf(GRANT, limits.GRANTS_MAX, 0)),
+    "role_remove": _counted(ADMINS, cmd.RemoveRole, ACCESS, name=OTHER_NAME),
     "audit": _uncounted(
         ADMINS,
         first=Optional(POSITION, 0), limit=LIMIT, since_ms=Optional(MOMENT),
@@ -445,15 +498,15 @@ OPERATIONS = {
     ),
     "keys": _uncounted(ANYONE, user=Optional(OTHER_NAME)),
     "key_add": _counted(
-        ANYONE, cmd.AddKey, public=BIN, kind=OneOf(*KINDS_OF_KEYS), user=Optional(OTHER_NAME),
+        ANYONE, cmd.AddKey, ACCESS, public=BIN, kind=OneOf(*KINDS_OF_KEYS), user=Optional(OTHER_NAME),
         name=Optional(Text(100), ""), scope=Optional(ListOf(GRANT, limits.SCOPE_MAX)),
         expires_ms=Optional(MOMENT),
     ),
     "key_remove": _counted(
-        ANYONE, cmd.RemoveKey, public=Optional(BIN), user=Optional(OTHER_NAME), name=Optional(Text(100, 1)),
+        ANYONE, cmd.RemoveKey, ACCESS, public=Optional(BIN), user=Optional(OTHER_NAME), name=Optional(Text(100, 1)),
         logins=Optional(FLAG, False),
     ),
-    "passwords_allow": _counted(ADMINS, cmd.AllowPasswords, allowed=FLAG),
+    "passwords_allow": _counted(ADMINS, cmd.AllowPasswords, ACCESS, allowed=FLAG),
 }  # fmt: skip
 ONCE = Text(limits.ONCE_MAX, 1)
 

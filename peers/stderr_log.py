@@ -1,12 +1,22 @@
-"""The log lines of daemons and pools: they go to stderr, each with the time."""
+"""The log lines of daemons and pools: they go to stderr, each with the time.
+
+stderr may be a pipe or a terminal that nobody reads just now, as after Ctrl-S. Whoever writes to it then stands still,
+so a thread does it.
+"""
 
 from __future__ import annotations
 
 import logging
 import sys
 import time
+from queue import Full, Queue
+from threading import Thread
+from typing import TextIO
 
 from .errors import visible
+
+LINES_MAX = 10_000  # that wait for a reader; more are left out
+END_S = 1.0  # for the last lines, when the process ends
 
 
 class _Formatter(logging.Formatter):
@@ -16,13 +26,51 @@ class _Formatter(logging.Formatter):
         return visible(super().formatMessage(record)).replace("\n", "\n    ")
 
 
+class BackgroundHandler(logging.Handler):
+    """Gives the lines to a thread that writes them, and never waits for it."""
+
+    def __init__(self, stream: TextIO) -> None:
+        super().__init__()
+        self._stream = stream
+        self._lines: Queue[str] = Queue(LINES_MAX)
+        self._left_out = 0
+        Thread(target=self._write, name="penstock log", daemon=True).start()
+
+    def emit(self, record: logging.LogRecord) -> None:
+        line = self.format(record)
+        if self._left_out:
+            line += f"\n    {self._left_out} lines were left out before this one: nobody read them"
+        try:
+            self._lines.put_nowait(line)
+            self._left_out = 0
+        except Full:
+            self._left_out += 1
+
+    def flush(self) -> None:
+        """Wait until everything is written, but not for ever. Python calls this at the end of the process."""
+        end_s = time.monotonic() + END_S
+        while self._lines.unfinished_tasks and time.monotonic() < end_s:
+            time.sleep(0.001)
+
+    def _write(self) -> None:
+        while True:
+            line = self._lines.get()
+            try:
+                self._stream.write(line + "\n")
+                self._stream.flush()
+            except (OSError, ValueError):  # it was closed, and there is no other place to say so
+                pass
+            finally:
+                self._lines.task_done()
+
+
 def log_to_stderr(level: str, who: str = "") -> None:
     """Write log lines of `level` and above to stderr. `who`: the name of the process in each line."""
     said_by = f"{who}: ".replace("%", "%%") if who else ""
     line = f"%(asctime)s.%(msecs)03dZ %(levelname)s {said_by}%(message)s"
     formatter = _Formatter(line, "%Y-%m-%dT%H:%M:%S")
     formatter.converter = time.gmtime
-    handler = logging.StreamHandler(sys.stderr)
+    handler = BackgroundHandler(sys.stderr)
     handler.setFormatter(formatter)
     logger = logging.getLogger("penstock")
     logger.addHandler(handler)

@@ -2,8 +2,8 @@
 
 msgpack itself has None, bool, int, float, str, bytes, list and dict. `_PLAIN` adds Python's other values: the data of
 such an extension is one msgpack value again, so programs in other languages can read it. NumPy arrays are extension 78,
-see `arrays.py`. Everything else is refused, with a hint how to convert it: a value that comes back as something else
-would be a wrong result that nobody notices.
+and what consists of them is extension 79, see `arrays.py`. Everything else is refused, with a hint how to convert it: a
+value that comes back as something else would be a wrong result that nobody notices.
 """
 
 from __future__ import annotations
@@ -17,10 +17,11 @@ from typing import Any, NamedTuple
 
 import msgpack
 
-from .arrays import pack_array, unpack_array
+from .arrays import made_of, pack_array, parts_of, unpack_array
 from .errors import InvalidArgument, ProtocolError, shown
 
 ARRAY = 78  # "N"
+MADE_OF_ARRAYS = 79  # "O"
 TUPLES = "PENSTOCK_TUPLES"  # a variable of the environment
 NESTED_MAX = 32  # tuples and sets within each other. Each level takes 40 KiB of the stack, which must not overflow
 
@@ -49,13 +50,23 @@ def _integer_bytes(value: int) -> bytes:
     return value.to_bytes(value.bit_length() // 8 + 1, "big", signed=True)
 
 
+def _datetime_text(value: datetime) -> Any:
+    """Without a time zone, an hour that comes twice, when clocks are set back, is the second one if `fold` says so."""
+    return [value.isoformat(), 1] if value.fold and value.tzinfo is None else value.isoformat()
+
+
+def _datetime_of(plain: Any) -> datetime:
+    text, fold = plain if isinstance(plain, list) else (plain, 0)
+    return datetime.fromisoformat(text).replace(fold=fold)
+
+
 _PLAIN = (
     _Plain(73, int, _integer_bytes, partial(int.from_bytes, byteorder="big", signed=True)),  # "I": beyond 64 bits
     _Plain(84, tuple, list, _listed(tuple)),  # "T"
     _Plain(83, set, list, _listed(set)),  # "S"
     _Plain(70, frozenset, list, _listed(frozenset)),  # "F"
     _Plain(67, complex, lambda value: [value.real, value.imag], lambda parts: complex(*parts)),  # "C"
-    _Plain(68, datetime, datetime.isoformat, datetime.fromisoformat),  # "D"
+    _Plain(68, datetime, _datetime_text, _datetime_of),  # "D"
     _Plain(100, date, date.isoformat, date.fromisoformat),  # "d"
     _Plain(116, time, time.isoformat, time.fromisoformat),  # "t"
     _Plain(
@@ -81,6 +92,7 @@ _HINTS = {
     "to_dict": 'a table travels as x.to_dict("list") (pandas) or x.to_dict(as_series=False) (polars)',
     "__dataclass_fields__": "dataclasses.asdict(x) is a map",
     "__fspath__": "str(x) is its path",
+    "tocsr": "x.tocsr() can be sent",
     "astype": "x.item() is a plain value, numpy.asarray(x) an array",
     "as_integer_ratio": "float(x) is a number, str(x) keeps all digits",
     "urn": "str(x) is its text",
@@ -143,6 +155,8 @@ def _pack_other(depth: int, value: Any) -> Any:
         if depth == NESTED_MAX:
             raise InvalidArgument(f"more than {NESTED_MAX} tuples or sets lie within each other", "use lists")
         return msgpack.ExtType(plain.code, _pack(plain.to_plain(value), depth + 1))
+    if (parts := parts_of(value)) is not None:
+        return msgpack.ExtType(MADE_OF_ARRAYS, _pack(parts, depth + 1))
     # A caller with an array has imported numpy. This module must not, since the import takes long.
     numpy = sys.modules.get("numpy")
     if numpy is not None:
@@ -163,8 +177,9 @@ def _unpack_other(depth: int, code: int, data: bytes) -> Any:
     if code == ARRAY:
         return unpack_array(data)
     plain = _BY_CODE.get(code)
-    if plain is None:
-        raise ProtocolError(f"extension type {code} is unknown", "docs/protocol.md lists those in use")
+    if plain is None and code != MADE_OF_ARRAYS:
+        raise ProtocolError(f"extension type {code} is unknown", "a newer Penstock has packed it: upgrade this one")
     if depth == NESTED_MAX:
         raise ProtocolError(f"more than {NESTED_MAX} extension types lie within each other")
-    return plain.from_plain(_unpack(data, depth + 1))
+    inner = _unpack(data, depth + 1)
+    return made_of(inner) if plain is None else plain.from_plain(inner)

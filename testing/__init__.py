@@ -5,7 +5,7 @@
         ...
         broker.advance("10s")
 
-docs/testing.md is the guide; `penstock.testing.fixtures` has pytest fixtures. Start reading at `broker.py`.
+`penstock.testing.fixtures` has pytest fixtures. Start reading at `broker.py`.
 This folder may import everything but `cli/`: it runs the nodes of `broker/` and the tasks of `compute/`.
 """
 

@@ -23,6 +23,7 @@ from ..client.connection.wakeup import Wakeup
 from ..peers.errors import Closed, InvalidArgument, PenstockError
 from ..peers.limits import WAIT_MAX_MS
 from .client_socket import ClientSocket
+from .memory_disk import MemoryDisk
 from .nodes import Nodes
 
 STEP_MS = WAIT_MAX_MS // 2  # of the clock, while requests wait: they are repeated before the node ends their wait
@@ -35,8 +36,15 @@ class NodeThread:
     """`fault`: the exception that has ended the thread. `nodes`, `start_all`, `crash` and `move_clock` are for
     functions that run through `call`; only the time `nodes.now_ms` may be read by any thread."""
 
-    def __init__(self, endpoints: Mapping[int, str], limits: Limits, start_ms: int, seed: int) -> None:
-        self.nodes = Nodes(endpoints, limits, start_ms, seed, self._send_replies)
+    def __init__(
+        self,
+        endpoints: Mapping[int, str],
+        limits: Limits,
+        start_ms: int,
+        seed: int,
+        disks: Mapping[int, MemoryDisk] | None = None,
+    ) -> None:
+        self.nodes = Nodes(endpoints, limits, start_ms, seed, self._send_replies, disks)
         self.fault: BaseException | None = None
         self.closed = False
         self._endpoints = endpoints

@@ -17,7 +17,7 @@ from random import Random
 from ..broker.daemon.error_log import ErrorLog
 from ..broker.node.node import Node, Turn
 from ..broker.node.outbox import Message
-from ..broker.node.turn_context import Limits
+from ..broker.node.turn_context import Limits, Surroundings
 from ..broker.storage.recovery import load_state_machine, recover
 from ..peers.commands import Address
 from ..peers.raft.core import Timing
@@ -37,10 +37,17 @@ SendReplies = Callable[[int, Sequence[Message]], list[bytes]]  # (node, replies)
 
 
 class Nodes:
-    """One node, or a cluster. One thread uses it. `running`: the nodes that run, by number."""
+    """One node, or a cluster. One thread uses it. `running`: the nodes that run, by number. `disks`: what they have at
+    first; None: nothing."""
 
     def __init__(
-        self, endpoints: Mapping[int, str], limits: Limits, now_ms: int, seed: int, send_replies: SendReplies
+        self,
+        endpoints: Mapping[int, str],
+        limits: Limits,
+        now_ms: int,
+        seed: int,
+        send_replies: SendReplies,
+        disks: Mapping[int, MemoryDisk] | None = None,
     ) -> None:
         self.now_ms = now_ms
         self.running: dict[int, Node] = {}
@@ -50,7 +57,7 @@ class Nodes:
         self._random = Random(seed)
         self._send_replies = send_replies
         self._error_log = ErrorLog()
-        self._disks = {node: MemoryDisk() for node in endpoints}
+        self._disks = disks or {node: MemoryDisk() for node in endpoints}
         # What each node gets in its next turn: requests, messages of nodes, crashed nodes, routes of clients that are
         # gone
         self._requests: dict[int, list[Message]] = {}
@@ -74,9 +81,10 @@ class Nodes:
             "node": number, "cluster": "testing", "primary": endpoint, "version": VERSION, "pid": 0,
             "data": "memory", "durability": "fsync", "started_ms": self.now_ms, "recovery_ms": 0,
         }  # fmt: skip
-        addresses = self._addresses if len(self._addresses) > 1 else None
-        node = Node(start.state_machine, raft, disk, self._random, self._limits, about, self.now_ms, addresses)
-        if addresses is not None:
+        is_cluster = len(self._addresses) > 1
+        around = Surroundings(about, self._addresses if is_cluster else {})
+        node = Node(start.state_machine, raft, disk, self._random, self._limits, around, self.now_ms)
+        if is_cluster:
             node.floor_max = 0  # keep the whole log: there are no snapshots for a node that was away
         self.running[number] = node
         self._requests[number], self._peer_messages[number], self._broken[number], self._lost[number] = [], [], [], []
@@ -99,8 +107,8 @@ class Nodes:
 
     def _connect_nodes(self) -> None:
         for number, node in self.running.items():
-            node.requests.connected = {*self.running} - {number}
-            node.requests.disks = {each: each for each in self._addresses}
+            node.around.connected = {*self.running} - {number}
+            node.around.disks = {each: each for each in self._addresses}
             if node.raft.is_primary and not node.raft.is_alone:
                 node.raft.request_round()  # a node that has just started gets the entries that it lacks
 

@@ -15,8 +15,8 @@ from types import ModuleType
 from typing import Any, NamedTuple
 
 from ..client import Client, Message
-from ..compute.dispatch.job_source import QueueSource
 from ..compute.dispatch.settlement import UNKNOWN_TASK, reason_of_final
+from ..compute.pool.queue_source import QueueSource
 from ..compute.protocol.frames import Fault, Frame, Jobs, Kind, pack_jobs, unpack, unpack_results
 from ..compute.protocol.job_errors import pack_error
 from ..compute.rank.task_caller import HeldResults, TaskCaller

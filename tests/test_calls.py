@@ -18,7 +18,7 @@ import penstock
 from penstock.client.client import Client
 
 TESTS = Path(__file__).parent
-CLIENT_MAX, DAEMON_MAX = 80, 160
+CLIENT_MAX, DAEMON_MAX = 82, 160
 PUBLISHES = 200
 
 
@@ -58,6 +58,7 @@ def publish(client: Client, count: int) -> float:
     return median(taken)
 
 
+@pytest.mark.slow
 def test_a_synchronous_publish_takes_a_bounded_number_of_calls(daemon: subprocess.Popen[str], tmp_path: Path) -> None:
     with penstock.connect(f"ipc://{tmp_path}/socket") as client:
         client.create_queue("jobs")

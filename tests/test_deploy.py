@@ -7,7 +7,7 @@ from pathlib import Path
 
 import yaml
 
-from penstock.broker.config import load
+from penstock.broker.config_file import load
 from penstock.cli.main import run
 from penstock.peers.version import VERSION
 
@@ -20,7 +20,7 @@ def test_the_image_is_built_from_what_the_package_needs_and_runs_without_root() 
     steps = [line.split(maxsplit=1) for line in text.splitlines() if line and not line.startswith("#")]
     assert {name for name, _ in steps} <= STEPS
     last = dict(steps)
-    assert (last["USER"], last["ENTRYPOINT"]) == ("penstock", '["tini", "--", "penstock"]')
+    assert (last["USER"], last["ENTRYPOINT"]) == ("7470", '["tini", "--", "penstock"]')
     sources = {line[1:] for line in (ROOT / ".dockerignore").read_text().splitlines() if line.startswith("!")}
     assert all((ROOT / name).exists() for name in sources)
     packages = {path.parent.name for path in ROOT.glob("*/__init__.py")} - {"tests"}

@@ -1,13 +1,18 @@
 """The documents are true: commands, options, make targets, links, files and functions that they name exist."""
 
+import ast
 import re
 import shlex
-import threading
+import sys
 import tomllib
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from types import ModuleType
 
 import click
 import pytest
+from kit.examples import COMMAND_TESTS, NOT_RUN, PYTHON_TESTS, README, all_code, all_commands, is_run
+from kit.waiting import wait_until
 
 from penstock.cli.main import cli
 from penstock.testing import Broker
@@ -15,6 +20,9 @@ from penstock.testing import Broker
 ROOT = Path(__file__).parents[1]
 DOCUMENTS = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("examples/**/*.md")])
 NAMES = [str(path.relative_to(ROOT)) for path in DOCUMENTS]
+PAGE = re.compile(r"\bdocs/\w|\w\.md\b")
+SOURCES = ("adapters", "alloc", "broker", "cli", "client", "compute", "peers", "testing", "web")
+OPEN = {"adapters", "cli", "client", "testing", "api", "errors.py", "__init__.py"}  # users see their docstrings, too
 MACHINE = re.compile(r"/work/|/tmp/\w|/root/|/home/\w|\.\./shared|https?://(?:localhost|127\.)")
 
 
@@ -56,6 +64,30 @@ def test_commands_that_the_console_advises_exist() -> None:
         resolve(command)
 
 
+def strings(path: Path) -> list[str]:
+    """What users can see of a source file: all strings but the docstrings of the inside."""
+    if path.suffix != ".py":
+        return [path.read_text()]
+    nodes = [*ast.walk(ast.parse(path.read_text()))]
+    inside = {id(node.value) for node in nodes if isinstance(node, ast.Expr)}
+    if OPEN & {*path.relative_to(ROOT).parts[:-1], path.name if path.parent in (ROOT, ROOT / "peers") else ""}:
+        inside = set()
+    return [
+        node.value
+        for node in nodes
+        if isinstance(node, ast.Constant) and isinstance(node.value, str) and id(node) not in inside
+    ]
+
+
+def test_no_text_that_users_see_names_a_page() -> None:
+    """An installed package has no docs/: say it in place, or name a command."""
+    files = [path for name in SOURCES for path in (ROOT / name).rglob("*") if path.suffix in (".py", ".html", ".js")]
+    files += [ROOT / "__init__.py", ROOT / "daemon.toml"]
+    naming = [path for path in files if PAGE.search(path.read_text())]
+    assert naming, "the comments of the source name pages"
+    assert [(str(path), text) for path in naming for text in strings(path) if PAGE.search(text)] == []
+
+
 def test_the_readme_shows_commands_at_all() -> None:
     assert len(commands((ROOT / "README.md").read_text())) > 8
     with pytest.raises(KeyError):
@@ -64,30 +96,46 @@ def test_the_readme_shows_commands_at_all() -> None:
         resolve("penstock status --frob")
 
 
-def test_the_python_of_the_readme_runs_on_a_new_daemon() -> None:
+def test_the_python_of_the_readme_runs_on_a_new_daemon(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
     text = (ROOT / "README.md").read_text()
-    (code,) = [block for block in re.findall(r"```python\n(.*?)```", text, re.S) if "with penstock.connect(" in block]
-    with Broker() as broker:
+    tasks, code = re.findall(r"```python\n(.*?)```", text, re.S)
+    squares = ModuleType("squares")
+    exec(tasks, vars(squares))
+    monkeypatch.setitem(sys.modules, "squares", squares)
+    with Broker() as broker, ThreadPoolExecutor(1) as threads:
         client = broker.connect()
-        client.create_queue("squares")
-        client.create_queue("work")
+        program = threads.submit(exec, code.replace("tcp://127.0.0.1:7470", broker.endpoints[0]), {})
+        wait_until(lambda: client.list_queues(), "the job, before there is a pool")
         with client.consumer("squares") as consumer:
-            worker = threading.Thread(target=lambda: [message.complete(9.0) for message in consumer])
-            worker.start()
-            try:
-                exec(code.replace("tcp://127.0.0.1:7470", broker.endpoints[0]), {})
-            finally:
-                consumer.stop()
-                worker.join()
+            message = consumer.receive()
+            assert message is not None
+            message.complete(squares.square(**message.arguments))
+            program.result()
+        assert capsys.readouterr().out == "9.0\n"
         work = client.describe("work")
         assert (work.ready + work.done, work.done > 0) == (10_000, True)
 
 
+@pytest.mark.slow
 def test_the_python_of_the_guide_to_tables_runs(capsys: pytest.CaptureFixture[str]) -> None:
     text = (ROOT / "docs" / "tables.md").read_text()
     with Broker() as broker:
         exec("".join(re.findall(r"```python\n(.*?)```", text, re.S)), {"client": broker.connect()})
     assert "[1] False\n[1] True\n" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize("name", [name for name in NAMES if name == "README.md" or name.startswith("docs/")])
+def test_each_example_is_run_by_a_test_or_says_why_not(name: str) -> None:
+    page = README if name == "README.md" else name.removeprefix("docs/")
+    for examples, tests in ((all_code(page), PYTHON_TESTS), (all_commands(page), COMMAND_TESTS)):
+        to_run = [each for each in examples if is_run(page, each)]
+        assert bool(to_run) == (page in tests), f"{page}, see tests/kit/examples.py: {to_run}"
+        if to_run:
+            assert Path(page).name in (ROOT / "tests" / tests[page]).read_text(), f"{tests[page]} does not read {page}"
+    for start in NOT_RUN.get(page, ()):
+        assert any(re.match(start, each) for each in (*all_code(page), *all_commands(page))), f"no example: {start}"
 
 
 @pytest.mark.parametrize("name", NAMES)

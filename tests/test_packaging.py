@@ -20,6 +20,24 @@ def test_the_listed_packages_are_the_folders_with_code() -> None:
     assert sorted(packages) == sorted(["penstock", *(".".join(("penstock", *folder.parts)) for folder in folders)])
 
 
+def test_type_checkers_find_an_editable_installation() -> None:
+    """They look for a folder that is called `penstock`, in the only one that is added to the Python path."""
+    settings = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["setuptools"]
+    assert settings["package-dir"] == {"": "src"}
+    assert (ROOT / "src" / "penstock").samefile(ROOT)
+
+
+def test_a_link_that_git_has_written_as_a_text_is_made_anew(tmp_path: Path) -> None:
+    """git on Windows does so. The build backend needs the link, and runs before everything else."""
+    for file, text in (("src/penstock", ".."), ("setuptools/__init__.py", ""), ("setuptools/build_meta.py", "")):
+        (tmp_path / file).parent.mkdir(exist_ok=True)
+        (tmp_path / file).write_text(text)
+    (tmp_path / "src" / "linked_build.py").write_text((ROOT / "src" / "linked_build.py").read_text())
+    environment = {"PYTHONPATH": f"{tmp_path / 'src'}:{tmp_path}"}
+    subprocess.run([sys.executable, "-c", "import linked_build"], env=environment, cwd=tmp_path, check=True)
+    assert (tmp_path / "src" / "penstock").samefile(tmp_path)
+
+
 def test_no_folder_with_code_lacks_an_init() -> None:
     for name in FOLDERS:
         for path in (ROOT / name).rglob("*.py"):
@@ -30,6 +48,7 @@ def test_the_root_has_no_module_but_those_of_the_package_itself() -> None:
     assert sorted(path.name for path in ROOT.glob("*.py")) == ["__init__.py", "__main__.py"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("module", ["penstock", "penstock.cli"])
 def test_python_runs_the_package_as_the_command(module: str, tmp_path: Path) -> None:
     command = [sys.executable, "-m", module]

@@ -54,12 +54,14 @@ def test_every_guarantee_of_the_page_has_tests() -> None:
     assert promises == list(PROMISES)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("promise", PROMISES)
 def test_the_tests_of_a_guarantee_exist(promise: str) -> None:
     assert PROMISES[promise]
     assert missing(PROMISES[promise]) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("feature", FEATURES)
 def test_a_feature_is_tested_at_each_place(feature: str) -> None:
     places = FEATURES[feature]

@@ -10,6 +10,8 @@ from functools import cache
 from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).parents[1]
 FOLDERS = ("adapters", "alloc", "broker", "cli", "client", "compute", "peers", "testing", "web")
 MODULES_MAX = 20  # in one folder
@@ -43,6 +45,7 @@ def imported(module: str) -> Iterator[str]:
                         break
 
 
+@pytest.mark.slow
 def test_no_modules_import_each_other_in_a_circle() -> None:
     graph = defaultdict(set)
     for module in sources():

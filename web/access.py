@@ -7,7 +7,6 @@ Routes get the broker, with the rights of their caller, by a parameter `client: 
 from __future__ import annotations
 
 import asyncio
-import binascii
 from base64 import b64decode
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack
@@ -25,12 +24,14 @@ from ..client.async_client import AsyncClient
 from ..peers.errors import PenstockError, PermissionDenied, TooLarge, Unauthenticated
 from .callers import LOG_IN, USE_LINK, Callers, Credential
 from .callers import Caller as _Caller
-from .errors import Misdirected, Problem, TooSlow
+from .errors import Malformed, Misdirected, Problem, TooSlow
+from .proxies import Proxies, host_of
 from .settings import Settings
+from .unzipping import unzipped
 
 READING: Final = ("GET", "HEAD", "OPTIONS")
 HEALTH: Final = ("/healthz", "/readyz")  # for load balancers, which know no name and no key
-OPEN: Final = (*HEALTH, "/login", "/v1/login")
+OPEN: Final = (*HEALTH, "/address", "/login", "/v1/login")
 STATIC: Final = "/static/"
 BODY_MAX: Final = 64 << 20  # bytes; the default of a daemon
 LOGIN_MAX: Final = 64 << 10  # bytes of a body from somebody without a key
@@ -54,6 +55,7 @@ class Access:
         self._settings = settings
         self._callers = callers
         self._refused = refused
+        self._proxies = Proxies(settings)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] == "lifespan":
@@ -65,6 +67,7 @@ class Access:
             scope["path"] = root + path
         scope["root_path"] = root
         path = scope["path"].removeprefix(root)
+        self._proxies.look_behind(scope)
         request = Request(scope)
         body = _Body(receive, path in OPEN)
 
@@ -80,14 +83,16 @@ class Access:
         async with AsyncExitStack() as stack:
             app = self._app
             try:
+                _check_address(request)
                 if path not in HEALTH:
                     self._check(request)
                     body.check(int(request.headers.get("content-length", 0)))  # the server knows that it is a number
+                    body.unzip(request.headers.get("content-encoding", ""))
                 if path == "/" and "key" in request.query_params and not self._callers.has_users:
                     app = await self._take_key(request)
                 elif path not in OPEN and not path.startswith(STATIC):
                     body.caller = await stack.enter_async_context(
-                        self._callers.using(credential_of(request), host_of(request))
+                        self._callers.using(credential_of(request), host_of(scope))
                     )
                     stack.callback(body.forget)
                     scope.setdefault("state", {})["caller"] = body.caller
@@ -109,7 +114,7 @@ class Access:
     async def _take_key(self, request: Request) -> Response:
         """The link that the command has printed: a cookie replaces the key, so that it does not stay in the address."""
         key = request.query_params["key"]
-        async with self._callers.using(Credential(key), host_of(request)):
+        async with self._callers.using(Credential(key), host_of(request.scope)):
             rest = request.url.remove_query_params("key")
             response = RedirectResponse(rest.path + (f"?{rest.query}" if rest.query else ""), 303)
             set_cookie(request, response, key)
@@ -130,6 +135,10 @@ class _Body:
         """Raises TooLarge."""
         if size > self._size_max:
             raise TooLarge(f"the body is larger than {self._size_max} bytes", "send several requests")
+
+    def unzip(self, encoding: str) -> None:
+        """From here on, sizes are those of what was compressed. Raises Unsupported."""
+        self._receive = unzipped(self._receive, encoding)
 
     async def receive(self) -> Message:
         """The next part."""
@@ -158,6 +167,15 @@ def _unread(error: PenstockError) -> HTTPException:
     return HTTPException(Problem.of(error).status, error, {"Connection": "close"})  # type: ignore[arg-type]
 
 
+def _check_address(request: Request) -> None:
+    """Raises Malformed."""
+    try:
+        request.url  # noqa: B018  # all answers need it
+    except ValueError as fault:
+        request.scope["query_string"] = b""
+        raise Malformed("the address is no UTF-8", "write other bytes as %FF") from fault
+
+
 def _is_known(host: str, names: frozenset[str]) -> bool:
     try:
         name = urlsplit(f"//{host}").hostname or ""
@@ -181,7 +199,15 @@ def _is_foreign(request: Request) -> bool:
         is_link = request.method in READING and request.headers.get("sec-fetch-mode", "navigate") == "navigate"
         return site not in ("same-origin", "none") and not is_link
     origin = request.headers.get("origin")  # all that a browser says if there is no TLS
-    return origin is not None and urlsplit(origin).netloc != request.headers.get("host")
+    return origin is not None and _place_in(origin) != request.headers.get("host")
+
+
+def _place_in(url: str) -> str | None:
+    """The host and port of an address. None: it is no address."""
+    try:
+        return urlsplit(url).netloc
+    except ValueError:
+        return None
 
 
 # -- who sends a request -----------------------------------------------------------------------------------------------
@@ -196,7 +222,7 @@ def credential_of(request: Request) -> Credential:
         case "basic":
             try:
                 user, separator, secret = b64decode(value, validate=True).decode().partition(":")
-            except (binascii.Error, UnicodeDecodeError):
+            except ValueError:  # no base64, or no UTF-8
                 separator = ""
             if not separator:
                 raise Unauthenticated("the header Authorization is damaged", "curl -u USER:PASSWORD makes it")
@@ -206,11 +232,6 @@ def credential_of(request: Request) -> Credential:
         callers: Callers = request.app.state.callers
         raise Unauthenticated("the request has no token", LOG_IN if callers.has_users else USE_LINK)
     return Credential(cookie)
-
-
-def host_of(request: Request) -> str:
-    """Where a request comes from."""
-    return request.client.host if request.client else ""
 
 
 def cookie_name(request: Request) -> str:

@@ -23,13 +23,16 @@ from ..peers.version import VERSION
 from . import health
 from .access import Access
 from .api import openapi
+from .api.bodies import REPEATED
+from .api.messages import OF_MESSAGE
 from .callers import Callers
 from .console import login, pages
 from .console.templates import load_all
 from .errors import PROBLEM, Problem
 from .settings import Settings
 
-METHODS: Final = ("DELETE", "GET", "PATCH", "POST", "PUT")
+METHODS: Final = ("DELETE", "GET", "HEAD", "OPTIONS", "PATCH", "POST", "PUT")
+EXPOSED: Final = (*OF_MESSAGE, *REPEATED, "Retry-After")  # headers of answers that scripts of other sites may read
 
 
 def new_app(settings: Settings) -> FastAPI:
@@ -55,7 +58,9 @@ def new_app(settings: Settings) -> FastAPI:
     app.add_middleware(Access, settings, callers, _refused)
     if settings.origins:
         # Without credentials: a page of another site needs a token, and cannot use the cookie of the console.
-        app.add_middleware(CORSMiddleware, settings.origins, allow_methods=["*"], allow_headers=["*"])
+        app.add_middleware(
+            CORSMiddleware, settings.origins, allow_methods=["*"], allow_headers=["*"], expose_headers=EXPOSED
+        )
     app.exception_handler(PenstockError)(_refused)
     app.exception_handler(RequestValidationError)(_invalid)
     app.exception_handler(HTTPException)(_unknown)

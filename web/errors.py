@@ -24,6 +24,10 @@ class Misdirected(PenstockError):
     """The request names a host that this process does not know to be itself."""
 
 
+class Unsupported(PenstockError):
+    """The body is in a form that this process does not read."""
+
+
 class TooSlow(PenstockError):
     """The rest of the request did not come in time."""
 
@@ -39,6 +43,7 @@ STATUSES: Final[Mapping[type[PenstockError], int]] = {
     errors.LeaseLost: 409,
     errors.SessionExpired: 409,
     errors.TooLarge: 413,
+    Unsupported: 415,
     Misdirected: 421,
     InvalidArgument: 422,
     errors.QueueFull: 429,
@@ -84,4 +89,4 @@ class Problem:
     @property
     def headers(self) -> dict[str, str]:
         headers = {"Retry-After": str(RETRY_AFTER_S)} if self.retryable else {}
-        return headers | ({"WWW-Authenticate": "Bearer"} if self.status == 401 else {})
+        return headers | {401: {"WWW-Authenticate": "Bearer"}, 415: {"Accept-Encoding": "gzip"}}.get(self.status, {})

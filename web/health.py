@@ -1,4 +1,4 @@
-"""Health checks for load balancers and containers: they need no key."""
+"""What needs no key: health checks for load balancers and containers, and the address for those who want to log in."""
 
 from __future__ import annotations
 
@@ -7,27 +7,29 @@ import time
 from typing import Final
 
 from fastapi import APIRouter, Request, Response
-from fastapi.responses import JSONResponse
+from fastapi.responses import JSONResponse, PlainTextResponse
 
 from ..client import connect_async
-from ..client.connection.credentials import mechanism_of
 from ..client.health import READY_S, problems_in
-from ..peers.errors import PenstockError
-from ..peers.users.addresses import Address
+from ..peers.errors import NotFound, PenstockError
+from ..peers.texts.ssh_addresses import is_ssh
+from .cluster import Cluster
 from .settings import Settings
 
 FRESH_S: Final = 1.0
+LOGIN_S: Final = 10.0  # for ssh, if that leads to the node
+METHODS: Final = ["GET", "HEAD", "OPTIONS"]  # monitors use any of them
 
 router = APIRouter()
 
 
-@router.get("/healthz")
+@router.api_route("/healthz", methods=METHODS)
 async def healthz() -> Response:
     """This process answers. It asks nobody else."""
     return _report([])
 
 
-@router.get("/readyz")
+@router.api_route("/readyz", methods=METHODS)
 async def readyz(request: Request) -> Response:
     """Whether a node can serve clients now, and if not, why. If there are users, this process has no right to ask for
     that: then it only says whether a node answers."""
@@ -35,19 +37,28 @@ async def readyz(request: Request) -> Response:
     state, now_s = request.app.state, time.monotonic()
     asked_s, found = getattr(state, "ready", (-FRESH_S, None))
     if found is None or (found.done() and now_s - asked_s > FRESH_S):
-        found = asyncio.create_task(_problems(state.settings))
+        found = asyncio.create_task(_problems(state.settings, state.callers.cluster))
         state.ready = now_s, found
     return _report(await asyncio.shield(found))
 
 
-async def _problems(settings: Settings) -> list[str]:
+@router.get("/address")
+async def address(request: Request) -> Response:
+    """The address of a broker with users, which is no secret: whoever logs in with this URL need not know when it
+    changes."""
+    cluster: Cluster | None = request.app.state.callers.cluster
+    if cluster is None:
+        raise NotFound("this broker has no users, and so no address", "its clients need the endpoint only")
+    return PlainTextResponse(f"{cluster.address}\n")
+
+
+async def _problems(settings: Settings, cluster: Cluster | None) -> list[str]:
     """Why no node can serve clients."""
-    if settings.address is not None:
-        endpoints = [*Address.parse(settings.address).nodes]
-        found = await asyncio.gather(*(asyncio.to_thread(mechanism_of, endpoint) for endpoint in endpoints))
-        return [] if any(found) else [f"no node answers at {', '.join(endpoints)}"]
+    if cluster is not None:
+        return [] if await cluster.answers() else [f"no node answers at {', '.join(cluster.address.nodes)}"]
+    patience_s = LOGIN_S if any(map(is_ssh, settings.endpoints)) else READY_S
     try:
-        async with connect_async([*settings.endpoints], retry_for=READY_S, read_only=True) as client:
+        async with connect_async([*settings.endpoints], retry_for=patience_s, read_only=True) as client:
             return problems_in(await client.status())
     except PenstockError as error:
         return [error.message]

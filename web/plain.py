@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import base64
 import dataclasses
+import json
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final, TypeVar
 
 from ..peers.limits import INTEGER_MAX
@@ -14,7 +15,6 @@ from ..peers.limits import INTEGER_MAX
 T = TypeVar("T")
 
 APART_MIN: Final = 64 << 10  # bytes
-DEEP_MAX: Final = 100  # levels of a value: Python's own limit would be an error
 
 
 async def apart(size: int, make: Callable[[], T]) -> T:
@@ -22,10 +22,31 @@ async def apart(size: int, make: Callable[[], T]) -> T:
     return make() if size < APART_MIN else await asyncio.to_thread(make)
 
 
-def plain(value: Any, depth: int = 0) -> Any:
-    """A value in types that JSON has. What a job returns may have others: an array becomes a map with dtype, shape and
+def json_text(value: Any) -> str:
+    """A value as JSON. What a job returns may have types that JSON lacks: an array becomes a map with dtype, shape and
     base64, and bytes a map with base64. Numbers that JSON or JavaScript do not have become texts: integers beyond 2^53,
     and NaN."""
+    try:
+        return json.dumps(_plain(value), ensure_ascii=False, separators=(",", ":"))
+    except RecursionError:  # the limit of Python, which msgpack does not have
+        return "".join(_parts(value))
+
+
+def _plain(value: Any) -> Any:
+    """A value in types that JSON has."""
+    found = shallow(value)
+    kind = type(found)
+    if kind is dict:
+        for name, item in found.items():
+            found[name] = _plain(item)
+    elif kind is list:
+        for at, item in enumerate(found):
+            found[at] = _plain(item)
+    return found
+
+
+def shallow(value: Any) -> Any:
+    """The same, but for what lies in a list or a map. These are new ones."""
     kind = type(value)
     if kind is str or value is None or kind is bool:
         return value
@@ -33,25 +54,53 @@ def plain(value: Any, depth: int = 0) -> Any:
         return value if -INTEGER_MAX <= value <= INTEGER_MAX else str(value)
     if kind is float:
         return value if math.isfinite(value) else str(value)
-    if depth == DEEP_MAX:
-        return "..."
     if kind is list:
-        return [plain(item, depth + 1) for item in value]
-    if kind is dict:
-        return {str(name): plain(item, depth + 1) for name, item in value.items()}
+        return value.copy()
     if dataclasses.is_dataclass(value):
-        return {each.name: plain(getattr(value, each.name), depth + 1) for each in dataclasses.fields(value)}
+        return {each.name: getattr(value, each.name) for each in dataclasses.fields(value)}
     if hasattr(value, "_asdict"):
         value = value._asdict()
     if isinstance(value, Mapping):
-        return {str(name): plain(item, depth + 1) for name, item in value.items()}
+        return {str(name): item for name, item in value.items()}
     if isinstance(value, (list, tuple, set, frozenset)):
-        return [plain(item, depth + 1) for item in value]
+        return [*value]
     if isinstance(value, (bytes, bytearray, memoryview)):
         return {"base64": base64.b64encode(value).decode()}
     if hasattr(value, "isoformat"):
         return value.isoformat()
-    if hasattr(value, "dtype"):
+    if hasattr(value, "mask"):  # its bytes would have the fill values
+        return value.tolist()
+    if hasattr(value, "to_dict"):  # a table, or a series of pandas
+        return {str(name): item for name, item in value.to_dict().items()}
+    if hasattr(value, "tobytes"):
         data = base64.b64encode(value.tobytes()).decode()
         return {"dtype": value.dtype.str, "shape": [*value.shape], "base64": data}
     return str(value)
+
+
+def _parts(value: Any) -> Iterator[str]:
+    """The text of a value that has any number of levels."""
+    open_ = [("", iter([("", value)]))]  # lists and maps: how each ends, and what is still to come
+    comma = ""
+    while open_:
+        end, items = open_[-1]
+        for label, item in items:
+            yield f"{comma}{label}"
+            found = shallow(item)
+            if type(found) is dict:
+                open_.append(
+                    ("}", iter([(f"{json.dumps(name, ensure_ascii=False)}:", each) for name, each in found.items()]))
+                )
+            elif type(found) is list:
+                open_.append(("]", iter([("", each) for each in found])))
+            else:
+                yield json.dumps(found, ensure_ascii=False)
+                comma = ","
+                continue
+            yield "{" if type(found) is dict else "["
+            comma = ""
+            break
+        else:
+            yield end
+            open_.pop()
+            comma = ","

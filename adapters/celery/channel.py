@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from datetime import datetime
+from datetime import UTC, datetime
 from typing import Any, Final, NamedTuple
 
 from amqp.basic_message import Message
@@ -23,6 +23,7 @@ from .puller import Arrival, Puller, Window
 from .routes import Binding
 
 PROPERTIES: Final = frozenset(name for name, _ in Message.PROPERTIES)  # those of AMQP
+SHOWN: Final = ("argsrepr", "kwargsrepr")  # headers of tasks: their arguments, for people and logs
 ORDERS: Final = ("asc", "desc")
 
 
@@ -141,9 +142,14 @@ class Channel(virtual.Channel):
         headers: Any = None,
         properties: Mapping[str, Any] | None = None,
     ) -> Any:
-        """Applications give kombu properties that no broker knows, some of which could not be stored."""
+        """Applications give kombu properties that no broker knows, some of which could not be stored. Nor could the
+        names of files that are no UTF-8: the body has escapes for them, but what Celery shows of it has not."""
         known = {name: value for name, value in (properties or {}).items() if name in PROPERTIES}
-        return super().prepare_message(body, priority, content_type, content_encoding, headers, known)
+        texts = {name: headers[name] for name in SHOWN if isinstance((headers or {}).get(name), str)}
+        escaped = {name: text.encode(errors="backslashreplace").decode() for name, text in texts.items()}
+        return super().prepare_message(
+            body, priority, content_type, content_encoding, {**(headers or {}), **escaped}, known
+        )
 
     def basic_publish(self, message: Any, exchange: str, routing_key: str, **options: Any) -> None:
         """Return once the message is durable in all queues to which the exchange leads; the tasks of a group are when
@@ -166,14 +172,16 @@ class Channel(virtual.Channel):
         options: dict[str, Any] = {
             "priority": self._get_message_priority(message, reverse=self.priority_order == "desc")
         }
-        if properties.get("expiration") is not None:  # milliseconds, as a text
-            options["ttl"] = f"{max(1, int(properties['expiration']))}ms"
-        if "task" in headers:  # Celery has sent it
+        if "task" not in headers:
+            if properties.get("expiration") is not None:  # milliseconds, as a text
+                options["ttl"] = f"{max(1, int(properties['expiration']))}ms"
+        else:  # Celery has sent it. Its worker ends what has expired: who waits for the result has to learn of it
             options["key"] = str(headers["task"])  # for people who look into the queue
             if isinstance(headers.get("eta"), str):
                 # The broker keeps the task until it is due. Otherwise a worker would have to keep it in memory.
                 with suppress(ValueError):  # the worker reports it
-                    options["due"] = datetime.fromisoformat(headers["eta"])
+                    due = datetime.fromisoformat(headers["eta"])
+                    options["due"] = due if due.tzinfo else due.replace(tzinfo=UTC)  # as the worker reads it
         return options
 
     # -- consuming -------------------------------------------------------------------------------------------------

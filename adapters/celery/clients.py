@@ -7,7 +7,6 @@ which reconnects by itself. After a fork, as in Celery's worker processes, the c
 from __future__ import annotations
 
 import hashlib
-import os
 import re
 import select
 import socket
@@ -18,7 +17,9 @@ from typing import Any, Final, NamedTuple
 from kombu.utils.url import parse_url
 
 from ...client import Client, Producer, connect
+from ...client.connection.forks import after_fork_in_child
 from ...peers.errors import InvalidArgument
+from .sent import SentTasks
 
 PORT: Final = 7470
 CONNECT_S: Final = 5.0
@@ -60,6 +61,7 @@ class Target(NamedTuple):
 
 _clients: dict[Target, Client] = {}
 _producers: dict[tuple[Client, str], Producer] = {}
+_sent: dict[Client, SentTasks] = {}
 _lock = threading.Lock()
 
 
@@ -92,12 +94,25 @@ def producer_of(client: Client, queue: str) -> Producer:
         return _producers[client, queue]
 
 
+def sent_by(client: Client) -> SentTasks:
+    """The tasks that this process has sent with a client."""
+    with _lock:
+        return _sent.setdefault(client, SentTasks(client))
+
+
+def all_sent() -> list[SentTasks]:
+    """The tasks that this process has sent, with all its clients."""
+    with _lock:
+        return [*_sent.values()]
+
+
 def close_clients() -> None:
     """Close the clients of this process. Whoever needs one again gets a new one."""
     with _lock:
         clients = [*_clients.values()]
         _clients.clear()
         _producers.clear()
+        _sent.clear()
     for client in clients:
         client.close()
 
@@ -108,6 +123,7 @@ def _forked() -> None:
     _lock = threading.Lock()
     _clients.clear()
     _producers.clear()
+    _sent.clear()
 
 
-os.register_at_fork(after_in_child=_forked)
+after_fork_in_child(_forked)

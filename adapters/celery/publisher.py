@@ -16,7 +16,7 @@ from ...client import Client, Receipt
 from ...peers import values
 from ...peers.errors import NotFound, PenstockError
 from ...peers.limits import SENDS_MAX
-from .clients import producer_of
+from .clients import producer_of, sent_by
 
 TRANSIENT: Final = 1  # a delivery mode: nobody misses the message
 
@@ -57,7 +57,8 @@ class Publisher:
         refusals: list[PenstockError] = []
         for sent in unconfirmed:
             try:
-                sent.receipt.wait()
+                offset = sent.receipt.wait()
+                sent_by(self._client).add(sent.queue, offset, sent.receipt.log_index, sent.message)
             except NotFound:
                 self._send([sent.queue], sent.message, sent.options)
             except PenstockError as error:

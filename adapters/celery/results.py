@@ -11,18 +11,21 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from celery import states
+from celery.app.task import Context
 from celery.backends.base import BaseKeyValueStoreBackend, SyncBackendMixin
 from celery.canvas import maybe_signature
-from celery.exceptions import ChordError, TimeoutError
+from celery.exceptions import ChordError, TimeoutError, WorkerLostError
 from celery.result import GroupResult, allow_join_result
 from celery.utils.functional import _regen
+from kombu.message import Message
 from kombu.utils.encoding import bytes_to_str
 from kombu.utils.url import sanitize_url
 
 from ...client import Client, Table
 from ...peers.errors import Conflict, PenstockError, PermissionDenied
+from ...peers.job_status import JobStatus
 from ...peers.limits import CHANGES_MAX, ROWS_MAX, VALUE_MAX
-from .clients import Target, client_of
+from .clients import Target, all_sent, client_of
 
 RESULTS, CHORDS = "celery.results", "celery.chords"  # tables
 INTERVAL_S: Final = 0.5  # between calls of `on_interval` while the application waits for a result
@@ -123,6 +126,25 @@ class ResultBackend(BaseKeyValueStoreBackend, SyncBackendMixin):
         finally:
             self._unstored.pop(key, None)
 
+    def _get_task_meta_for(self, task_id: str) -> Any:
+        meta = super()._get_task_meta_for(task_id)
+        if meta["status"] in states.READY_STATES or not self._report_ended():
+            return meta
+        return super()._get_task_meta_for(task_id)
+
+    def _report_ended(self) -> bool:
+        """Do what a worker would do for tasks that the broker has ended. Were there some?"""
+        found = [each for sent in all_sent() for each in sent.ended()]
+        for message, outcome in found:
+            request = _request_of(message)
+            if super()._get_task_meta_for(request.id)["status"] in states.READY_STATES:
+                continue  # its worker has rejected it, and said why
+            if outcome.status == JobStatus.DEAD:
+                self.mark_as_failure(request.id, WorkerLostError(outcome.reason), request=request)
+            else:
+                self.mark_as_revoked(request.id, outcome.reason, request=request)
+        return bool(found)
+
     def _set_with_state(self, key: str, value: Any, state: str) -> None:
         self._results.put(key, value, ttl=self._ttl(state))
 
@@ -154,6 +176,8 @@ class ResultBackend(BaseKeyValueStoreBackend, SyncBackendMixin):
                     raise TimeoutError("The operation timed out.")
                 if change is not None and change.row is not None:
                     meta = self.decode_result(change.value)
+                elif change is None:
+                    self._report_ended()
                 if on_interval:  # it raises the error of a task that this one has waited for
                     on_interval()
         return meta
@@ -264,6 +288,16 @@ class ResultBackend(BaseKeyValueStoreBackend, SyncBackendMixin):
             with self._client.transaction() as transaction:
                 for key in keys[start : start + CHANGES_MAX]:
                     transaction.delete(table.name, key)
+
+
+def _request_of(message: Any) -> Context:
+    """What a worker knows of a task: its chord, and what follows it."""
+    headers, kind = message["headers"], message["content-type"]
+    read = Message(
+        message["body"], None, kind, message["content-encoding"], headers=headers, accept=[kind], postencode="utf-8"
+    )
+    _, _, links = read.payload
+    return Context(headers, **links)
 
 
 def _is_in_chord(request: Any) -> bool:

@@ -3,7 +3,7 @@
     with joblib.parallel_config(backend="penstock", endpoint="tcp://host:7470"):
         GridSearchCV(SVC(), grid).fit(X, y)
 
-joblib has no entry points for backends, so a program has to import this module. See docs/switching.md.
+joblib has no entry points for backends, so a program has to import this module.
 """
 
 from joblib import register_parallel_backend

@@ -6,15 +6,31 @@ in any case: there is always an admin, and built-in roles stay as they are.
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 
 from ...peers import commands as cmd
-from ...peers.access import ADMIN, ISSUE, KEY_BYTES, LOGIN, PASSWORD, ROLES, TOKEN, Grant
+from ...peers.access import (
+    ADMIN,
+    FIRST_RIGHTS,
+    ISSUE,
+    KEY_BYTES,
+    LOGIN,
+    PASSWORD,
+    PUSH,
+    RIGHTS,
+    ROLES,
+    TOKEN,
+    Grant,
+    rights_on,
+)
 from ...peers.entry import Entry
 from ...peers.errors import AlreadyExists, InvalidArgument, LimitReached, NotFound
+from ...peers.version import RIGHTS_PROTOCOL
 from ..state.access import NODE_USER, AccessTable, Key, User
 from ..state.sessions import Body
 from ..state.state import State
+from .schedules import follow_rights, resume_allowed, schedule_of
 from .sessions import end_sessions_of
 
 USERS_MAX, ROLES_MAX = 10_000, 1_000
@@ -79,7 +95,7 @@ def set_user(state: State, entry: Entry, command: cmd.SetUser) -> Body:
     if user.disabled and not before.disabled:
         end_sessions_of(state, user.id)
     state.access = changed
-    return user_info(user)
+    return user_info(user) | follow_rights(state)
 
 
 def remove_user(state: State, entry: Entry, command: cmd.RemoveUser) -> Body:
@@ -93,7 +109,20 @@ def remove_user(state: State, entry: Entry, command: cmd.RemoveUser) -> Body:
     _check_admins(access, changed, command.name)
     end_sessions_of(state, user.id)
     state.access = changed
-    return {}
+    return follow_rights(state)
+
+
+def give_schedule(state: State, entry: Entry, command: cmd.GiveSchedule) -> Body:
+    """To another user, who needs the right to push to its queue."""
+    schedule, user = schedule_of(state, command.name), user_of(state, command.user)
+    if PUSH not in rights_on(schedule.queue, state.access.grants_of(user.id)):
+        raise InvalidArgument(
+            f"{user.name} may not push to {schedule.queue}, where the schedule {schedule.name} creates its jobs",
+            f"give {user.name} a role with push:{schedule.queue} first",
+        )
+    schedule.user = user.id
+    resume_allowed(state, schedule)
+    return schedule.info(state.clock, state.access)
 
 
 def _check_admins(before: AccessTable, after: AccessTable, name: str) -> None:
@@ -118,7 +147,7 @@ def set_role(state: State, entry: Entry, command: cmd.SetRole) -> Body:
     """Add a role, or change what one allows."""
     access, name = table_of(state), command.name
     _check_own(name)
-    grants = tuple(dict.fromkeys(map(Grant.parse, command.grants)))
+    grants = tuple(dict.fromkeys(_grants_in(state, command.grants)))
     if Grant(ADMIN) in grants:  # else it would be hard to see who is one, and who is the last one
         raise InvalidArgument(f"role {name} cannot have the right admin", "give the user the role admin, too")
     if Grant(ISSUE) in grants:
@@ -129,7 +158,7 @@ def set_role(state: State, entry: Entry, command: cmd.SetRole) -> Body:
     if name not in access.roles and len(access.roles) >= ROLES_MAX:
         raise LimitReached(f"there are {ROLES_MAX} roles, which is the limit", "remove those that nobody has")
     state.access = replace(access, roles={**access.roles, name: grants})
-    return {"name": name, "grants": list(map(str, grants))}
+    return {"name": name, "grants": list(map(str, grants))} | follow_rights(state)
 
 
 def remove_role(state: State, entry: Entry, command: cmd.RemoveRole) -> Body:
@@ -146,7 +175,13 @@ def remove_role(state: State, entry: Entry, command: cmd.RemoveRole) -> Body:
         },
         roles={other: grants for other, grants in access.roles.items() if other != name},
     )
-    return {}
+    return follow_rights(state)
+
+
+def _grants_in(state: State, texts: Iterable[str]) -> Iterator[Grant]:
+    """Raises InvalidArgument, also for a right that not all nodes know: they would refuse it."""
+    rights = RIGHTS if state.protocol >= RIGHTS_PROTOCOL else FIRST_RIGHTS
+    return (Grant.parse(text, rights) for text in texts)
 
 
 def _check_own(name: str) -> None:
@@ -176,7 +211,7 @@ def add_key(state: State, entry: Entry, command: cmd.AddKey) -> Body:
         raise InvalidArgument(f"public has {len(public)} bytes", f"the public part of a key has {KEY_BYTES}")
     if command.kind != TOKEN and command.scope is not None:
         raise InvalidArgument(f"scope is given for a {command.kind} key", "only tokens have a scope")
-    scope = None if command.scope is None else tuple(map(Grant.parse, command.scope))
+    scope = None if command.scope is None else tuple(_grants_in(state, command.scope))
     known = access.keys.get(public)
     if known is not None and (known.user, known.kind) != (user.id, command.kind):
         raise AlreadyExists("this key is in use", "make a new pair of keys")

@@ -86,6 +86,8 @@ def delete_queue(state: State, queue: Queue) -> None:
     state.unbind_queue(queue)
     state.unlist_queue(queue)
     queue.deleted = True
+    for group in queue.groups.values():
+        group.pending.clear()
     dependencies.forget_queue(state, queue)
     queue.job_records.drop(0, queue.next)
     state.emit(f"{queue.kind}.deleted", queue.name)

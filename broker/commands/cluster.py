@@ -42,7 +42,7 @@ def skip_entries(state: State, entry: Entry, command: cmd.SkipEntries) -> Body:
         raise RuntimeError(f"the cluster gave up log entries {applied}, which this node has applied")
     for index in sorted(state.skipped)[:-SKIPPED_MAX]:
         del state.skipped[index]
-        state.deletions.entry_indexes.add(index)
+        state.references.unused.add(index)
     return {}
 
 

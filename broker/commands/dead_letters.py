@@ -64,6 +64,7 @@ def dead_letter_queues(state: State, queue: Queue) -> list[Queue]:
     """All queues that may hold dead letters of a queue or topic."""
     keeps_own = queue.name.endswith(DEAD_SUFFIX) and queue.kind == QUEUE
     found = []
+    state.work += len(state.queues) >> 3
     for name, other in state.queues.items():
         suffix = name[len(queue.name) :]
         is_dead_letter_queue = suffix == DEAD_SUFFIX * (len(suffix) // len(DEAD_SUFFIX))

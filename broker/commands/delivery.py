@@ -22,6 +22,7 @@ from .dead_letters import move_to_dead_letters
 from .endings import FailureReason, holder_of, record_failure
 from .retries import fail, interrupt, requeue
 
+ACKED = "message.acked"  # an event
 NO_MORE: dict[str, Any] = {}  # fields of an event
 MISSING_MAX = 100  # ranges that an error names: sessions remember their answers
 RANGE_WORK = 16  # of each range that is granted or settled, see `State.work`
@@ -140,7 +141,7 @@ def ack(state: State, entry: Entry, command: cmd.Ack) -> Body:
     queue, group, taken = take_from_lease(state, entry, command.lease, command.ranges)
     for span in taken if queue.job_records.rows else ():
         queue.job_records.drop(span.first, span.end)
-    finish(state, queue, group, taken, "message.acked")
+    finish(state, queue, group, taken, ACKED)
     return {}
 
 
@@ -153,6 +154,8 @@ def finish(state: State, queue: Queue, group: Group, taken: list[Span], event: s
         group.done += end - first
         state.emit(event, queue.name, first, end - first, **more)
         state.finish(queue, group, first, end)
+        if queue.kind == QUEUE and event == ACKED:
+            queue.outcomes.note_acked(first, end)
     state.wake_group(queue.name, group.name)  # `max_leased` may allow for more now
     state.drop_unneeded(queue)
 

@@ -9,7 +9,6 @@ proposes `ResolveDependencies` for the others.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from itertools import takewhile
 from typing import Any
 
 from ...peers import commands as cmd
@@ -64,8 +63,9 @@ def wait_for_parents(
 
 
 def _has_failed(queue: Queue, start: int, stop: int) -> bool:
-    within = takewhile(lambda outcome: outcome.first < stop, queue.outcomes.from_offset(start))
-    return any(outcome.status != JobStatus.DONE for outcome in within)
+    if not any(count for status, count in queue.outcomes.counts.totals.items() if status != JobStatus.DONE):
+        return False  # there may be a million of them
+    return any(outcome.status != JobStatus.DONE for outcome in queue.outcomes.between(start, stop))
 
 
 def resolve(state: State, entry: Entry, command: cmd.ResolveDependencies) -> Body:

@@ -90,14 +90,12 @@ def record_outcome(
 ) -> None:
     """These jobs ended by the command in progress. `start`, `each`: where in its log entry their results or errors lie;
     `dead_offset`: their place in the dead-letter queue."""
-    if state.applied not in queue.outcomes.steps:
-        state.add_reference(state.applied)
-    queue.outcomes.add(
-        Outcome(
-            span.first, span.end - span.first, state.applied, start, each, status, reason, span.attempt, span.failures,
-            state.stamp_ms, dead_offset, queue.extents.at(span.first).stamp_ms, holder.since_ms, holder.owner,
-        )
+    outcome = Outcome(
+        span.first, span.end - span.first, state.applied, start, each, status, reason, span.attempt, span.failures,
+        state.stamp_ms, dead_offset, queue.extents.at(span.first).stamp_ms, holder.since_ms, holder.owner,
     )  # fmt: skip
+    if queue.outcomes.add(outcome):
+        state.references.add(state.applied, state.applied)
 
 
 def end_messages(state: State, queue: Queue, group: Group, span: Span, status: str, reason: str) -> None:

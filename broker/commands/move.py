@@ -108,7 +108,7 @@ def _record_retry(
     if queue is None or queue.kind != QUEUE:
         return
     job = headers[ORIGIN_OFFSET] + first - letters.first
-    for outcome in queue.outcomes.from_offset(job):
+    for outcome in queue.outcomes.between(job):
         start, stop = max(job, outcome.first), min(job + end - first, outcome.first + outcome.count)
         if start >= stop:
             return

@@ -65,12 +65,10 @@ def _letter_of(state: State, queue: Queue, offset: int) -> DeadLetters:
 def _letters_between(state: State, queue: Queue, first: int, end: int) -> Iterator[DeadLetters]:
     """The dead letters of the dead jobs in [first, end), except those that are leased or no longer there."""
     dead_queues = dead_letter_queues(state, queue)
-    for outcome in queue.outcomes.from_offset(first):
-        if outcome.first >= end:
-            return
+    for outcome in queue.outcomes.between(first, end):
         if outcome.status != JobStatus.DEAD:
             continue
-        for offset in range(max(first, outcome.first), min(end, outcome.first + outcome.count)):
+        for offset in range(outcome.first, outcome.first + outcome.count):
             try:
                 yield _find(queue, dead_queues, outcome.dead_offset + offset - outcome.first, offset)
             except PenstockError:
@@ -131,6 +129,7 @@ def _oldest(state: State, source: Queue) -> Iterator[tuple[Queue, Extent, int, i
     for dead_queue in dead_letter_queues(state, source):
         for start, stop in waiting_ranges(state, dead_queue, 0, dead_queue.next):
             for extent, first, end in dead_queue.extents.between(start, stop):
+                state.work += 2  # perhaps those of many other groups come first
                 if (extent.extra_headers or {}).get(ORIGIN_QUEUE) == source.name:
                     yield dead_queue, extent, first, end
 

@@ -41,6 +41,7 @@ class _Past:
     def __init__(self, state: State) -> None:
         self._clock, self._now_ms = state.clock, state.stamp_ms
         self.users: Mapping[str | None, int] = {user.name: id for id, user in state.access.users.items()}
+        state.work += len(self.users) >> 3
 
     def stamp_ms(self, moment_ms: int) -> int:
         """The log time of a moment that has passed. 0 stays 0, since it means that a time is not known."""
@@ -223,15 +224,13 @@ def _add_outcome(state: State, queue: Queue, part: cmd.EndedJobs, start: int, pa
     if (submitter, kind) != queue.submitters.latest:
         queue.submitters.begin_run(part.first, submitter, kind)
     if part.status is not None:
-        if state.applied not in queue.outcomes.steps:
-            state.add_reference(state.applied)
-        queue.outcomes.add(
-            Outcome(
-                part.first, part.count, state.applied, start if part.bodies else -1, part.status == JobStatus.DONE,
-                part.status, part.reason, part.attempt, part.failures, past.stamp_ms(part.ended_ms), part.dead_offset,
-                past.stamp_ms(part.submitted_ms), past.stamp_ms(part.leased_ms), part.owner,
-            )
+        outcome = Outcome(
+            part.first, part.count, state.applied, start if part.bodies else -1, part.status == JobStatus.DONE,
+            part.status, part.reason, part.attempt, part.failures, past.stamp_ms(part.ended_ms), part.dead_offset,
+            past.stamp_ms(part.submitted_ms), past.stamp_ms(part.leased_ms), part.owner,
         )  # fmt: skip
+        if queue.outcomes.add(outcome):
+            state.references.add(state.applied, state.applied)
     _pass_over(state, queue, part.first + part.count, part.status or JobStatus.DONE)
 
 

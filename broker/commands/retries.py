@@ -21,6 +21,7 @@ from .dead_letters import move_to_dead_letters
 from .endings import TTL_OVER, FailureReason, Holder, end_messages, record_failure
 
 FIRST_DELAY_MS = 1_000  # of an exponential backoff without a `retry_delay_ms`
+PUT_BACK_WORK = 16  # of each message that waits on its own, see `State.work`
 ISOLATED_MIN = 2  # deaths of consumers; see `is_isolated`
 NO_PROPERTIES: dict[str, Any] = {}
 
@@ -74,7 +75,10 @@ def fail(
             dead.append(failed)
             continue
         state.emit_of_group("job.failed", queue, group, failed, failures=failed.failures, reason=reason.text)
-        for part in _one_by_one(failed) if policy.retry_jitter and asked_ms is None else (failed,):
+        has_jitter = bool(policy.retry_jitter) and asked_ms is None
+        if has_jitter:
+            state.work += PUT_BACK_WORK * (failed.end - failed.first)
+        for part in _one_by_one(failed) if has_jitter else (failed,):
             delay_ms = asked_ms
             if delay_ms is None:
                 # All nodes must compute the same delay, so the jitter comes from a checksum.

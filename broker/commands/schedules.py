@@ -8,12 +8,15 @@ this due time, so each due time is met once, also if a new primary proposes it a
 from __future__ import annotations
 
 from ...peers import commands as cmd
+from ...peers.access import PUSH, rights_on
 from ...peers.entry import Entry
 from ...peers.errors import AlreadyExists, InvalidArgument, NotFound, QueueFull
 from ...peers.headers import DUE, SCHEDULE
 from ...peers.queue_options import QUEUE
+from ...peers.version import RIGHTS_PROTOCOL
 from ..queues.submitters import submitter_of
-from ..state.schedules import Run, Schedule, Timing
+from ..state.access import AccessTable
+from ..state.schedules import STOPPED_LISTED_MAX, Run, Schedule, Timing
 from ..state.sessions import Body
 from ..state.state import State
 from . import publish
@@ -32,10 +35,8 @@ def schedule_of(state: State, name: str) -> Schedule:
 def add(state: State, entry: Entry, command: cmd.AddSchedule) -> Body:
     """The payload of the entry is the job that the schedule makes."""
     schedules = state.schedules
-    job = cmd.AppendMessages(
-        command.queue, 1, command.size, command.plain, command.properties, command.keys, command.kinds
-    )
-    _check(state, job)
+    job = command.job
+    check(state, job)
     former = schedules.by_name.get(command.name)
     if former is not None and not command.replace:
         raise AlreadyExists(
@@ -45,17 +46,18 @@ def add(state: State, entry: Entry, command: cmd.AddSchedule) -> Body:
         raise InvalidArgument(f"there are {SCHEDULES_MAX} schedules already", "remove those that are no longer needed")
     if former is not None:
         schedules.remove(former)
-        state.drop_reference(former.entry_index)
+        state.references.drop(former.entry_index)
     timing = Timing(command.cron, command.tz, command.every_ms, command.first_ms)
     schedule = Schedule(command.name, job, timing, command.missed, command.overlap, entry.index)
     schedule.created_ms = entry.stamp_ms
     schedule.user = state.user_in(entry.session)
     schedules.put(schedule)
+    state.references.add(entry.index, entry.index)
     state.emit("schedule.added", schedule.queue, schedule=schedule.name)
     return schedule.info(state.clock, state.access)
 
 
-def _check(state: State, job: cmd.AppendMessages) -> None:
+def check(state: State, job: cmd.AppendMessages) -> None:
     """Raises NotFound if there is no such queue, InvalidArgument if it takes no such job."""
     queue = state.queue(job.queue)
     if queue.kind != QUEUE:
@@ -63,11 +65,43 @@ def _check(state: State, job: cmd.AppendMessages) -> None:
     publish.check(state, queue, job.properties or {})
 
 
+def may_run(access: AccessTable, schedule: Schedule) -> bool:
+    """Whether the owner of a schedule may still push to its queue."""
+    return not access.realm or not schedule.user or PUSH in rights_on(schedule.queue, access.grants_of(schedule.user))
+
+
+def lost_right(schedule: Schedule) -> str:
+    """Why a schedule pauses itself whose owner may not push any more."""
+    return f"its owner may no longer push to {schedule.queue}"
+
+
+def follow_rights(state: State) -> Body:
+    """Users or roles have changed. Pause the schedules whose owners have lost the right to push, and resume those that
+    were paused for this and may run again. Returns which ones were paused, for the answer."""
+    if state.protocol < RIGHTS_PROTOCOL:  # then the primary looks when a schedule is due
+        return {}
+    paused: list[str] = []
+    for schedule in state.schedules.by_name.values():
+        if may_run(state.access, schedule):
+            resume_allowed(state, schedule)
+        elif not schedule.paused:
+            _pause(state, schedule, lost_right(schedule))
+            paused.append(schedule.name)
+    return {"stopped_schedules": paused[:STOPPED_LISTED_MAX]} if paused else {}
+
+
+def resume_allowed(state: State, schedule: Schedule) -> None:
+    """The owner may push. If the schedule was paused because he might not, it goes on."""
+    if schedule.paused and schedule.reason == lost_right(schedule) and schedule.queue in state.queues:
+        state.schedules.resume(schedule)
+        state.emit("schedule.resumed", schedule.queue, schedule=schedule.name)
+
+
 def remove(state: State, entry: Entry, command: cmd.RemoveSchedule) -> Body:
     """Jobs that the schedule made stay."""
     schedule = schedule_of(state, command.name)
     state.schedules.remove(schedule)
-    state.drop_reference(schedule.entry_index)
+    state.references.drop(schedule.entry_index)
     state.emit("schedule.removed", schedule.queue, schedule=schedule.name)
     return {}
 
@@ -78,7 +112,7 @@ def pause(state: State, entry: Entry, command: cmd.PauseSchedule) -> Body:
     if command.paused:
         _pause(state, schedule, command.reason)
     else:
-        _check(state, schedule.job)
+        check(state, schedule.job)
         if schedule.paused:
             state.schedules.resume(schedule)
             state.emit("schedule.resumed", schedule.queue, schedule=schedule.name)

@@ -13,12 +13,14 @@ from ...peers.errors import ERRORS, SessionExpired
 from ..queues.consumer_group import Group
 from ..queues.job_records import EXPIRED
 from ..queues.leases import Lease
-from ..state.sessions import Body, Session
+from ..state.sessions import Body, Session, key_of
 from ..state.state import State
 from .admin import end_hold
-from .delivery import pieces_of
+from .delivery import RANGE_WORK, pieces_of
 from .endings import FailureReason, holder_of, record_failure
 from .retries import fail, is_isolated, requeue
+
+HOLD_WORK = 2  # of each lease without messages that ends with its session, see `State.work`
 
 
 def open_session(state: State, entry: Entry, command: cmd.OpenSession) -> Body:
@@ -54,13 +56,14 @@ def _end(state: State, session: Session, expired: bool) -> None:
     _end_holds(state, session)
     _release_all(state, _leases_of(state, session))
     del state.sessions[session.id]
-    state.deletions.sessions.append(session.id)
+    state.rows.write("state", key_of(session.id), None)
     state.emit("session.ended", session=session.id, expired=expired)
 
 
 def _release_all(state: State, leases: list[Lease]) -> None:
     for lease in leases:
         queue, taken = state.by_id[lease.queue_id], lease.spans
+        state.work += RANGE_WORK * len(taken)
         state.end_lease(lease)
         requeue(state, queue, lease.group, taken)
 
@@ -75,6 +78,7 @@ def end_leases(state: State, entry: Entry, command: cmd.EndLeases) -> Body:
 
 
 def _end_holds(state: State, session: Session) -> None:
+    state.work += HOLD_WORK * len(session.holds)
     for lease_id in [*session.holds]:
         end_hold(state, lease_id)
 

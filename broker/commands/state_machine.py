@@ -17,7 +17,7 @@ from typing import Any
 from ...peers import commands as cmd
 from ...peers.entry import Entry
 from ...peers.errors import InternalError, PenstockError, SessionExpired
-from ..queues.message_ranges import CheckpointReader
+from ..rows.row_store import CheckpointReader
 from ..state.once import keep_answer, repeated_answer
 from ..state.sessions import Answer, Body, refusal
 from ..state.state import State
@@ -103,6 +103,7 @@ HANDLERS: dict[type[Any], Handler] = {
     cmd.AddKey: access.add_key,
     cmd.RemoveKey: access.remove_key,
     cmd.AllowPasswords: access.allow_passwords,
+    cmd.GiveSchedule: access.give_schedule,
     cmd.AddRecord: access.add_record,
     # the cluster
     cmd.Noop: cluster.begin_term,
@@ -126,8 +127,8 @@ HANDLERS: dict[type[Any], Handler] = {
 class StateMachine:
     """The state, and how an entry changes it."""
 
-    def __init__(self, reader: CheckpointReader) -> None:
-        self.state = State(reader)
+    def __init__(self, disk: CheckpointReader) -> None:
+        self.state = State(disk)
 
     def apply(self, entry: Entry) -> Answer:
         """Carry out the command of the next entry. A refused command changes nothing but the session's sequence."""

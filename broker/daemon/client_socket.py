@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
-import errno
 import math
 import os
 import time
@@ -21,7 +20,9 @@ from collections.abc import Callable, Iterable, Sequence
 import zmq
 from zmq import zmq_poll
 
+from ...peers.texts.endpoints import parse
 from ...peers.transport.curve import KeyPair
+from ...peers.transport.listening import CannotListen, bind
 from ..config import Limits
 from ..node.outbox import Frames, Message
 from ..node.turn_context import Counters
@@ -29,11 +30,6 @@ from ..storage.data_folder import StartError
 from .door import KEY, REVOKED_S, Door, host_of
 from .flow_control import LOOK_MS, Connection, FlowControl
 
-BIND_HINTS: dict[int | None, str] = {
-    errno.EADDRINUSE: "is another daemon there?",
-    errno.ENOENT: "make the folder of that file first.",
-    errno.EACCES: "this user may not listen there.",
-}
 # With a limit, libzmq stops reading a connection that has reached it. If the client then leaves, the next heartbeat
 # aborts the process (libzmq issue 3937). The door bounds what waits.
 RECEIVED_MAX = 0
@@ -52,8 +48,8 @@ LAST_MESSAGES_S = 0.1  # after the end of a connection its last messages may sti
 
 
 class ClientSocket:
-    """One socket, used by one thread. `paused`: the connections that get no messages now, for the node; `keys`: the
-    public keys of connections, also for the node. `own`: the keys of this node; None: there are no users."""
+    """One socket, used by one thread. `own`: the keys of this node; None: there are no users. `is_member`: of a cluster
+    with keys. `keys`: the public keys of connections, for the node."""
 
     def __init__(
         self,
@@ -61,11 +57,11 @@ class ClientSocket:
         frame_max: int,
         limits: Limits,
         counters: Counters,
-        paused: set[bytes],
-        keys: dict[bytes, bytes] | None = None,
         own: KeyPair | None = None,
+        is_member: bool = False,
     ) -> None:
         seed_routes()
+        self._is_member = is_member
         self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()  # of its own, since each has one door
         self._socket = self._context.socket(zmq.ROUTER)
         for option, value in (
@@ -77,8 +73,8 @@ class ClientSocket:
         self._first_route = self._learn_route()
         self._counters = counters
         self.door = Door(self._context, counters)
-        self.flow = FlowControl(self.door, counters, paused)
-        self._keys = {} if keys is None else keys
+        self.flow = FlowControl(self.door, counters)
+        self.keys: dict[bytes, bytes] = {}
         self._seal_bytes, self._headers_bytes = 0, HEADERS_BYTES
         if own is not None:
             self._use_keys(own)
@@ -125,20 +121,15 @@ class ClientSocket:
         return int.from_bytes(route[1:])
 
     def _bind(self, endpoint: str) -> str:
-        self._socket.setsockopt(zmq.IPV6, int("[" in endpoint))  # otherwise libzmq takes this for the name of a device
         try:
-            try:
-                self._socket.bind(endpoint)
-            except zmq.ZMQError as fault:
-                if fault.errno != errno.ENODEV or self.door.keys is None:
-                    raise
-                # libzmq looks up names of hosts only to connect. The host listens on all of its addresses then.
-                self._socket.bind(f"tcp://*:{endpoint.rpartition(':')[2]}")
-        except zmq.ZMQError as fault:
+            bound = bind(self._socket, endpoint, self._is_member)
+        except CannotListen as fault:
             self.close()  # an open socket would keep the context, and so the process, from ending
-            hint = f"{BIND_HINTS.get(fault.errno, 'is it an endpoint of this machine?')} Give another with --listen"
-            raise StartError(f"cannot listen on {endpoint}: {zmq.strerror(fault.errno or 0)}", hint) from fault
-        return self._socket.getsockopt_string(zmq.LAST_ENDPOINT)
+            raise StartError(fault.message, f"{fault.hint} Give another with --listen") from fault
+        path = parse(bound).path
+        if self.door.keys is not None and path and not path.startswith("@"):
+            os.chmod(path, 0o666)  # a client needs a key, so every account of this machine may try
+        return bound
 
     def change_limits(self, limits: Limits) -> None:
         """These limits hold from now on, also for existing connections."""
@@ -268,7 +259,7 @@ class ClientSocket:
             # libzmq aborts the process when it wants to give a route that somebody has chosen. There is no answer, as
             # if the route were in use: nobody shall find out by this which ones are.
             connection.is_held, connection.is_served = True, False
-        self._keys[name] = key = bytes.fromhex(str(first.get(KEY_NAME)))
+        self.keys[name] = key = bytes.fromhex(str(first.get(KEY_NAME)))
         connection.load = load = self.door.load_of(key)
         if load is not None:
             load.met += 1
@@ -320,7 +311,7 @@ class ClientSocket:
             connection = self._names.pop(name, None)
             if connection is not None:
                 del self._connections[name.decode()]
-                self._keys.pop(name, None)
+                self.keys.pop(name, None)
                 self.flow.forget(connection)
                 if connection.load is not None:
                     connection.load.left += 1

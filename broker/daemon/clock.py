@@ -11,6 +11,7 @@ from ..node.turn_context import TurnContext
 CHECK_MS = 500  # from one look at the wall clock to the next
 READ_NS = 10_000_000  # a look that took longer was interrupted, and says nothing
 STEP_MS = 10_000  # a step of the wall clock that is worth a line in the log
+SLEEP_MS = 1_000  # shorter ones make no difference to a lease
 APART_MS = 1_000  # between the wall clocks of two nodes
 APART_FOR_MS = 10_000  # a replica that has just started does not have the latest entries yet
 AGAIN_MS = 3_600_000  # from one warning about that to the next
@@ -19,19 +20,25 @@ logger = logging.getLogger("penstock.daemon")
 
 class Clock:
     """`now_ms` counts elapsed time, also while the machine is suspended. It begins with what the wall clock shows, but
-    does not follow it. `wall_ahead_ms`: how far the wall clock is ahead of it."""
+    does not follow it. `wall_ahead_ms`: how far the wall clock is ahead of it. `slept_ms`: for how long the machine was
+    suspended before the last `check`."""
 
     def __init__(self) -> None:
         self._start_ms = time.time_ns() // 1_000_000 - _elapsed_ns() // 1_000_000
         self.wall_ahead_ms = 0
+        self.slept_ms = 0
+        self._asleep_ns = _asleep_ns()
         self.check_ms = 0  # when to call `check`
 
     def now_ms(self) -> int:
         return self._start_ms + time.clock_gettime_ns(time.CLOCK_BOOTTIME) // 1_000_000
 
     def check(self, now_ms: int) -> None:
-        """Look at the wall clock."""
+        """Look at the wall clock, and whether the machine was suspended."""
         self.check_ms = now_ms + CHECK_MS
+        before_ns, self._asleep_ns = self._asleep_ns, _asleep_ns()
+        slept_ms = (self._asleep_ns - before_ns) // 1_000_000
+        self.slept_ms = slept_ms if slept_ms >= SLEEP_MS else 0
         before_ns, wall_ns, after_ns = _elapsed_ns(), time.time_ns(), _elapsed_ns()
         if after_ns - before_ns < READ_NS:
             self.wall_ahead_ms = wall_ns // 1_000_000 - after_ns // 1_000_000 - self._start_ms
@@ -39,6 +46,11 @@ class Clock:
 
 def _elapsed_ns() -> int:
     return time.clock_gettime_ns(time.CLOCK_BOOTTIME)
+
+
+def _asleep_ns() -> int:
+    """For how long the machine was suspended since it started: only one of the two clocks counts that."""
+    return _elapsed_ns() - time.clock_gettime_ns(time.CLOCK_MONOTONIC)
 
 
 class ClockLog:

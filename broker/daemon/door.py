@@ -10,6 +10,7 @@ If there are users, a client connects with a key pair (CURVE), and the door lets
 knows. The daemon's loop replaces these keys after each change.
 
 Each user may have a limited number of connections, and open so many in a second. What is refused can be tried again.
+Who tries many passwords has to wait for the answers (`guesses.py`).
 Admins still get in when the process has nearly no file descriptors left for others.
 
 Whoever connects has to say hello soon, and may not send much before. So strangers occupy little memory, and few file
@@ -26,15 +27,18 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Mapping
+from heapq import heappop, heappush
 
 import zmq
 from zmq.utils.monitor import parse_monitor_message
 
+from ...peers.access import PASSWORD
 from ...peers.transport.curve import NO_ROOM
 from ...peers.transport.kernel_socket import NO_SOCKET, KernelSocket
 from ..node.limit_checks import RESERVED
 from ..node.turn_context import Counters
 from ..state.access import Caller
+from .guesses import Guesses
 from .system import free_files
 from .user_load import UserLoad
 
@@ -50,9 +54,8 @@ LOOK_MS = 2  # how often connections without a hello are looked at, for the firs
 BACKLOG_MS = 100  # how often the door looks how much the daemon's loop has not read yet
 KEY = b"Key"  # the name by which libzmq attaches the public key of a client to its messages
 NO_KEY = b""  # of a connection from a time without users
-ACCEPTED_KEY, REFUSED_KEY = b"200", b"400"  # after the second one, libzmq does not connect again by itself
-REFUSALS_S, REFUSALS_MAX = 60.0, 20  # an address with more refused connections gets further answers ...
-LATE_S = 1.0  # ... so much later: that slows down who guesses passwords
+ACCEPTED_KEY = b"200"
+BAD_KEY = 400  # libzmq does not connect again by itself
 UNDECIDED_MAX = 1_000
 REFUSED_MAX = 100_000  # that wait for a line in the audit log
 REVOKED_S = 0.05  # from the end of a key to that of its connections: the reply to its last request may be on its way
@@ -122,9 +125,8 @@ class Door:
         self.revoked: deque[tuple[float, KernelSocket]] = deque()  # connections to close, and when
         self.refused: deque[str] = deque(maxlen=REFUSED_MAX)  # addresses without a valid key, for the audit log
         self._undecided: deque[list[bytes]] = deque(maxlen=UNDECIDED_MAX)  # questions about unknown keys
-        self._late: deque[tuple[float, list[bytes]]] = deque()  # answers, and when to give them
-        self._refusals: dict[bytes, int] = {}  # by address, since `_refusals_s`
-        self._refusals_s = 0.0
+        self._guesses = Guesses()
+        self._late: list[tuple[float, int, list[bytes]]] = []  # a heap of questions, and when to answer them
         self.read_s = 0.0  # until when the daemon's loop has read all requests; infinite while it waits for one
         self._counters = counters
         self._numbers = itertools.count(1)
@@ -206,7 +208,7 @@ class Door:
                 for question in questions:
                     self._admit(question)
                 while self._late and time.monotonic() >= self._late[0][0]:
-                    self._zap.send_multipart(self._late.popleft()[1], NOBLOCK)
+                    self._admit(heappop(self._late)[-1], has_waited=True)
                 while self.revoked and time.monotonic() >= self.revoked[0][0]:
                     self.close_connection(self.revoked.popleft()[1], "its key was revoked, or its client kicked")
                 if self._ungreeted:
@@ -226,7 +228,7 @@ class Door:
                 return messages
 
     def _wait_ms(self) -> int | None:
-        if self._ungreeted:
+        if self._ungreeted:  # whoever waits for an answer is one of these
             return LOOK_MS * (1 + len(self._ungreeted) // 20)
         if self.revoked:
             return LOOK_MS
@@ -248,28 +250,45 @@ class Door:
         elif event["event"] == UNBOUND:
             self.unbound += 1
 
-    def _admit(self, question: list[bytes]) -> None:
+    def _admit(self, question: list[bytes], has_waited: bool = False) -> None:
         """Everybody may connect, or if there are users, who has one of their keys. The answer is: version, request,
         status, text, user id, metadata."""
-        route, empty, version, request, _, address, _, _, *credentials = question
-        key = credentials[0] if credentials else NO_KEY  # the only credential of CURVE is the public key
-        if self.keys is not None:
-            may_refuse = self.knows_all_keys  # before the keys are read, which the loop may replace at any moment
-            if not self._is_accepted(key):
-                if may_refuse:
-                    self._refuse([route, empty, version, request, REFUSED_KEY, b"unknown key", b"", b""], address)
-                else:
-                    self._undecided.append(question)
-                return
-            caller = self.caller_of(key)
-            if caller is not None and (reason := self._too_many(caller)):
-                answer = [route, empty, version, request, b"%d" % NO_ROOM, reason.encode(), b"", b""]
-                self._zap.send_multipart(answer, NOBLOCK)
-                self.log(f"refused a connection of {caller.name} from {address.decode()}", reason)
-                return
+        *envelope, _, address, _, _ = question[:8]
+        key = question[8] if question[8:] else NO_KEY  # the only credential of CURVE is the public key
+        if self.keys is not None and not self._has_way_in(question, key, address.decode(), has_waited):
+            return
         metadata = bytes([len(KEY)]) + KEY + len(key.hex()).to_bytes(4) + key.hex().encode()
         self.last_number = number = next(self._numbers)
-        self._zap.send_multipart([route, empty, version, request, ACCEPTED_KEY, b"", b"%d" % number, metadata], NOBLOCK)
+        self._zap.send_multipart([*envelope, ACCEPTED_KEY, b"", b"%d" % number, metadata], NOBLOCK)
+
+    def _has_way_in(self, question: list[bytes], key: bytes, where: str, has_waited: bool) -> bool:
+        """Whether a client with this key may connect now. False: it was told so, or gets its answer later."""
+        may_refuse = self.knows_all_keys  # before the keys are read, which the loop may replace at any moment
+        is_accepted, caller = self._is_accepted(key), self.caller_of(key)
+        if not is_accepted and not may_refuse:
+            self._undecided.append(question)
+            return False
+        if not has_waited and (not is_accepted or (caller is not None and caller.kind == PASSWORD)):
+            now_s = time.monotonic()
+            wait_s = self._guesses.wait_s(where, key, is_accepted, now_s)
+            if wait_s is None:
+                self._refuse(question, NO_ROOM, f"a client at {where}", "too many wrong passwords came from there")
+                return False
+            if wait_s:
+                heappush(self._late, (now_s + wait_s, next(self._numbers), question))
+                return False
+        if not is_accepted:
+            self.refused.append(host_of(where))
+            self._refuse(question, BAD_KEY, f"a client at {where}", "no user has its key, or the password was wrong")
+            return False
+        if caller is not None and (reason := self._too_many(caller)):
+            self._refuse(question, NO_ROOM, f"a connection of {caller.name} from {where}", reason)
+            return False
+        return True
+
+    def _refuse(self, question: list[bytes], status: int, who: str, reason: str) -> None:
+        self._zap.send_multipart([*question[:4], b"%d" % status, b"refused", b"", b""], NOBLOCK)
+        self.log(f"refused {who}", reason)
 
     def _is_accepted(self, key: bytes) -> bool:
         keys = self.keys or {}
@@ -288,18 +307,6 @@ class Door:
         load.arrivals.count(self.user_connection_rate, now_s, 1)
         load.admit(now_s)
         return ""
-
-    def _refuse(self, answer: list[bytes], address: bytes) -> None:
-        now_s = time.monotonic()
-        if now_s >= self._refusals_s + REFUSALS_S:
-            self._refusals, self._refusals_s = {}, now_s
-        self._refusals[address] = count = self._refusals.get(address, 0) + 1
-        if count > REFUSALS_MAX:
-            self._late.append((now_s + LATE_S, answer))
-        else:
-            self._zap.send_multipart(answer, NOBLOCK)
-        self.refused.append(host_of(address.decode()))
-        self.log(f"refused a client at {address.decode()}", "no user has its key, or the password was wrong")
 
     def _look_at_ungreeted(self, before: int) -> None:
         """Look at the connections whose number is `before` this one: of a later one the end may not be known yet, and

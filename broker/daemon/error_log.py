@@ -32,15 +32,17 @@ class ErrorLog:
         if failed is not None and failed.index != self._failed:
             self._failed = failed.index
             logger.error(
-                "log entry %d (%s) cannot be applied on this node: it goes on copying the log, and tries again. See "
-                "\"A log entry cannot be applied\" in docs/operations.md", failed.index, failed.title,
+                "log entry %d (%s) cannot be applied on this node: it goes on copying the log, and tries again. Start "
+                "the version that the other nodes run. If that does not help, replace the node by a new one",
+                failed.index, failed.title,
             )  # fmt: skip
         for index, title in state.skipped.items():
             if index not in self._skipped:
                 self._skipped.add(index)
                 logger.error(
                     "log entry %d (%s) was given up, since no node could apply it: its change is missing. The entry is "
-                    "kept on disk. See \"A log entry cannot be applied\" in docs/operations.md", index, title,
+                    "kept on disk and in backups. If it had messages, publish them again; and report the bug",
+                    index, title,
                 )  # fmt: skip
 
     def _log(self, unexpected: Unexpected, more: int) -> None:

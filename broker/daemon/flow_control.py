@@ -43,6 +43,7 @@ class Connection:
     load: UserLoad | None = None
     host: str = ""
     sent_bytes: int = 0
+    arrived_bytes: int = 0  # of these, as far as it is known
     allowed_bytes: int = 0  # when more was sent, it is time to ask how much has arrived
     is_held: bool = False  # its requests do not go to the node at once: it is paused or slowed, or has a line
     is_slowed: bool = False
@@ -58,11 +59,11 @@ class FlowControl:
     """`paused`: the names of the paused connections, for the node. `held`: these and the slowed ones;
     `lines`: those with a line, in the order in which they have their turn."""
 
-    def __init__(self, door: Door, counters: Counters, paused: set[bytes]) -> None:
+    def __init__(self, door: Door, counters: Counters) -> None:
         self.unread_bytes = 0
         self.unread_timeout_s = 0.0
         self.request_rate = 0  # of one user
-        self.paused = paused
+        self.paused: set[bytes] = set()
         self.held: dict[bytes, Connection] = {}
         self.lines: dict[bytes, Connection] = {}
         self._door = door
@@ -89,10 +90,10 @@ class FlowControl:
     def _has_caught_up(self, connection: Connection) -> bool:
         mark = acked, queued = connection.arrival.socket.sending()
         if not queued:  # everything has arrived. What was sent is counted with the largest possible frame headers
-            connection.sent_bytes = acked or connection.sent_bytes
-            connection.allowed_bytes = connection.sent_bytes + self.unread_bytes
-        elif acked is not None:
-            connection.allowed_bytes = acked + self.unread_bytes
+            connection.sent_bytes = connection.arrived_bytes = acked or connection.sent_bytes
+        elif acked is not None:  # over ipc, nobody knows how much of it has arrived
+            connection.arrived_bytes = acked
+        connection.allowed_bytes = connection.arrived_bytes + self.unread_bytes
         if mark != connection.mark:
             connection.mark, connection.mark_s = mark, time.monotonic()
         return connection.sent_bytes <= connection.allowed_bytes

@@ -41,4 +41,7 @@ def advertised(config: Config, endpoint: str) -> str:
     """Where clients find a node that listens at this endpoint."""
     if config.node.advertise:
         return config.node.advertise
+    for peer in config.cluster.peers:
+        if peer.id == config.node.id:
+            return peer.client
     return ANY_HOST.sub(f"tcp://{socket.gethostname()}:", endpoint) if config.has_users else endpoint

@@ -7,6 +7,9 @@ A node that starts takes part in nothing before it has met the others (`awaited`
 its disk is the one that it had. With an empty disk, which is new or was lost, it waits for all of them. Otherwise it
 gives up when it has asked for an election time-out, since some may be down. It counts how often it has asked, because
 time also passes while a slow disk or a pause keeps it from asking, or from reading the answers.
+
+Whom a node greets, it also tells who belongs to the cluster. So a new node, and one that was away, finds those that
+have joined meanwhile, the primary perhaps, as long as it knows one that is still there.
 """
 
 from __future__ import annotations
@@ -19,7 +22,15 @@ from ...peers.commands import Address
 from ...peers.errors import InvalidArgument
 from ...peers.raft.messages import RaftMessage
 from ...peers.transport.codec import PeerMessage
-from ...peers.transport.messages import EntryCopy, RequestEntry, SnapshotChunk, SnapshotChunkAck
+from ...peers.transport.messages import (
+    EntryCopy,
+    MemberList,
+    RequestEntry,
+    SnapshotChunk,
+    SnapshotChunkAck,
+    pack_members,
+    unpack_members,
+)
 from ...peers.transport.node_identity import IdentityConflict
 from ...peers.transport.transport import PeerAddress, PeerTransport
 from ..commands.state_machine import StateMachine
@@ -33,7 +44,7 @@ from ..storage.data_folder import StartError, join_anew
 from ..storage.store import Store
 from .client_socket import ClientSocket
 
-LARGE_BYTES = 1 << 20  # received at once: before they are written, the node looks how much room there is
+LARGE_BYTES = 1 << 20  # after so many received ones the node looks how much room there is, before it writes them
 REPORTS_MS = 1000  # so often the latest reports of the other nodes go to disk, if anything is written
 
 logger = logging.getLogger("penstock.peering")
@@ -59,22 +70,27 @@ class PeerIo:
         self.founders = {*founders}
         if self.founders:
             self.disks.founders = zlib.crc32(repr(sorted({*founders, node.raft.node})).encode())
-        # A node that has neither voted nor written anything has nothing that others could compare.
-        self.awaited = {*founders} or ({*node.raft.members.everyone} - {node.raft.node} if node.raft.term else set())
+        # Also if it knows of no vote: this may be a copy of the disk from before its first one.
+        self.awaited = {*founders} or {*node.raft.members.everyone} - {node.raft.node}
         self._asks_left = node.raft.timing.election_ms // heartbeat_ms  # then it waits no longer
         self._reports_ms = now_ms + REPORTS_MS
         self._greet_ms = 0
         self._room_ms = now_ms
+        self._new_bytes = 0  # received since the last look at the room on the disk
         self._missing_bytes = 0  # of the log that arrived last when there was no room for it
         self._seen: object = None  # of the members
-        node.requests.disks = self.disks.known
-        node.requests.refusals = transport.refusals.reasons
+        self._told: dict[int, Address] = {}  # the members, as others know them since this log entry:
+        self._told_index = 0
+        node.around.disks = self.disks.known
+        node.around.refusals = transport.refusals.reasons
         self.snapshots = SnapshotService(node.raft, store)
         self.repair = EntryRepair(node.raft, DamagedEntries(store.folder, store))
         self._heartbeat_ms = heartbeat_ms
         self._pieces: list[SnapshotChunk | SnapshotChunkAck] = []
         self._copies: list[RequestEntry | EntryCopy] = []
         self._listed_keys = {node: address.key for node, address in transport.addresses.items()}
+        # Where the others find this node, which may listen on all addresses.
+        self._own_listen = node.around.addresses[node.raft.node].listen
         self._heard_ms = 0
         self._grace_ms = 0
         client_socket.share(transport.register)
@@ -88,7 +104,10 @@ class PeerIo:
         self._heard_ms = now_ms
         peer_messages: list[RaftMessage] = []
         for message in self.transport.receive():
-            if isinstance(message, (SnapshotChunk, SnapshotChunkAck, RequestEntry, EntryCopy)):
+            if isinstance(message, MemberList):
+                if message.index > self._told_index and message.sender in self.transport.addresses:
+                    self._told, self._told_index = unpack_members(message), message.index
+            elif isinstance(message, (SnapshotChunk, SnapshotChunkAck, RequestEntry, EntryCopy)):
                 if not self.node.raft.is_known(message.sender):
                     continue  # a stranger gets nothing of the log, and replaces nothing of it
                 if isinstance(message, (SnapshotChunk, SnapshotChunkAck)):
@@ -97,10 +116,11 @@ class PeerIo:
                     self._copies.append(message)
             else:
                 peer_messages.append(message)
-        self.node.requests.connected = self.transport.connected()
+        self.node.around.connected = self.transport.connected()
         self._look_at_disks(now_ms)
         lost = self.transport.lost()
-        if now_ms >= self._room_ms or self.transport.received_bytes > LARGE_BYTES:
+        self._new_bytes += self.transport.received_bytes
+        if now_ms >= self._room_ms or self._new_bytes > LARGE_BYTES:
             self._look_at_room(now_ms)
         if self.awaited:
             if self.founders:
@@ -112,10 +132,10 @@ class PeerIo:
 
     def _look_at_room(self, now_ms: int) -> None:
         """Tell the others how much room there is on this disk, and the node how much they have."""
-        self._room_ms = now_ms + ROOM_MS
-        room_bytes = self._store.room_bytes()
+        self._room_ms, self._new_bytes = now_ms + ROOM_MS, 0
+        room_bytes = self._store.room_bytes(self.transport.received_bytes)
         self.disks.own = self.disks.own._replace(room_bytes=room_bytes)
-        connected = self.node.requests.connected
+        connected = self.node.around.connected
         self.node.note_rooms(
             room_bytes, {node: it.room_bytes for node, it in self.disks.reports.items() if node in connected}
         )
@@ -149,7 +169,16 @@ class PeerIo:
         again = asked and now_ms >= self._greet_ms
         if again:
             self._greet_ms = now_ms + self._heartbeat_ms
-        self.transport.send(disks.take_messages(asked if again else ()))
+        if greetings := disks.take_messages(asked if again else ()):
+            self.transport.send(greetings)
+            self._tell_members([node for node, _ in greetings])
+
+    def _tell_members(self, nodes: Iterable[int]) -> None:
+        raft, addresses = self.node.raft, self.node.context.state.addresses | self.node.raft.addresses
+        if index := raft.member_history[-1][0]:  # before the first change, all have them from their configurations
+            members = {node: addresses[node] for node in raft.members.everyone if node in addresses}
+            told = pack_members(raft.node, index, members)
+            self.transport.send((node, told) for node in nodes)
 
     def _meet(self, now_ms: int) -> None:
         """Wait no longer for the nodes that accept messages of this process; but for a founder, until all others do."""
@@ -206,9 +235,9 @@ class PeerIo:
         raft, state, transport = self.node.raft, self.node.context.state, self.transport
         change = raft.member_history[-1]
         is_final = change[0] <= min(raft.log.commit, state.applied)
-        if self._seen == (change, is_final):
+        if self._seen == (change, is_final, self._told_index):
             return
-        self._seen = change, is_final
+        self._seen = change, is_final, self._told_index
         addresses, members = state.addresses | raft.addresses, raft.members.everyone
         # An id is never used again. But a state that version 0.2 has written may name nodes that were yet to join.
         self.disks.removed.difference_update(members)
@@ -217,13 +246,15 @@ class PeerIo:
             for node in removed - self.disks.removed:
                 transport.cut_off(node)
             self.disks.forget(removed)
-        for node in stand_ins(transport.addresses, members, addresses):
+        present = {node: addresses.get(node, NO_ADDRESS) for node in members}
+        if self._told_index > change[0]:  # the others are ahead of this log, and one of these may be the primary
+            present = self._told
+        for node in stand_ins(transport.addresses, present, present):
             transport.remove_peer(node)
-        for node in members:
-            _, listen, publish, key = addresses.get(node, NO_ADDRESS)
+        for node, (_, listen, publish, key) in present.items():
             address = PeerAddress(listen, publish, key or self._listed_keys.get(node, ""))
             # This node may have the address of a lost one. Until it has read the end of the log, both are members.
-            if listen and transport.addresses.get(node) != address and listen != transport.address.listen:
+            if listen and transport.addresses.get(node) != address and listen != self._own_listen:
                 self._connect(node, address)
         self.disks.members = members
         self.disks.set_from_log(raft.disks or state.disks)

@@ -1,4 +1,4 @@
-"""What the daemon needs of the operating system: enough open files, less memory, and messages to systemd."""
+"""What the daemon needs of the operating system: open files, less memory, and messages to systemd."""
 
 from __future__ import annotations
 
@@ -11,14 +11,6 @@ import socket
 OWN_FILES = 100  # that the daemon needs beside connections
 FILES_MAX = 1 << 20  # where the system has no limit
 logger = logging.getLogger("penstock.daemon")
-
-
-def raise_file_limit() -> None:
-    """Raise the limit of open files as far as it goes. Each connection needs one; without any left, no client could
-    connect. Processes often start with a limit of 1024, because select() cannot handle more."""
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if soft != hard:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
 
 
 def free_files() -> int:

@@ -127,7 +127,7 @@ class Applier:
         """
         state = self.state_machine.state
         groups_to_wake, timers, figures = state.groups_to_wake, state.timers, state.job_figures
-        state.__init__(state.reader)  # type: ignore[misc]
+        state.__init__(state.rows.disk)  # type: ignore[misc]
         state.job_figures, figures.after = figures, max(figures.after, end)
         try:
             saved = self._disk.saved_state()

@@ -8,7 +8,7 @@ operation, so that nobody can fill the log with it; a fail-over loses the sums o
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 from ...peers import commands as cmd
@@ -22,7 +22,7 @@ from .client_connections import ClientConnections
 from .turn_context import TurnContext
 
 SUM_MS = 60_000
-SENDERS_MAX = 20  # users and addresses with sums of their own; all others share one
+SENDERS_MAX = 20  # keys and addresses with sums of their own; the others share one for each user
 OTHERS = "others"  # their address
 OPS_MAX = 10  # operations of one sender with sums of their own; all others share one
 # What gives rights or ends the daemon: always with a sum of its own, so that nobody can hide it behind other requests.
@@ -37,21 +37,14 @@ RECORDED = frozenset(
 
 
 class AuditRecorder:
-    """`due_ms`: when `write_sums` is to be called again. `take_refused`: the addresses of the handshakes that were
-    refused since the last call; `host_of`: where the client of a connection is, None if that is not known. The daemon
-    knows both."""
+    """`due_ms`: when `write_sums` is to be called again."""
 
-    def __init__(self) -> None:
+    def __init__(self, context: TurnContext, connections: ClientConnections) -> None:
         self.due_ms = 0
-        self.take_refused: Callable[[], Iterable[str]] = lambda: ()
-        self.host_of: Callable[[bytes], str | None] = lambda route: None
+        self._context = context
+        self._connections = connections
         self._sums: dict[tuple[Any, ...], dict[str, Act]] = {}  # by sender and operation
-
-    def use(self, context: TurnContext, connections: ClientConnections) -> None:
-        """Work with these parts from now on. The sums so far belong to another primary, or to none."""
-        self._context, self._connections = context, connections
-        self._sums = {}
-        self.take_refused()
+        context.around.take_refused()  # those so far belong to another primary, or to none
 
     # -- what is done -------------------------------------------------------------------------------------------------
 
@@ -70,10 +63,18 @@ class AuditRecorder:
     def _act_of(self, route: bytes, caller: Caller, op: str) -> Act:
         """Without arguments."""
         public = self._connections.keys.get(route, b"")
-        key = self._context.state.access.keys.get(public)
+        key = self._connections.key_of(route)
         name = "" if key is None or key.kind != TOKEN else key.name
         user = caller.user_name
-        return Act(user, caller.kind, name, self.host_of(route), op, {}, fingerprint=_print_of(public, caller.kind))
+        return Act(
+            user,
+            caller.kind,
+            name,
+            self._context.around.host_of(route),
+            op,
+            {},
+            fingerprint=_print_of(public, caller.kind),
+        )
 
     def _told(self, op: str, args: Mapping[str, Any]) -> dict[str, Any]:
         """The arguments that say something, and what numbers and keys among them mean."""
@@ -103,8 +104,8 @@ class AuditRecorder:
         """Add to the sum of this sender and operation, which keeps the arguments of the first request."""
         sender: tuple[Any, ...] = act.user, act.kind, act.key, act.address, act.fingerprint
         if sender not in self._sums and len(self._sums) >= SENDERS_MAX:
-            act, args = Act(None, None, "", OTHERS, act.op, {}, act.outcome, act.count), {}
-            sender = act.outcome, OTHERS
+            act, args = Act(act.user, None, "", OTHERS, act.op, {}, act.outcome, act.count), {}
+            sender = act.user, act.outcome, OTHERS
         sums = self._sums.setdefault(sender, {})
         if act.op not in sums and act.op not in ALONE and len(sums) >= OPS_MAX:
             act, args = act._replace(op=FURTHER), {}
@@ -116,7 +117,7 @@ class AuditRecorder:
 
     def write_sums(self) -> None:
         """Record what was refused since the last call."""
-        for address, count in Counter(self.take_refused()).items():
+        for address, count in Counter(self._context.around.take_refused()).items():
             self._add(Act(None, None, "", address, HANDSHAKE, {}, Unauthenticated.__name__, count), {})
         sums, self._sums = self._sums, {}
         self.due_ms = self._context.now_ms + SUM_MS

@@ -27,7 +27,18 @@ from ..requests.job_explain import Consumers
 from ..requests.permissions import may_read_texts
 from ..requests.proposals import Bounds
 from ..state.access import Caller
-from ..state.events import Event, EventBuffer, EventPosition, Subject, cursor, position_of, types_of
+from ..state.events import (
+    CLIENTS,
+    TEXTS,
+    TYPES,
+    Event,
+    EventBuffer,
+    EventPosition,
+    Subject,
+    cursor,
+    position_of,
+    types_of,
+)
 from ..state.sessions import Session
 from .leasing import Leasing, Source, bounds_of
 from .limit_checks import check_waiting
@@ -36,6 +47,8 @@ from .wait_queues import Key, Waiter, WaitQueues
 
 WATCH = ("",)  # the key of all watches: no queue has this name
 SOURCE_WORK = 8  # of each further queue from which a pull takes messages, see `State.work`
+WATCH_WORK = 2  # to look whether there are events for somebody
+PATTERN_WORK = 128  # to compare a pattern with all types of events
 NOTHING_HELD: Mapping[int, int] = {}
 PULL_GAP_MS = 1_000  # a consumer that has settled its messages may take this long to pull again
 
@@ -124,6 +137,7 @@ class BlockingRequests:
                 granted_ms = max(granted_ms, at_ms)
                 if session in busy or (session in state.sessions and at_ms > between_ms):
                     present.add(wanted)
+        state.work += (len(self._leasing.grants) + len(waiting)) >> 3
         window = self.context.limits.in_flight_max
         if waiting and not any(map(self._leasing.has_share_left, waiting)):
             window = 0
@@ -202,6 +216,7 @@ class BlockingRequests:
     def watch(self, route: bytes, session: Session, sequence: int, args: dict[str, Any]) -> None:
         """Answer with the events after a cursor, as soon as there is one."""
         self.event_buffer.take(self.context.state.events)
+        self.context.state.work += PATTERN_WORK * len({*args["patterns"]} - TYPES)
         args = {
             "types": types_of(args["patterns"]),
             "subject": _subject_of(args),
@@ -229,19 +244,23 @@ class BlockingRequests:
             may_see = lambda queue: SEE in caller.on(EVERYTHING if queue is None else queue)  # noqa: E731
         after = min(args["after"], event_buffer.last)
         found, args["after"] = event_buffer.after(after, args["types"], args["limit"], may_see, args["subject"])
-        self.context.state.work += event_buffer.count(after, args["after"])
+        self.context.state.work += WATCH_WORK + event_buffer.count(after, args["after"])
         if not found and whole:
             return False  # `after` has moved on: these events are not searched again
-        events = [event.to_body(self._may_read(caller, event)) for event in found]
+        events = [event.to_body(self._hidden(caller, event)) for event in found]
         body = {"events": events, "next": cursor(args["after"]), "dropped": not whole}
         self.context.reply(waiter.route, waiter.sequence, body)
         return True
 
-    def _may_read(self, caller: Caller | None, event: Event) -> bool:
-        """Whether the caller may know what others have written about the jobs of this event."""
-        if caller is None or event.queue is None:
-            return True
-        return may_read_texts(self.context.state, caller, event.queue, event.first, event.count)
+    def _hidden(self, caller: Caller | None, event: Event) -> frozenset[str]:
+        """The fields that the caller may not know: what others have written about their jobs, and for those who may not
+        list clients, who these are."""
+        if caller is None or caller.is_admin:
+            return frozenset()
+        if event.queue is None:
+            return CLIENTS
+        may_read = may_read_texts(self.context.state, caller, event.queue, event.first, event.count)
+        return frozenset() if may_read else TEXTS
 
     # -- waiting ------------------------------------------------------------------------------------------------------
 
@@ -323,7 +342,7 @@ class BlockingRequests:
     def _resume_held(self) -> None:
         """Clients may have read what was sent to them. Sessions may have settled some messages, or have ended."""
         state, may_serve = self.context.state, self._leasing.may_serve
-        for session_id, held in list(self.waiting.held.items()):
+        for session_id, held in self.waiting.still_held():
             if session_id not in state.sessions or any(may_serve(waiter, source) for waiter, source in held):
                 for source in self.waiting.resume(session_id):
                     state.wake_group(source.queue, source.group)

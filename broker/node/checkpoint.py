@@ -19,15 +19,19 @@ from ...peers.raft.messages import Members
 from ...peers.version import PROTOCOLS
 from ..commands.state_machine import StateMachine
 from ..earlier_rows import full_lease, full_meta, full_session, has_counts
-from ..queues.cells import HOLD, TABLE, Cells, read_cells
 from ..queues.dependents import ParentEnd
 from ..queues.leases import Lease
-from ..queues.message_ranges import Extent, JobRecord, Outcome, Span
+from ..queues.message_ranges import Span
+from ..queues.outcomes import Outcomes
 from ..queues.queue import Queue, queues_with_cells
 from ..queues.queue_row import GroupRow, QueueRow, StoredQueue, row_of, unpack_row
+from ..queues.queue_row import key_of as queue_key
+from ..rows.cells import TABLE, read_cells
+from ..rows.row_store import Changes
 from ..state.access import AccessTable
 from ..state.sessions import Answer, Session
-from ..state.state import Deletions, State
+from ..state.sessions import key_of as session_key
+from ..state.state import State
 from ..tables.changes import RowChanges
 from ..tables.table import Table
 
@@ -42,24 +46,14 @@ class Consensus(NamedTuple):
 
 
 class Checkpoint(NamedTuple):
-    """What one transaction writes and deletes, so that the disk has the state as of entry `applied`.
-
-    `kept`: log entries since the last checkpoint in which something lives; they outlive the floor.
-    """
+    """What one transaction writes and deletes, so that the disk has the state as of entry `applied`."""
 
     applied: int
     disk_format: int
     floor: int  # log entries up to here are deleted; later ones stay for replicas that lag behind
-    consensus: bytes
-    meta: bytes
-    queues: dict[int, bytes]
-    sessions: dict[int, bytes]
-    extents: list[tuple[int, Extent]]  # (queue id, row)
-    steps: list[tuple[int, int, list[Outcome]]]  # (queue id, entry index, outcomes)
-    job_records: list[tuple[int, list[JobRecord], list[int]]]  # (queue id, rows, first offsets of deleted rows)
-    kept: set[int]
-    deletions: Deletions
-    cells: dict[bytes, bytes | None]  # small rows of several kinds, by key; None: delete it
+    rows: Changes
+    used: set[int]  # log entries since the last checkpoint in which something lives; they outlive the floor
+    unused: set[int]  # those in which nothing lives any more
 
 
 class Writes(NamedTuple):
@@ -78,69 +72,48 @@ def take(state_machine: StateMachine, consensus: Consensus) -> Checkpoint:
     again.
     """
     state = state_machine.state
-    extents: list[tuple[int, Extent]] = []
-    steps: list[tuple[int, int, list[Outcome]]] = []
-    job_records: list[tuple[int, list[JobRecord], list[int]]] = []
-    queues: dict[int, bytes] = {}
-    cells, state.cells = state.cells | state.audit.take_cells(), {}
-    cells |= _take_table_cells(state)
+    rows = state.rows
     leases: dict[int, list[Lease]] = {}
     for lease in state.leases.values():
         leases.setdefault(lease.queue_id, []).append(lease)
     state.sort_touched()
-    for queue_id in sorted(state.unsaved_queues):
-        queue = state.by_id.get(queue_id)
-        if queue is None:
-            continue
-        cells |= queue.take_cells()
-        extents += [(queue_id, extent) for extent in queue.extents.take_recent()]
-        steps += [(queue_id, entry_index, step) for entry_index, step in queue.outcomes.take_recent().items()]
-        job_records.append((queue_id, *queue.job_records.take_recent()))
-        queues[queue_id] = msgpack.packb(row_of(queue, leases.get(queue_id, [])))
-    sessions = {id: _pack_session(state.sessions[id]) for id in sorted(state.touched_sessions) if id in state.sessions}
-    kept = (
-        {extent.entry_index for _, extent in extents}
-        | {entry_index for _, entry_index, _ in steps}
-        | state.schedules.take_fresh()
-        | state.skipped.keys()
-    )
-    packed = msgpack.packb(consensus)
+    for queue in [state.by_id[id] for id in sorted(state.unsaved_queues) if id in state.by_id]:
+        queue.save_submitters()
+        rows.write("state", queue_key(queue.id), msgpack.packb(row_of(queue, leases.get(queue.id, []))))
+    for table in [state.tables_by_id[id] for id in sorted(state.touched_tables) if id in state.tables_by_id]:
+        rows.write("cells", TABLE + table.id.to_bytes(4, "big"), msgpack.packb(table.pack()))
+    for session in [state.sessions[id] for id in sorted(state.touched_sessions) if id in state.sessions]:
+        rows.write("state", session_key(session.id), _pack_session(session))
+    rows.write("state", b"meta", _pack_meta(state))
+    rows.write("state", b"consensus", pack_consensus(consensus))
+    used, unused = state.references.take()
     made = Checkpoint(
-        state.applied, PROTOCOLS[state.protocol].disk_format, consensus.floor, packed, _pack_meta(state), queues,
-        sessions, extents, steps, job_records, kept, state.deletions, cells,
+        state.applied, PROTOCOLS[state.protocol].disk_format, consensus.floor, rows.take(),
+        used | state.skipped.keys(), unused,
     )  # fmt: skip
-    state.deletions = Deletions()
+    state.unsaved_queues, state.touched_tables, state.touched_sessions = set(), set(), set()
     state.changes = 0
-    state.unsaved_queues = set()
-    state.touched_sessions = set()
     return made
 
 
-def _take_table_cells(state: State) -> Cells:
-    """The cells of tables, and of leases without messages."""
-    cells = state.holds.take_changes(HOLD)
-    for table_id in sorted(state.touched_tables):
-        table = state.tables_by_id.get(table_id)
-        if table is not None:
-            cells |= table.take_cells()
-            cells[TABLE + table_id.to_bytes(4, "big")] = msgpack.packb(table.pack())
-    state.touched_tables = set()
-    return cells
-
-
 def _restore_tables(state: State) -> None:
-    for _, raw in read_cells(state.reader, TABLE):
-        table = Table.unpack(raw, state.reader)
+    for _, raw in read_cells(state.rows, TABLE):
+        table = Table.unpack(raw, state.rows)
         state.tables_by_id[table.id] = table
         if table.deleted:
             state.unswept_tables[table.id] = table
         else:
             state.tables[table.name] = table
-    state.holds.restore(read_cells(state.reader, HOLD))
+    state.holds.restore()
     for (lease_id,), hold in sorted(state.holds.values.items()):
         state.sessions[hold.session].holds.append(lease_id)
     state.restore_bound()
     state.row_changes = RowChanges(state.applied)
+
+
+def pack_consensus(consensus: Consensus) -> bytes:
+    packed: bytes = msgpack.packb(consensus)
+    return packed
 
 
 def unpack_consensus(raw: bytes) -> Consensus:
@@ -159,7 +132,7 @@ def digest(state_machine: StateMachine) -> str:
     for id, queue in sorted(state.by_id.items()):
         parts.append(row_of(queue, leases.get(id, [])))
         parts += [group.pending.chunks.pack() for group in queue.groups.values()]
-        parts += [values.pack() for _, values in queue.maps()]
+        parts += [values.pack() for values in queue.maps()]
     for _, table in sorted(state.tables_by_id.items()):
         parts += [table.pack(), table.all_rows()]
     parts += [state.holds.pack(), [(lease_id, sorted(rows)) for lease_id, rows in sorted(state.bound.items())]]
@@ -178,7 +151,7 @@ def _pack_meta(state: State) -> bytes:
             "parent_ends": list(state.parent_ends),
             "last_event": state.last_event,
             "schedules": state.schedules.pack(),
-            "shares": sorted(state.entry_references.items()),
+            "shares": sorted(state.references.shared.items()),
             "addresses": sorted(state.addresses.items()),
             "disks": sorted(state.disks.items()),
             "skipped": sorted(state.skipped.items()),
@@ -211,7 +184,7 @@ def restore(state_machine: StateMachine, meta: bytes | None, queues: list[bytes]
     state.next_queue_id = fields["next_queue_id"]
     state.last_event = tuple(fields["last_event"])
     state.schedules.restore(fields["schedules"])
-    state.entry_references = dict(fields["shares"])
+    state.references.shared = dict(fields["shares"])
     state.parent_ends = deque(ParentEnd(*end) for end in fields["parent_ends"])
     state.addresses = {node: Address(*address) for node, address in fields["addresses"]}
     state.disks = dict(fields["disks"])
@@ -230,18 +203,18 @@ def restore(state_machine: StateMachine, meta: bytes | None, queues: list[bytes]
         session.cancelled = {lease: list(ranges) for lease, ranges in cancelled}
         state.sessions[id] = session
     _restore_tables(state)
-    with_cells = queues_with_cells(state.reader)
+    with_cells = queues_with_cells(state.rows)
     for raw in queues:
         _restore_queue(state, unpack_row(raw), with_cells)
 
 
 def _restore_queue(state: State, row: QueueRow, with_cells: set[int]) -> None:
     """Load a queue if it has leases, pending messages or something to delete. Others are loaded when they are used."""
-    queue = StoredQueue(row, state.reader, state.extent_cache, state.clock)
+    queue = StoredQueue(row, state.rows, state.clock)
     state.by_id[row.id] = queue
     if not row.deleted:
         state.list_queue(queue)
-    is_counted = has_counts(row.outcomes) or state.reader.next_step(row.id, 0) is None
+    is_counted = has_counts(row.outcomes) or next(Outcomes(row.id, state.rows).steps_after(0), None) is None
     if row.id not in with_cells and row.is_quiet() and is_counted:
         return
     queue.load(row)
@@ -249,7 +222,7 @@ def _restore_queue(state: State, row: QueueRow, with_cells: set[int]) -> None:
         state.touched_queues.add(row.id)
     for fields in row.groups:
         _restore_leases(state, queue, GroupRow(*fields))
-    queue.restore_cells(state.reader)
+    queue.restore_cells()
     if queue.deleted or queue.dropped < queue.first_needed or queue.job_records.to_drop:
         state.unswept[row.id] = queue
 

@@ -9,7 +9,6 @@ the log stays, for replicas that lag behind: a replica whose next entry is delet
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
 from typing import NamedTuple
 
 from ...peers.raft.log import RaftLog
@@ -17,7 +16,6 @@ from ...peers.raft.log import RaftLog
 RETAIN_ENTRIES = 50_000  # of the log are kept for replicas that lag behind, or `Limits.retain_bytes`
 KEPT_ENTRIES = 1_000  # as few are kept if a client asks for a checkpoint
 ROWS_MAX = 4_096  # rows that a checkpoint writes and deletes, about 20 ms
-COUNT_STEP = 256  # changes at least, from one count of the rows to the next: counting visits all queues that changed
 FULL_MS = 1_000  # between two checkpoints while the storage is full: each frees the space of consumed messages
 IDLE_MS = 5_000  # without a new entry
 RETRY_MS = 60_000  # after a checkpoint that could not be made because of a bug
@@ -52,18 +50,6 @@ class CheckpointPolicy:
         self._applied = covered
         self._applied_ms = now_ms  # when the latest entry was applied
         self._made_ms = now_ms - FULL_MS
-        self._count_at = 0  # after so many changes the rows are counted again
-
-    def has_many_rows(self, changes: int, changed_rows: Callable[[], int]) -> bool:
-        """Whether the next checkpoint would write ROWS_MAX rows. `changes` have been made since the last one; most of
-        them cause two rows or fewer, so the rows need not be counted before that many are missing."""
-        if changes < self._count_at:
-            return False
-        missing = ROWS_MAX - changed_rows()
-        if missing <= 0:  # also in the next turns, if the checkpoint has to wait for a majority
-            return True
-        self._count_at = changes + max(COUNT_STEP, missing // 2)
-        return False
 
     def is_due(self, applied: int, now_ms: int, entries_max: int, bytes_max: int, room_bytes: int) -> bool:
         """Called in each turn. `room_bytes`: how much may still be published."""
@@ -98,7 +84,7 @@ class CheckpointPolicy:
 
     def made(self, applied: int, is_alone: bool, floor_max: int, now_ms: int) -> None:
         """A checkpoint at `applied` was made. The requests wait for more if the log could not be cut far enough yet."""
-        self.covered, self._made_ms, self.is_overdue, self._count_at = applied, now_ms, False, 0
+        self.covered, self._made_ms, self.is_overdue = applied, now_ms, False
         if self.log.floor >= min(applied if is_alone else applied - KEPT_ENTRIES, floor_max):
             self.finished += self.requested
             self.requested = []

@@ -21,8 +21,9 @@ from ...peers.access import ANYONE, TOKEN, Rule
 from ...peers.errors import NotFound, ProtocolError, SessionExpired, Unauthenticated, shown
 from ...peers.operations import OPERATIONS
 from ...peers.raft.core import Raft
+from ...peers.transport.curve import raw
 from ...peers.version import PROTOCOLS
-from ..state.access import NODE_CALLER, NODE_USER, AccessTable, Caller
+from ..state.access import NODE_CALLER, NODE_USER, AccessTable, Caller, Key
 from ..state.sessions import WINDOW, Session
 from ..state.state import State
 from .housekeeping import Housekeeping
@@ -94,10 +95,21 @@ class ClientConnections:
             return None
         return NODE_CALLER if public in self.node_keys else access.caller(public)
 
+    def key_of(self, route: bytes) -> Key | None:
+        """The key of a user with which a connection was made. None: it is that of a node, or there are no users."""
+        public = self.keys.get(route, b"")
+        return None if public in self.node_keys else self.context.state.access.keys.get(public)
+
+    def is_of_node(self, public: bytes) -> bool:
+        """Whether this is the key of a node, also of one that was removed: its pools still try to connect with it."""
+        if public in self.node_keys:
+            return True
+        return any(address.key and raw(address.key) == public for address in self.context.state.addresses.values())
+
     def payer(self, route: bytes) -> int | bytes:
         """Whose share of a turn the requests of a connection use up: that of its user, or if there are none, its
         own."""
-        key = self.context.state.access.keys.get(self.keys.get(route, b""))
+        key = self.key_of(route)
         return route if key is None else key.user
 
     def concerned(self, before: AccessTable, access: AccessTable) -> tuple[list[bytes], list[bytes]]:
@@ -143,7 +155,7 @@ class ClientConnections:
 
     def _about(self, route: bytes) -> dict[str, Any]:
         connection, access = self._connections[route], self.context.state.access
-        session, key = self.context.state.sessions[connection.session], access.keys.get(self.keys.get(route, b""))
+        session, key = self.context.state.sessions[connection.session], self.key_of(route)
         caller = self._holder(access, route) if access.realm else None
         return {
             "session": session.id, "client": session.client,

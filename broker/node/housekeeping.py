@@ -14,11 +14,16 @@ from itertools import islice
 
 from ...peers import commands as cmd
 from ...peers.commands import Command
+from ...peers.job_status import JobStatus
 from ...peers.queue_options import TOPIC
 from ..commands.topics import past_retention
+from ..queues.message_ranges import Outcome
 from ..queues.queue import Queue
 from ..queues.queue_row import StoredQueue
+from ..queues.ranges import RangeSet
+from ..requests.job_details import is_letter_there
 from ..requests.schedule_runner import ScheduleRunner
+from ..state.parents import Parents
 from ..state.schedules import NEVER_MS
 from ..state.state import FORGET_MAX, GROUP_TIMER, RATE_TIMER, State, Timer
 from ..tables.table import EXPIRED_MAX as EXPIRED_ROWS_MAX
@@ -30,12 +35,14 @@ SCAN_MS = 5_000  # from one scan of all queues to the next
 SCANNED_MAX = 200  # queues that one turn scans
 SCAN_STEP_MS = 50  # from one such turn to the next
 BEHIND_MAX = 4  # queues with more to drop than one command does: one turn handles no more of them
+IDS_MAX = 500  # message ids that one command forgets
+RANGES_MAX = 64  # of jobs that are forgotten one by one in one turn
+REVIEW_MS = 600_000  # then it is asked again whether the outcomes that are kept for longer are still needed
 SWEEPS_MAX = 16  # sweeps in one turn
 EXPIRED_MAX = 500  # leases that one turn ends, about 30 ms: thousands may expire at once after a network failure
 CHANGES_MAX = 2_000  # messages and rows that end with leases: after so many the rest waits for the next turn
 SILENT_MAX = 200  # sessions that one turn ends, for the same reason
 TIMERS_MAX = 10_000  # then timers that have become pointless are removed
-IDS_MAX = 500  # message ids that one command forgets
 PAUSE_MS = 3_000  # turns are never this far apart, unless the process was stopped or its disk hung
 GRACE_MS = (
     1_000  # after such a pause the node reads what clients have sent meanwhile, before any of them counts as gone
@@ -213,6 +220,18 @@ class Housekeeping:
         for session_id, request_ms in self.last_request_ms.items():
             self.last_request_ms[session_id] = min(now_ms, request_ms + pause_ms)
 
+    def extend_leases(self, slept_ms: int) -> None:
+        """This machine was suspended, and perhaps the consumers with it: leases keep the time that they had left."""
+        if self.state.timers:
+            self._take_timers()
+        # Only valid ones: an older timer of a lease that was extended would end it too early.
+        self._timers = [
+            timer._replace(due_ms=timer.due_ms + slept_ms) if timer.lease > 0 else timer
+            for timer in filter(self._is_valid, self._timers)
+        ]
+        heapify(self._timers)
+        self.away = {session_id: until_ms + slept_ms for session_id, until_ms in self.away.items()}
+
     def _due_timers(self, now_ms: int) -> Iterator[Command]:
         expired, changes_max = 0, self.state.changes + CHANGES_MAX
         while self._timers and self._timers[0].due_ms <= now_ms and expired < EXPIRED_MAX:
@@ -279,19 +298,33 @@ class Housekeeping:
 
 
 class RetentionScan:
-    """Scans all queues, a few in each turn, for results, message ids and messages of topics past their retention."""
+    """Scans all queues, a few in each turn, for outcomes, message ids and messages of topics past their retention.
+
+    Some outcomes are needed for longer: those of dead jobs as long as their dead letters are there, and those of jobs
+    for which an unfinished one waits, or with whose results it runs. The others around them are forgotten range by
+    range, by the command with which clients forget jobs. So nodes of all releases do the same.
+    """
 
     def __init__(self, state: State, due_ms: int) -> None:
         self.state = state
         self.due_ms = due_ms
         self._start_ms = due_ms
         self._left: list[int] = []  # ids of the queues that this scan has yet to look at, the next one last
+        self._parents = Parents(state, due_ms)
+        # By queue: up to this log entry, only outcomes that are needed for longer are left.
+        self._passed: dict[int, int] = {}
+        self._review_ms = due_ms
 
     def due(self, now_ms: int) -> Iterator[Command]:
         """Propose the commands for the next queues of this scan."""
         if not self._left:
+            if not self._parents.look(now_ms):
+                self.due_ms = now_ms + SCAN_STEP_MS
+                return
             self._start_ms = now_ms
             self._left = sorted(self.state.by_id, reverse=True)
+            if now_ms >= self._review_ms:
+                self._passed, self._review_ms = {}, now_ms + REVIEW_MS
         behind: list[int] = []
         scanned = 0
         while self._left and scanned < SCANNED_MAX and len(behind) < BEHIND_MAX:
@@ -300,7 +333,7 @@ class RetentionScan:
             if queue is None or (isinstance(queue, StoredQueue) and now_ms < queue.rests_until_ms()):
                 continue
             if not queue.deleted:
-                is_behind = yield from _retention_of(queue, now_ms)
+                is_behind = yield from self._retention_of(queue, now_ms)
                 behind += [queue.id] if is_behind else []
         self._left = behind + self._left  # last in line: a queue that never catches up must not keep the others waiting
         if behind:
@@ -310,23 +343,54 @@ class RetentionScan:
         else:
             self.due_ms = max(now_ms + SCAN_STEP_MS, self._start_ms + SCAN_MS)
 
-
-def _retention_of(queue: Queue, now_ms: int) -> Generator[Command, None, bool]:
-    """Propose to drop what of this queue is past its retention, as much as one command may. True: there is more."""
-    entry_index, steps = 0, 0
-    for step_index, step in islice(queue.outcomes.after(0), FORGET_MAX):
-        # Those that were restored have not ended together.
-        if max([outcome.stamp_ms for outcome in step], default=0) + queue.options.result_ttl_ms > now_ms:
-            break
-        entry_index, steps = step_index, steps + 1
-    if steps:
-        yield cmd.ForgetOutcomes(queue.name, entry_index)
-    if queue.kind != TOPIC:
+    def _retention_of(self, queue: Queue, now_ms: int) -> Generator[Command, None, bool]:
+        """Propose to drop what of this queue is past its retention, as much as one command may. True: there is more."""
+        if queue.kind == TOPIC:
+            excess = past_retention(queue, now_ms)
+            if excess.before > queue.trimmed:
+                yield cmd.TrimTopic(queue.name, excess.before)
+            return excess.more
+        is_behind = yield from self._outcomes_of(queue)
         ids = queue.message_ids.overdue(now_ms, IDS_MAX)
         if ids:
             yield cmd.ForgetIds(queue.id, tuple(ids))
-        return steps == FORGET_MAX or len(ids) == IDS_MAX
-    excess = past_retention(queue, now_ms)
-    if excess.before > queue.trimmed:
-        yield cmd.TrimTopic(queue.name, excess.before)
-    return excess.more or steps == FORGET_MAX
+        return is_behind or len(ids) == IDS_MAX
+
+    def _outcomes_of(self, queue: Queue) -> Generator[Command, None, bool]:
+        passed, steps = self._passed.get(queue.id, 0), 0
+        over: list[tuple[int, int]] = []  # jobs whose outcomes nobody needs
+        is_needed = False
+        last = passed
+        for step_index, step in islice(queue.outcomes.after(passed), FORGET_MAX):
+            # Those that were restored have not ended together.
+            ended_ms = max([outcome.stamp_ms for outcome in step], default=0)
+            if ended_ms + queue.options.result_ttl_ms > self._parents.since_ms:
+                break
+            last, steps = step_index, steps + 1
+            for outcome in step:
+                free = list(self._not_needed(queue, outcome))
+                is_needed = is_needed or sum([end - first for first, end in free]) < outcome.count
+                over += free
+        if not steps:
+            return False
+        if not is_needed and not passed:
+            yield cmd.ForgetOutcomes(queue.name, last)
+            return steps == FORGET_MAX
+        ranges = list(RangeSet(over))
+        for first, end in ranges[:RANGES_MAX]:
+            yield cmd.ForgetJobs(queue.name, first, end - first)
+        if len(ranges) <= RANGES_MAX:
+            self._passed[queue.id] = last
+        return steps == FORGET_MAX or len(ranges) > RANGES_MAX
+
+    def _not_needed(self, queue: Queue, outcome: Outcome) -> Iterator[tuple[int, int]]:
+        """The jobs of an outcome that nobody needs any more."""
+        first, end = outcome.first, outcome.first + outcome.count
+        parents = self._parents.ranges.get(queue.name)
+        free = [(first, end)] if parents is None else parents.gaps(first, end)
+        if outcome.status != JobStatus.DEAD or outcome.dead_offset < 0:
+            yield from free
+            return
+        by = outcome.dead_offset - first
+        offsets = (at for start, stop in free for at in range(start, stop))
+        yield from ((at, at + 1) for at in offsets if not is_letter_there(self.state, queue, at, at + by))

@@ -161,8 +161,8 @@ class Leasing:
         if waiter.route in self.paused or self._room_of_holder(waiter) <= 0:
             return False
         queue, group = self._find(source.queue, source.group)
-        if queue is None or group is None or group.suspects is None:
-            return True
+        if queue is None or group is None or group.suspects is None or not self._leases_of(waiter, group):
+            return True  # who has nothing of the group may have any message of it
         numbers = group.kinds.numbers_of(source.wanted)
         return self._room_beside_suspects(waiter, queue, group, 1, numbers) > 0
 
@@ -226,18 +226,26 @@ class Leasing:
                 context.state.timers.append(Timer(next_ms, RATE_TIMER, queue.name, group.name))
         return room
 
+    def _is_isolated(self, queue: Queue, lease: Lease) -> bool:
+        return any(is_isolated(queue, lease.group, piece) for piece in pieces_of(self.context.state, lease))
+
+    def _leases_of(self, waiter: Waiter, group: Group) -> list[Lease]:
+        """What the session has of this group. Nobody knows who works on a shared lease, so that counts as a consumer of
+        its own."""
+        if waiter.args["shared"]:
+            return []
+        state = self.context.state
+        leases = [state.leases[lease_id] for lease_id in state.sessions[waiter.session].leases.values()]
+        return [lease for lease in leases if lease.group is group]
+
     def _room_beside_suspects(
         self, waiter: Waiter, queue: Queue, group: Group, count: int, numbers: Numbers | None
     ) -> int:
         """How many of the next `count` messages the session may lease, since some of them, or of those that it has, may
-        have to be alone. The state machine does not check that again: it would search for the messages twice. Nobody
-        knows who works on a shared lease, so that counts as a consumer of its own."""
-        state = self.context.state
+        have to be alone. The state machine does not check that again: it would search for the messages twice."""
         pieces = group.peek(queue.extents, queue.next, self.context.now_ms, count, numbers)
-        of_session = () if waiter.args["shared"] else state.sessions[waiter.session].leases.values()
-        leases = [state.leases[id] for id in of_session]
-        held = [piece for lease in leases if lease.group is group for piece in pieces_of(state, lease)]
-        if pieces and any(is_isolated(queue, group, piece) for piece in held):
+        held = self._leases_of(waiter, group)
+        if pieces and any(_has_suspects(group, lease) and self._is_isolated(queue, lease) for lease in held):
             return 0
         room = 0
         for piece in pieces:
@@ -245,6 +253,11 @@ class Leasing:
                 return room or int(not held)
             room += piece[1].end - piece[1].first
         return room or count
+
+
+def _has_suspects(group: Group, lease: Lease) -> bool:
+    """Most leases have none, and to look up their messages takes much longer."""
+    return group.suspects is not None and any(group.suspects.deaths(span.first, span.end) for span in lease.spans)
 
 
 def bounds_of(args: dict[str, Any], bounds: Bounds) -> dict[str, Any]:

@@ -10,7 +10,7 @@ counted when he asks for more. That takes a millisecond for 10,000 of them, and 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import Any, Protocol
 
 from ...peers import commands as cmd
@@ -27,7 +27,7 @@ def check_sessions(state: State, limits: Limits, caller: Caller | None) -> None:
     """Raises LimitReached if there may be no further session. `caller`: None if there are no users."""
     reserved = 0
     if caller is not None:
-        _check_user(caller, state.sessions.values(), limits, "sessions", "close some clients", retryable=True)
+        _check_user(state, caller, state.sessions.values(), limits, "sessions", "close some clients", retryable=True)
         reserved = RESERVED if caller.is_admin else 0
     if len(state.sessions) >= limits.sessions + reserved:
         raise LimitReached(
@@ -62,11 +62,18 @@ class Owned(Protocol):
 
 
 def _check_user(
-    caller: Caller, present: Iterable[Owned], limits: Limits, what: str, remedy: str, retryable: bool = False
+    state: State,
+    caller: Caller,
+    present: Collection[Owned],
+    limits: Limits,
+    what: str,
+    remedy: str,
+    retryable: bool = False,
 ) -> None:
     """Raises LimitReached if this user may have no more of `what`. `present`: those of all users."""
     if caller.user == NODE_USER:
         return
+    state.work += len(present) >> 4
     count, limit = sum([item.user == caller.user for item in present]), getattr(limits, f"user_{what}")
     if count >= limit:
         raise LimitReached(
@@ -76,7 +83,7 @@ def _check_user(
         )
 
 
-def _check_queues(state: State, command: cmd.Create, limits: Limits, caller: Caller | None) -> None:
+def _check_queues(state: State, command: cmd.Create | cmd.CreateBound, limits: Limits, caller: Caller | None) -> None:
     if command.name in state.queues or command.name in state.tables:
         return
     count = len(state.queues) + len(state.tables)
@@ -91,7 +98,12 @@ def _check_queues(state: State, command: cmd.Create, limits: Limits, caller: Cal
 def _check_queues_of_user(state: State, limits: Limits, caller: Caller | None) -> None:
     if caller is not None and not caller.is_admin:
         _check_user(
-            caller, [*state.queues.values(), *state.tables.values()], limits, "queues", "delete some that are not used"
+            state,
+            caller,
+            [*state.queues.values(), *state.tables.values()],
+            limits,
+            "queues",
+            "delete some that are not used",
         )
 
 
@@ -121,12 +133,13 @@ def _check_schedules(state: State, command: cmd.AddSchedule, limits: Limits, cal
             "remove some that are not used, or raise [limits] schedules",
         )
     if caller is not None and not caller.is_admin:
-        _check_user(caller, present.values(), limits, "schedules", "remove some that are not used")
+        _check_user(state, caller, present.values(), limits, "schedules", "remove some that are not used")
 
 
 # By command: raises LimitReached if there may be no more of what it creates.
 CREATION_CHECKS: Mapping[type[Any], Callable[[State, Any, Limits, Caller | None], None]] = {
     cmd.Create: _check_queues,
+    cmd.CreateBound: _check_queues,
     cmd.Configure: _check_result_queue,
     cmd.CreateGroup: _check_groups,
     cmd.AddSchedule: _check_schedules,

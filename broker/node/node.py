@@ -21,7 +21,6 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from random import Random
-from typing import Any
 
 from ...peers import commands as cmd
 from ...peers import wire
@@ -40,6 +39,7 @@ from ..state.access import AccessTable
 from ..state.events import EventBuffer
 from ..state.job_figures import JobFigures
 from . import checkpoint
+from .about_node import AboutNode
 from .applier import Applier
 from .blocking_requests import BlockingRequests
 from .checkpoint_policy import ROWS_MAX, CheckpointPolicy
@@ -49,8 +49,8 @@ from .housekeeping import RESUME_MS, Housekeeping
 from .internal_errors import InternalErrors
 from .log_time import LogTime
 from .outbox import Message, Outbox
-from .request_handler import RequestHandler, Services
-from .turn_context import REPLY_BYTES_MAX, Counters, Disk, Limits, TurnContext
+from .request_handler import RequestHandler
+from .turn_context import REPLY_BYTES_MAX, Counters, Disk, Limits, Surroundings, TurnContext
 
 WAIT_MAX_MS = 60_000
 CLOCK_STEP_MS = 100  # the wall clock may differ by so much from what the log has
@@ -73,13 +73,10 @@ class Turn:
     snapshot_targets: list[int]  # nodes that need log entries which are deleted
     crash: bool  # a client asked for a drill: end the process as kill -9 would
     deposed: bool  # this node lost its role: load its state from disk after the writes, and call `reset`
-    access_changed: bool  # users or keys have changed: let those in that `accepted_keys` has, and nobody else
     revoked: list[bytes]  # connections to cut, since their keys were revoked, or their clients kicked
 
 
 class Node:
-    """`about`: what the node answers to hello and status; `addresses`: those in the configuration."""
-
     def __init__(
         self,
         state_machine: StateMachine,
@@ -87,57 +84,55 @@ class Node:
         disk: Disk,
         random: Random,
         limits: Limits,
-        about: dict[str, Any],
+        around: Surroundings,
         now_ms: int,
-        addresses: Mapping[int, cmd.Address] | None = None,
         calendar: Calendar | None = None,
         counters: Counters | None = None,
     ) -> None:
-        self.about = about
+        self.around = around
         self.raft = raft
         self.random = random
-        self.addresses = dict(addresses or {})
         self.calendar = calendar or Calendar()
         self.counters = counters or Counters()
         self.wall_ahead_ms = 0  # how far the wall clock is ahead of `now_ms`
         self._log_time = LogTime()
         self.checkpoint_policy = CheckpointPolicy(raft.log, state_machine.state.applied, now_ms)
-        self.requests = RequestHandler(raft, about, _bounds(limits, state_machine), self.checkpoint_policy, now_ms)
         self.floor_max = 1 << 62  # log entries above this are kept for a node that receives a snapshot
         self.outbox = Outbox()
         self.event_buffer = EventBuffer(state_machine.state.last_event)
         self._primary_term = 0  # in which this node applies entries before they are committed; 0: it is a replica
-        self.paused: set[bytes] = set()  # connections that get no messages now, kept by the daemon: they do not read
-        # If there are users, the daemon keeps here with which key each connection was made (public parts), and the keys
-        # of nodes, whose holders may do everything.
-        self.keys: dict[bytes, bytes] = {}
-        self.node_keys: set[bytes] = set()
         self.first_user: cmd.Secure | None = None  # set it before the first turn to have users, if there are none yet
-        self._told_access: AccessTable | None = None  # the users and keys that the daemon knows
+        self.heard_primary_ms = now_ms  # when its latest message came
+        self._readers: set[bytes] = set()  # see `RequestHandler`
         self._postponed: list[Message] = []  # of this turn
         self._shown_index = 0  # clients have seen the state up to here: after a `reset` it must not go back behind that
         self._awaits_commit = False  # a checkpoint is due and waits until all entries are committed
         self._tried: set[tuple[int, int]] = set()  # (entry that this node cannot apply, voter that was to try it)
         self.errors = InternalErrors(disk.fatal)
         self.job_figures = JobFigures()
-        self._attach(state_machine, disk, limits, now_ms)
+        self._make_parts(state_machine, disk, limits, now_ms, AccessTable())
 
-    def _attach(self, state_machine: StateMachine, disk: Disk, limits: Limits, now_ms: int) -> None:
-        """Make the parts of the node that work on this state machine."""
+    def _make_parts(
+        self, state_machine: StateMachine, disk: Disk, limits: Limits, now_ms: int, access: AccessTable
+    ) -> None:
+        """Make the parts of the node that work on this state machine. `access`: see `RequestHandler`."""
+        around = self.around
         state_machine.state.job_figures, self.job_figures.after = self.job_figures, self.raft.log.last
         log_ms = now_ms + self._log_time.ahead_ms
         applier = Applier(state_machine, self.raft, disk, self.errors, self._with_configured)
-        self.context = TurnContext(applier, self.raft, disk, limits, self.counters, self.errors, log_ms)
+        self.context = TurnContext(applier, self.raft, disk, limits, around, self.counters, self.errors, log_ms)
         schedule_runner = ScheduleRunner(state_machine.state, self.calendar, limits.schedule_rate)
         self.housekeeping = Housekeeping(state_machine.state, schedule_runner, log_ms)
         connections = ClientConnections(
-            self.context, self.housekeeping, self.random, self.about, self.keys, self.node_keys
+            self.context, self.housekeeping, self.random, around.about, around.keys, around.node_keys
         )
-        self.requests.bounds = _bounds(limits, state_machine)
         self.blocking = BlockingRequests(
-            self.context, self.requests.bounds, self.event_buffer, self.paused, connections.caller
+            self.context, _bounds(limits, state_machine), self.event_buffer, around.paused, connections.caller
         )
-        self.requests.use(Services(self.context, connections, self.blocking, schedule_runner))
+        self.about_node = AboutNode(self.context, connections, self.blocking, self.checkpoint_policy)
+        self.requests = RequestHandler(
+            self.context, connections, self.blocking, schedule_runner, self.about_node, self._readers, access
+        )
 
     def _with_configured(self, logged: dict[int, cmd.Address], applied: int) -> dict[int, cmd.Address]:
         """The addresses of the nodes. Those of the configuration apply until the members change for the first time; its
@@ -145,7 +140,7 @@ class Node:
         if not self.raft.log.last:
             logged = {}  # the cluster has not begun: an address that was wrong at the first start can be corrected
         members = self.raft.members_at(applied).everyone  # the configuration may list a node that is yet to join
-        listed = {node: address for node, address in self.addresses.items() if node in members}
+        listed = {node: address for node, address in self.around.addresses.items() if node in members}
         return {
             node: address if address.key or node not in listed else address._replace(key=listed[node].key)
             for node, address in (listed | logged).items()
@@ -158,14 +153,14 @@ class Node:
         self._shown_index = log.commit
         self.checkpoint_policy.restart(log.applied, now_ms)
         self.event_buffer.reset(state_machine.state.last_event)
-        self._attach(state_machine, self.context.disk, self.context.limits, now_ms)
+        self._make_parts(state_machine, self.context.disk, self.context.limits, now_ms, self.requests.access)
 
     def change_limits(self, limits: Limits) -> None:
         """These limits hold from the next turn on."""
         self.context.limits = limits
         self.raft.log.cache_bytes = limits.cache_bytes
         self.housekeeping.schedule_runner.rate = limits.schedule_rate
-        self.requests.bounds = self.blocking.bounds = _bounds(limits, self.context.state_machine)
+        self.blocking.bounds = _bounds(limits, self.context.state_machine)
 
     def note_rooms(self, own_bytes: int, reported: Mapping[int, int]) -> None:
         """How much may still be published, by the disk of this node and by those of the nodes that it reaches."""
@@ -220,7 +215,7 @@ class Node:
         for message in peer_messages:
             self.raft.step(message, now_ms)
             if message.sender == self.raft.primary:
-                self.requests.heard_primary_ms = now_ms
+                self.heard_primary_ms = now_ms
                 if type(message) is AppendEntries:
                     self._log_time.received(message.stamp_ms, now_ms)
         for node in broken:
@@ -230,11 +225,12 @@ class Node:
             self.raft.tick(now_ms)
         if not self._log_time.is_known:
             self._log_time.estimate(self.context.state, now_ms, now_ms + self.wall_ahead_ms)
-        self.context.begin(now_ms + self._log_time.ahead_ms, now_ms + self.wall_ahead_ms, self.outbox.held_bytes)
-        self.requests.clock_ms = now_ms
-        if self.checkpoint_policy.finished:
-            self.requests.answer_checkpoints()
         is_primary = self.raft.is_primary
+        if is_primary:
+            self.heard_primary_ms = now_ms  # itself
+        self._begin_turn(now_ms)
+        if self.checkpoint_policy.finished:
+            self.about_node.answer_checkpoints()
         if self._primary_term and (self._primary_term != self.raft.term or not is_primary):
             return self._step_down(now_ms, received)
         if is_primary:
@@ -242,6 +238,10 @@ class Node:
         else:
             self._turn_as_replica(received, may_answer=self.context.state.applied >= self._shown_index)
         return self._end_turn(now_ms)
+
+    def _begin_turn(self, now_ms: int) -> None:
+        log_ms, wall_ms = now_ms + self._log_time.ahead_ms, now_ms + self.wall_ahead_ms
+        self.context.begin(now_ms, log_ms, wall_ms, now_ms - self.heard_primary_ms, self.outbox.held_bytes)
 
     def _turn_as_primary(self, now_ms: int, received: Sequence[Message], lost: Sequence[bytes]) -> None:
         if not self._primary_term and (self.raft.transferee or not self._become_primary(now_ms)):
@@ -336,7 +336,7 @@ class Node:
         """A learner that has caught up becomes a voter."""
         if not self.raft.members.learners:
             return None
-        return membership.promotion(self.raft, self.context.state, self.requests.disks, now_ms)
+        return membership.promotion(self.raft, self.context.state, self.around.disks, now_ms)
 
     def _become_primary(self, now_ms: int) -> bool:
         """Newly elected: apply the whole log. All of it is committed with this primary's first entry. False: this node
@@ -352,8 +352,9 @@ class Node:
                 given_up.append(applier.failed.index)
                 applier.give_up(applier.failed)
         self._log_time.begin(state, now_ms, now_ms + self.wall_ahead_ms)
-        self._attach(self.context.state_machine, self.context.disk, self.context.limits, now_ms)
-        self.context.begin(now_ms + self._log_time.ahead_ms, now_ms + self.wall_ahead_ms)
+        context = self.context
+        self._make_parts(context.state_machine, context.disk, context.limits, now_ms, self.requests.access)
+        self._begin_turn(now_ms)
         self._primary_term = self.raft.term
         if given_up:
             self.context.propose(0, 0, cmd.SkipEntries(tuple(given_up)))
@@ -374,7 +375,7 @@ class Node:
         self._primary_term, self._awaits_commit, self.requests.transfer_target = 0, False, 0
         unsent = [(route, wire.parse_reply(frames).sequence) for route, frames in self.outbox.discard()]
         for route, sequence in unsent + self.blocking.drain():
-            self.context.refuse(route, sequence, self.requests.not_primary_error())
+            self.context.refuse(route, sequence, self.about_node.not_primary_error())
         self._turn_as_replica(received, may_answer=False)  # the state may contain uncommitted entries
         return self._end_turn(now_ms, deposed=True)
 
@@ -425,7 +426,7 @@ class Node:
 
     def close(self, now_ms: int) -> Turn:
         """The last turn: answer waiting requests, and write a checkpoint, so that the next start is quick."""
-        self.context.begin(now_ms + self._log_time.ahead_ms, now_ms + self.wall_ahead_ms)
+        self._begin_turn(now_ms)
         self.blocking.close()
         return self._end_turn(now_ms, last=True)
 
@@ -447,7 +448,6 @@ class Node:
                 self._discard_primary_work()
         if state.access is not self.requests.access:
             self.requests.follow_access(is_primary=False)  # a primary has done so when it applied the command
-        access_changed, self._told_access = state.access is not self._told_access, state.access
         taken = None if deposed else self._take_checkpoint(now_ms, last)
         replies = context.replies
         if self._primary_term and (raft.peers or self.outbox.held):
@@ -456,7 +456,7 @@ class Node:
         writes = checkpoint.Writes(ready.truncate_from, ready.entries, ready.hard, taken)
         return Turn(
             ready.broadcasts, writes, ready.messages, replies, context.greeted, self._postponed, ready.snapshot_targets,
-            self.requests.crash, deposed, access_changed, self.requests.take_revoked() if self.requests.revoked else [],
+            self.about_node.crash, deposed, self.requests.take_revoked() if self.requests.revoked else [],
         )  # fmt: skip
 
     def _take_checkpoint(self, now_ms: int, last: bool) -> checkpoint.Checkpoint | None:
@@ -468,8 +468,7 @@ class Node:
             state.applied, now_ms, limits.checkpoint_entries, limits.checkpoint_bytes,
             0 if context.full else context.room_bytes,
         )  # fmt: skip
-        is_due = is_due or last or state.deletions.rows >= ROWS_MAX
-        is_due = is_due or policy.has_many_rows(state.changes, state.changed_rows)
+        is_due = is_due or last or state.rows.count >= ROWS_MAX
         if not ((is_due and now_ms >= policy.retry_ms) or policy.requested):
             self._awaits_commit = False
             return None

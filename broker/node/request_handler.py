@@ -15,114 +15,68 @@ from that node's own copy of the state.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
-from itertools import islice
-from typing import Any, NamedTuple
+from typing import Any
 
 from ...peers import commands as cmd
 from ...peers import wire
 from ...peers.access import ANYONE, HOLDER, NODE
-from ...peers.errors import (
-    InternalError,
-    NoQuorum,
-    NotPrimary,
-    PenstockError,
-    PermissionDenied,
-    ProtocolError,
-    shown,
-)
+from ...peers.errors import InternalError, NoQuorum, PermissionDenied, ProtocolError, shown
 from ...peers.operations import OPERATIONS, Operation, take_once
 from ...peers.raft.core import Raft
-from ..requests import job_explain, key_rights, membership, permissions, reads
+from ..requests import free_ids, job_explain, key_rights, membership, permissions, reads
+from ..requests.job_outcomes import with_arguments
 from ..requests.overview import Overview
 from ..requests.payload_reader import PayloadReader, ReadResult
-from ..requests.proposals import PROPOSALS, Args, Bounds, MakeProposal, Proposal
+from ..requests.proposals import PROPOSALS, Args, MakeProposal, Proposal
 from ..requests.schedule_runner import ScheduleRunner
 from ..state.access import AccessTable, Caller
 from ..state.sessions import Answer, Session
 from ..state.state import State
+from .about_node import OF_THIS_NODE, AboutNode
 from .audit_recorder import RECORDED, AuditRecorder
 from .blocking_requests import BlockingRequests
-from .checkpoint_policy import CheckpointPolicy, CheckpointRequest
-from .client_connections import ClientConnections, check_hello, nodes_for_clients
+from .client_connections import ClientConnections, check_hello
 from .limit_checks import CREATION_CHECKS
 from .pool_reports import PoolReports
 from .turn_context import LARGE_BYTES, SHARE_MAX, Frames, TurnContext
 
-OF_THIS_NODE = ("ping", "status", "cluster", "crash", "snapshot")  # every node answers these itself
-# Commands that are refused while the storage is full. Acks and results without outputs are not:
-# they free what fills the disk.
-STORING = frozenset(
-    {
-        cmd.AppendMessages, cmd.Call, cmd.LogLines, cmd.SaveValue, cmd.AddSchedule, cmd.Restore, cmd.RestoreAnswers,
-    }
-)  # fmt: skip
-# Operations on so many messages as one of their arguments says.
-BULK = {
-    op: name
-    for op, operation in OPERATIONS.items()
-    for name in ("limit", "count")
-    if operation.command is not None and name in operation.kinds
-}
 BULK_WORK = 16  # for each message
-SWEEPING = frozenset({cmd.Purge, cmd.Delete, cmd.TrimTopic})  # they may end any number of messages
-# Those that may end sessions of others, or take rights away. Here `EndSession` comes from `client_kick` only.
-ACCESS_COMMANDS = frozenset(
-    {
-        cmd.SetUser, cmd.RemoveUser, cmd.SetRole, cmd.RemoveRole, cmd.AddKey, cmd.RemoveKey, cmd.AllowPasswords,
-        cmd.EndSession,
-    }
-)  # fmt: skip
-STOPPED_LISTED_MAX = 100  # schedules
+ACCESS_WORK = 128  # for a change of access, beside the look at all keys, users and connections
+NO_READS = ("pull", "pool_report", "cluster_transfer", "crash", "snapshot")  # although they are not counted
 STALE_MS = 300_000  # a replica that has heard no primary for longer may have missed that a right was taken away
 ChangeMembers = Callable[[Raft, State, membership.Disks, Args, int], Proposal]
 
 
-class Services(NamedTuple):
-    """The parts that requests work with; made anew when the state is loaded from disk again."""
-
-    context: TurnContext
-    connections: ClientConnections
-    blocking: BlockingRequests
-    schedule_runner: ScheduleRunner
-
-
-def _adds_data(command: cmd.Command) -> bool:
-    """Whether a command that may also free space stores more than the results of jobs."""
-    if type(command) is cmd.Complete:
-        return bool(command.outputs)
-    return type(command) is cmd.Transact and bool(command.puts or command.adds or command.sends)
-
-
 class RequestHandler:
-    """`about`: what the node answers to hello and status."""
+    """Made anew when the state is loaded from disk again. `readers`: read-only connections, which have no session.
+    `access`: the users, roles and keys that `follow_access` has seen last. `transfer_target`: the node that a client
+    wants as primary; the next turn starts the transfer."""
 
     def __init__(
         self,
-        raft: Raft,
-        about: dict[str, Any],
-        bounds: Bounds,
-        checkpoint_policy: CheckpointPolicy,
-        now_ms: int,
+        context: TurnContext,
+        connections: ClientConnections,
+        blocking: BlockingRequests,
+        schedule_runner: ScheduleRunner,
+        about_node: AboutNode,
+        readers: set[bytes],
+        access: AccessTable,
     ) -> None:
-        self.raft = raft
-        self.about = about
-        self.bounds = bounds
-        self.checkpoint_policy = checkpoint_policy
-        self.connected: set[int] = set()  # nodes to which there is a connection
-        self.refusals: Mapping[int, str] = {}  # nodes to which there can be none, and why
-        self.disks: membership.Disks = {}  # which disk each node has
-        self.heard_primary_ms = now_ms  # when the latest message of the primary came
-        self.clock_ms = now_ms  # of this turn; log time may be ahead of it
-        self.transfer_target = 0  # the node that a client wants as primary; the next turn starts the transfer
-        self.crash = False  # a client asked for this drill
-        self.pools = PoolReports()
-        self._readers: set[bytes] = set()  # read-only connections: they have no session
-        self.access = AccessTable()  # the users, roles and keys that `follow_access` has seen last
+        self.context = context
+        self.raft = context.raft
+        self.connections = connections
+        self.blocking = blocking
+        self.schedule_runner = schedule_runner
+        self.about_node = about_node
+        self.access = access
+        self.transfer_target = 0
         self.revoked: list[tuple[int, bytes]] = []  # (log entry, connection whose key or session it has ended)
-        self.address_of: Callable[[bytes], str | None] = lambda route: None  # of the client; the daemon knows it
-        self.recorder = AuditRecorder()
+        self.overview = Overview(context.state, connections.random)
+        self.pools = PoolReports()
+        self.recorder = AuditRecorder(context, connections)
+        self._readers = readers
         self._reads: dict[str, reads.Read] = {
             **reads.READS, "describe": self._describe, "overview": self._overview, "pools": self._pools,
         }  # fmt: skip
@@ -131,17 +85,13 @@ class RequestHandler:
             "schedule_add": lambda args, payload, bounds: self.schedule_runner.add(
                 args, payload, bounds, self.context.now_ms
             ),
+            "complete": lambda args, payload, bounds: with_arguments(
+                PROPOSALS["complete"](args, payload, bounds), self.context.payload
+            ),
             "client_kick": lambda args, payload, bounds: Proposal(self.connections.kick(args["session"]), b""),
             "cluster_add": lambda args, payload, bounds: self._change_members(membership.add, args),
             "cluster_remove": lambda args, payload, bounds: self._change_members(membership.remove, args),
         }
-
-    def use(self, services: Services) -> None:
-        """Work with these parts from now on."""
-        self.context, self.connections, self.blocking, self.schedule_runner = services
-        self.revoked = []  # entries that were not committed may never have happened
-        self.overview = Overview(self.context.state, self.connections.random)
-        self.recorder.use(self.context, self.connections)
 
     # -- at the primary -----------------------------------------------------------------------------------------------
 
@@ -202,17 +152,33 @@ class RequestHandler:
         self, route: bytes, request: wire.Request, operation: Operation, caller: Caller | None
     ) -> dict[str, Any]:
         """The arguments of a request that its caller may make. Raises InvalidArgument, PermissionDenied."""
+        if self.context.around.only_reads and (operation.counted or request.op in NO_READS):
+            raise PermissionDenied(
+                "this is a copy to look at, and nothing in it can be changed", "ask the running daemon"
+            )
         args = operation.check(request.args)
         if caller is not None:
             try:
                 permissions.check(self.context.state, caller, request.op, args)
                 if request.op == "key_add":
+                    if self.connections.is_of_node(args["public"]):  # it is no secret: it is in the address
+                        raise PermissionDenied("this is the key of a node", "make a new pair of keys")
                     args |= key_rights.issued(caller, args)
             except PermissionDenied:
                 if self.raft.is_primary:  # nobody else can write to the audit log
                     self.recorder.refuse(route, caller, request.op, args)
+                    self._end_guessed_password(route, caller, args)
                 raise
         return args
+
+    def _end_guessed_password(self, route: bytes, caller: Caller, args: Args) -> None:
+        """A user could try thousands of passwords in a second, by naming their keys as his own. At the right one it is
+        of no use any more."""
+        guessed = key_rights.guessed_password(self.context.state.access, caller, args)
+        if guessed is not None:
+            act = self.recorder.act(route, caller, "key_remove", {"public": guessed})
+            self.context.propose(0, 0, cmd.RemoveKey(guessed), act=act)
+            self.follow_access(is_primary=True)
 
     def _counted(
         self,
@@ -224,49 +190,60 @@ class RequestHandler:
         caller: Caller | None,
     ) -> Answer:
         """Propose the command of a request. A refusal is proposed, too: it uses the sequence number up."""
-        act, once = None, ""
+        context, act, once = self.context, None, ""
         try:
             if "once" in request.args:
                 once = take_once(request)
+            if operation.effect.access:
+                access, sessions = context.state.access, context.state.sessions
+                looked_at = len(access.keys) + len(access.users) + len(sessions) + len(self.connections.keys)
+                looked_at += len(context.state.schedules.by_name)
+                context.state.work += ACCESS_WORK + looked_at
             args = self._checked(route, request, operation, caller)
             if operation.command is not None:
                 command, payload = operation.command(**args), b""
-                if request.op in BULK:
-                    self.context.state.work += BULK_WORK * int(args[BULK[request.op]])
+                if operation.bulk:
+                    context.state.work += BULK_WORK * int(args[operation.bulk])
             else:
-                command, payload = self._proposals[request.op](args, request.payload, self.bounds)
-            if type(command) in SWEEPING:
-                self.context.state.work += SHARE_MAX
-            if type(command) in STORING or _adds_data(command):
-                self.context.reserve_bytes(len(payload))
+                proposal = self._proposals[request.op](args, request.payload, self.blocking.bounds)
+                if request.op == "schedule_add" and args["replace"] and "first_ms" not in args:
+                    proposal = self.schedule_runner.kept(proposal, context.state.user_in(session.id), context.payload)
+                command, payload = proposal
+            if operation.effect.sweeps:
+                context.state.work += SHARE_MAX
+            if operation.always_stores or operation.stores(args, bool(payload or once)):
+                context.reserve_bytes(len(payload))
             if type(command) in CREATION_CHECKS:
-                if caller is not None:  # all queues, or schedules, are looked at to count those of one user
-                    self.context.state.work += len(self.context.state.queues) >> 5
-                CREATION_CHECKS[type(command)](self.context.state, command, self.context.limits, caller)
+                CREATION_CHECKS[type(command)](context.state, command, context.limits, caller)
             if caller is not None and request.op in RECORDED:
                 act = self.recorder.act(route, caller, request.op, args)
+            if "join" in args and args["join"]:  # noqa: RUF019  # `get` would be one more call for each publish
+                freeing = free_ids.freeing(context.state, args["queue"], args.get("ids", ()))
+                if freeing is not None:
+                    context.propose(0, 0, freeing)
         except Exception as fault:
-            error = self.context.errors.error_of(fault, request.op)
+            error = context.errors.error_of(fault, request.op)
             command, payload, once = cmd.RecordRefusal(error.code, error.message, error.hint), b"", ""
-        answer = self.context.propose(session.id, request.sequence, command, payload, request_crc, act, once)
+        answer = context.propose(session.id, request.sequence, command, payload, request_crc, act, once)
         if answer.status != "ok":
-            self.context.counters.refused += 1
-        elif type(command) is cmd.AppendMessages:
-            self.context.counters.appended += command.count
-            self.context.state.work += command.count >> 3
+            context.counters.refused += 1
+            return answer
+        if type(command) is cmd.AppendMessages:
+            context.counters.appended += command.count
+            context.state.work += command.count >> 3
         elif type(command) is cmd.Call:
-            self.context.counters.appended += 1
+            context.counters.appended += 1
         elif type(command) is cmd.Ack or type(command) is cmd.Complete:
-            self.context.counters.acked += sum([count for _, count in command.ranges])
-        elif type(command) in ACCESS_COMMANDS:
+            context.counters.acked += sum([count for _, count in command.ranges])
+        elif operation.effect.access:
             if type(command) is cmd.EndSession:
                 kicked = self.connections.routes_of(command.session)
-                self.revoked += [(self.context.state.applied, route) for route in kicked]
+                self.revoked += [(context.state.applied, route) for route in kicked]
             self.follow_access(is_primary=True)  # at once: a pull that waits may get messages in this very turn
         return answer
 
     def _change_members(self, change: ChangeMembers, args: Args) -> Proposal:
-        return change(self.raft, self.context.state, self.disks, args, self.clock_ms)
+        return change(self.raft, self.context.state, self.context.around.disks, args, self.context.clock_ms)
 
     def _uncounted(
         self, route: bytes, session: Session, request: wire.Request, request_crc: int, caller: Caller | None
@@ -302,7 +279,8 @@ class RequestHandler:
         elif op == "watch":
             self.blocking.watch(route, session, sequence, args)
         elif op == "clients":
-            context.reply(route, sequence, self.connections.listed(args, self.address_of, self.blocking.waiting.count))
+            found_clients = self.connections.listed(args, context.around.address_of, self.blocking.waiting.count)
+            context.reply(route, sequence, found_clients)
         elif op == "pool_report":
             user = None if caller is None else caller.user_name
             self.pools.add(session.id, {**args, "user": user}, context.now_ms)
@@ -311,7 +289,7 @@ class RequestHandler:
             self.transfer_target = membership.check_transfer(self.raft, args)
             context.reply(route, sequence, {})
         else:
-            self._answer_about_node(route, sequence, op, {})
+            self.about_node.answer(route, sequence, op, {})
 
     def _overview(
         self, state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None
@@ -368,29 +346,7 @@ class RequestHandler:
         """These connections have ended, and none of their requests comes any more."""
         self._readers.difference_update(routes)
         self.connections.forget(routes, now_ms)
-        self.blocking.waiting.remove_routes({*routes})
-
-    def _status(self) -> dict[str, Any]:
-        context, state = self.context, self.context.state
-        failed = context.applier.failed
-        primary = self.about["primary"] if self.raft.is_primary else self._client_of(self.raft.primary)
-        uptime_ms = self.clock_ms - self.about["started_ms"]
-        counters = {**vars(context.counters), "internal_errors": context.errors.count}
-        return {
-            **self.about, "primary": primary, "role": self.raft.role.value, "term": self.raft.term,
-            "storage": context.disk.usage(), "applied": state.applied, "now_ms": context.wall_ms,
-            "started_ms": context.wall_ms - uptime_ms, "uptime_ms": uptime_ms,
-            "clock": {"ahead_ms": context.clock_ahead_ms, "offset_ms": state.clock.offset_ms},
-            "sessions": len(state.sessions), "queues": len(state.queues) - state.topic_count,
-            "topics": state.topic_count,
-            "schedules": len(state.schedules.by_name),
-            "stopped_schedules": [*islice(state.schedules.stopped, STOPPED_LISTED_MAX)],
-            "parked": len(self.blocking.waiting),
-            "commit_seconds": counters.pop("commit_times").info(), **state.job_figures.total.info(),
-            "counters": counters,
-            "failed_entry": None if failed is None else [failed.index, failed.title, failed.error],
-            "skipped_entries": list(state.skipped.items()),
-        }  # fmt: skip
+        self.blocking.waiting.remove_routes(routes)
 
     # -- at a replica, and for read-only connections ------------------------------------------------------------------
 
@@ -402,7 +358,7 @@ class RequestHandler:
             request = wire.parse_request(frames)
             op, sequence = request.op, request.sequence
             if route not in self._readers and not self._is_read_only(route, request):
-                raise self.not_primary_error()
+                raise self.about_node.not_primary_error()
             if not may_answer:
                 return False
             self._answer_locally(route, request)
@@ -423,10 +379,9 @@ class RequestHandler:
     def _answer_locally(self, route: bytes, request: wire.Request) -> None:
         """Answer a read-only connection from this node's copy of the state, and add its age."""
         context, op, sequence = self.context, request.op, request.sequence
-        lag_ms = 0 if self.raft.is_primary else max(0, self.clock_ms - self.heard_primary_ms)
-        fresh = {"applied": context.state.applied, "lag_ms": lag_ms}
+        fresh = {"applied": context.state.applied, "lag_ms": context.lag_ms}
         caller = self.connections.caller(route, ANYONE)
-        if caller is not None and caller.kind != NODE and lag_ms > STALE_MS:
+        if caller is not None and caller.kind != NODE and context.lag_ms > STALE_MS:
             raise NoQuorum("this node has heard no primary for minutes: rights may have changed", "ask another node")
         if op == "hello":
             context.reply(route, sequence, self.connections.welcome(None) | fresh)
@@ -444,50 +399,6 @@ class RequestHandler:
             context.reply(route, sequence, {**body, **fresh}, payload)
         elif op in OF_THIS_NODE:
             self._checked(route, request, OPERATIONS[op], caller)
-            self._answer_about_node(route, sequence, op, fresh)
+            self.about_node.answer(route, sequence, op, fresh)
         else:
             raise ProtocolError(f"{shown(op)} on a connection that is read_only", "open a connection without read_only")
-
-    def _answer_about_node(self, route: bytes, sequence: int, op: str, more: dict[str, Any]) -> None:
-        context = self.context
-        if op == "snapshot":  # answered when the checkpoint is on disk
-            used_bytes, floor = context.disk.usage()["used_bytes"], self.raft.log.floor
-            self.checkpoint_policy.ask(CheckpointRequest(route, sequence, context.now_ms, used_bytes, floor))
-            return
-        if op == "ping":
-            body: dict[str, Any] = {"now_ms": context.wall_ms, "revision": self.connections.revision}
-            if context.state.access.realm:  # clients find no new node without its key
-                body |= self.connections.nodes()
-        elif op == "status":
-            body = self._status()
-        elif op == "crash":
-            self.crash, body = True, {}
-        else:
-            rooms = {**context.cluster_room.reported, self.raft.node: context.disk.room_bytes()}
-            body = membership.cluster_info(
-                self.raft, context.state, self.connected, self.refusals, rooms, self.clock_ms
-            )
-        context.reply(route, sequence, body | more)
-
-    def answer_checkpoints(self) -> None:
-        """The checkpoint that these clients asked for is on disk."""
-        context, floor, policy = self.context, self.raft.log.floor, self.checkpoint_policy
-        for asked in policy.finished:
-            freed_bytes = max(0, asked.used_bytes - context.disk.usage()["used_bytes"])
-            body = {"node": self.raft.node, "applied": policy.covered, "floor": floor}
-            body |= {"entries": floor - asked.floor, "freed_bytes": freed_bytes, "ms": context.now_ms - asked.asked_ms}
-            context.reply(asked.route, asked.sequence, body)
-        policy.finished = []
-
-    def _client_of(self, node: int) -> str | None:
-        known = self.raft.addresses.get(node) or self.context.state.addresses.get(node)
-        return known.client if known is not None else None
-
-    def not_primary_error(self) -> PenstockError:
-        """The error for a request that only the primary can answer."""
-        primary = self.raft.primary
-        if primary and primary != self.raft.node:
-            client, state = self._client_of(primary), self.context.state
-            key = nodes_for_clients(self.raft, state, self.about).get(client or "", "") if state.access.realm else ""
-            return NotPrimary(f"node {self.raft.node} is a replica", "ask the primary", client, key)
-        return NoQuorum("no primary is known: too few nodes are alive, or they are electing one", "try again")

@@ -7,18 +7,22 @@ before the end of the turn, when `Node` hands all of it to the daemon.
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 from ...peers import commands as cmd
 from ...peers import wire
+from ...peers.commands import Address
 from ...peers.entry import Entry
 from ...peers.errors import PenstockError, StorageFull
 from ...peers.raft.core import Raft
 from ...peers.users.audit import Act
+from .. import config
 from ..commands.state_machine import title_of
-from ..queues.message_ranges import CheckpointReader
+from ..requests.membership import Disks
 from ..requests.payload_reader import BYTES_OF_WORK, PayloadReader
+from ..rows.row_store import CheckpointReader
 from ..state.job_figures import Histogram
 from ..state.sessions import Answer, refusal
 from .applier import Applier, SavedCheckpoint
@@ -28,6 +32,7 @@ from .internal_errors import InternalErrors
 Frames = list[bytes]
 Delivery = tuple[bytes, int, int]  # (route, session, lease)
 ROOM_MS = 100  # the node asks the disk for its free space this often, and subtracts what is published in between
+ASIDE_BYTES = 4 << 20  # or after so many bytes, for which the disk has set space aside
 WORK_MAX = 64 << 10  # of one turn, see `State.work`: about 130 ms, so that heartbeats and replies are not late
 SHARE_MAX = WORK_MAX // 8  # of one client or user, while others wait
 LARGE_BYTES = 1 << 10  # of the header of a request or reply: smaller ones are not counted as work
@@ -43,38 +48,19 @@ class Disk(CheckpointReader, SavedCheckpoint, Protocol):
     def payload(self, index: int) -> bytes:
         """The payload of a log entry of an earlier turn. Raises CorruptEntry."""
 
-    def room_bytes(self) -> int:
-        """How much may still be published before the storage counts as full."""
+    def room_bytes(self, next_bytes: int = 0) -> int:
+        """How much may still be published before the storage counts as full. No other program can take the space for
+        the next `next_bytes` of it."""
 
     def usage(self) -> dict[str, Any]:
         """For people: used_bytes, map_bytes, room_bytes, full."""
 
 
 @dataclass
-class Limits:
-    """The settings of [limits] and [storage] that a node needs. Sizes in bytes, times in ms."""
+class Limits(config.Limits):
+    """The settings of [limits], and those of [storage] that a node needs."""
 
     max_message: int = 64 << 20
-    max_batch: int = 100_000
-    session_timeout_ms: int = 60_000
-    reconnect_timeout_ms: int = 1_500
-    parked: int = 1_000
-    parked_total: int = 100_000
-    sessions: int = 10_000
-    queues: int = 20_000
-    groups: int = 2_000
-    schedules: int = 10_000
-    schedule_rate: int = 1_000
-    leased_max: int = 100_000
-    in_flight_max: int = 200_000
-    lease_max_ms: int = 12 * 3_600_000
-    user_sessions: int = 1_000
-    user_queues: int = 1_000
-    user_schedules: int = 1_000
-    user_share: int = 50  # percent
-    cache_bytes: int = 32 << 20
-    checkpoint_entries: int = 8192
-    checkpoint_bytes: int = 64 << 20
     retain_bytes: int = 64 << 20  # of the log, for replicas that lag behind
 
 
@@ -98,12 +84,41 @@ class Counters:
     closed_connections: int = 0
 
 
+@dataclass
+class Surroundings:
+    """The process that runs the node keeps this up to date, and the node only reads it.
+
+    about: what the node answers to hello and status. addresses: those of the nodes, in the configuration. machine:
+    where this node runs, for clients that may be elsewhere. connected: nodes to which there is a connection. refusals:
+    nodes to which there can be none, and why. disks: which disk each node has.
+
+    paused: connections that get no messages now, since their clients do not read. keys: the public part of the key with
+    which each connection was made, if there are users. node_keys: the same of nodes, whose holders may do everything.
+    address_of: of the client of a connection, host_of: where it is; None if that is not known. take_refused: the
+    addresses of the handshakes that were refused since the last call. only_reads: clients may change nothing, since
+    this is a copy that somebody looks at."""
+
+    about: dict[str, Any]
+    addresses: Mapping[int, Address] = field(default_factory=dict)
+    machine: str = ""
+    connected: set[int] = field(default_factory=set)
+    refusals: Mapping[int, str] = field(default_factory=dict)
+    disks: Disks = field(default_factory=dict)
+    paused: set[bytes] = field(default_factory=set)
+    keys: dict[bytes, bytes] = field(default_factory=dict)
+    node_keys: set[bytes] = field(default_factory=set)
+    address_of: Callable[[bytes], str | None] = lambda route: None
+    host_of: Callable[[bytes], str | None] = lambda route: None
+    take_refused: Callable[[], Iterable[str]] = lambda: ()
+    only_reads: bool = False
+
+
 class TurnContext:
     """Made anew when the state is loaded from disk again."""
 
     def __init__(
-        self, applier: Applier, raft: Raft, disk: Disk, limits: Limits, counters: Counters, errors: InternalErrors,
-        now_ms: int,
+        self, applier: Applier, raft: Raft, disk: Disk, limits: Limits, around: Surroundings, counters: Counters,
+        errors: InternalErrors, now_ms: int,
     ) -> None:  # fmt: skip
         self.applier = applier
         self.errors = errors
@@ -113,9 +128,12 @@ class TurnContext:
         self.disk = disk
         self.payload = PayloadReader(raft, disk.payload, self.state)
         self.limits = limits
+        self.around = around
         self.counters = counters
         self.now_ms = now_ms  # log time
         self.wall_ms = now_ms  # what the wall clock of this node shows
+        self.clock_ms = now_ms  # what its steady clock shows; log time may be ahead of it
+        self.lag_ms = 0  # for how long this node has heard no primary
         self.replies: list[tuple[bytes, Frames]] = []  # (route: the connection of a client, frames)
         self.reply_bytes = 0  # of their payloads, and of those that the outbox still holds
         self.greeted: list[bytes] = []  # connections whose hello was accepted in this turn
@@ -125,13 +143,14 @@ class TurnContext:
         self.cluster_room = ClusterRoom(raft)
         self.room_bytes = 1 << 62  # how much may still be published, as far as is known
         self.full_node = raft.node  # the node that has the least room
+        self._aside_bytes = 0  # that may be published before the disk is asked again
         self._room_ms = -ROOM_MS
 
-    def begin(self, now_ms: int, wall_ms: int, held_bytes: int = 0) -> None:
+    def begin(self, clock_ms: int, log_ms: int, wall_ms: int, lag_ms: int, held_bytes: int) -> None:
         """A new turn. Log time never falls, whatever the clocks do. `held_bytes`: of replies in the outbox."""
         stamp_ms = self.state.stamp_ms
-        self.now_ms = now_ms if now_ms > stamp_ms else stamp_ms
-        self.wall_ms = wall_ms
+        self.now_ms = log_ms if log_ms > stamp_ms else stamp_ms
+        self.clock_ms, self.wall_ms, self.lag_ms = clock_ms, wall_ms, lag_ms
         self.replies, self.greeted, self.reply_bytes, self.state.work = [], [], held_bytes, 0
         self.deliveries, self.last_deliveries = [], self.deliveries
         self.full = False
@@ -177,10 +196,12 @@ class TurnContext:
         """Reserve space for a publish of `size` bytes. Raises StorageFull."""
         self.state.work += size >> 10  # to write it takes longer than to read it
         size += ACK_ROOM_BYTES
-        if size > self.room_bytes or self.now_ms >= self._room_ms + ROOM_MS:
+        if size > self.room_bytes or size > self._aside_bytes or self.now_ms >= self._room_ms + ROOM_MS:
             # The disk does not have the entries of this turn yet.
             pending = sum([len(entry.payload) + ACK_ROOM_BYTES for entry in self.raft.log.unwritten])
-            least = self.cluster_room.least(size, self.disk.room_bytes() - pending, self.now_ms)
+            self._aside_bytes = max(size, ASIDE_BYTES)
+            own_bytes = self.disk.room_bytes(pending + self._aside_bytes) - pending
+            least = self.cluster_room.least(size, own_bytes, self.now_ms)
             (self.room_bytes, self.full_node), self._room_ms = least, self.now_ms
         if size > self.room_bytes:
             self.full = True
@@ -191,6 +212,7 @@ class TurnContext:
                 "[storage] map_size or disk",
             )
         self.room_bytes -= size
+        self._aside_bytes -= size
 
     # -- replies ------------------------------------------------------------------------------------------------------
 

@@ -9,7 +9,7 @@ time in proportion to their length. Nothing here is replicated: after a fail-ove
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from heapq import heapify, heappop, heappush
 from typing import Any
 
@@ -53,6 +53,7 @@ class WaitQueues:
         self._lines: dict[str, dict[str, dict[Key, None]]] = {}  # by queue or topic and group: the keys of pulls
         self._by_request: dict[tuple[int, int], Waiter] = {}
         self._by_session: dict[int, set[int]] = {}
+        self._by_route: dict[bytes, set[tuple[int, int]]] = {}
         self.of_users: Counter[int] = Counter()  # how many requests of each user wait
         self._deadlines: list[tuple[int, int, int]] = []  # a heap of (deadline_ms, session, sequence)
         # By session: requests that are not in the queue of this key until `resume`.
@@ -77,6 +78,7 @@ class WaitQueues:
             self._queue_of(key).append(waiter)
         self._by_request[waiter.session, waiter.sequence] = waiter
         self._by_session.setdefault(waiter.session, set()).add(waiter.sequence)
+        self._by_route.setdefault(waiter.route, set()).add((waiter.session, waiter.sequence))
         self.of_users[waiter.user] += 1
         heappush(self._deadlines, (waiter.deadline_ms, waiter.session, waiter.sequence))
 
@@ -112,6 +114,10 @@ class WaitQueues:
         sequences.discard(sequence)
         if not sequences:
             del self._by_session[session]
+        requests = self._by_route[waiter.route]
+        requests.discard((session, sequence))
+        if not requests:
+            del self._by_route[waiter.route]
         return waiter
 
     def first(self, key: Key) -> Waiter | None:
@@ -137,6 +143,12 @@ class WaitQueues:
         """Take the first request of a queue out of it, so that others are served. It still waits."""
         waiter = self._queues[key].popleft()
         self.held.setdefault(waiter.session, []).append((waiter, key))
+
+    def still_held(self) -> list[tuple[int, list[tuple[Waiter, Any]]]]:
+        """The requests that were held back, by session. Those that have their answer by now are forgotten."""
+        left = ((session, [each for each in held if not each[0].gone]) for session, held in self.held.items())
+        self.held = {session: held for session, held in left if held}
+        return [*self.held.items()]
 
     def resume(self, session: int) -> list[Any]:
         """Put the requests of a session that were held back at the end of their queues. Returns the keys of these."""
@@ -167,10 +179,11 @@ class WaitQueues:
             self.remove(session, waiter.sequence)
         return taken
 
-    def remove_routes(self, routes: set[bytes]) -> None:
+    def remove_routes(self, routes: Iterable[bytes]) -> None:
         """Take out all requests that came over one of these connections, since the connections are gone."""
-        for waiter in [waiter for waiter in self._by_request.values() if waiter.route in routes]:
-            self.remove(waiter.session, waiter.sequence)
+        for route in routes:
+            for session, sequence in [*self._by_route.get(route, ())]:
+                self.remove(session, sequence)
 
     def next_deadline_ms(self) -> int | None:
         """When the next wait is over."""

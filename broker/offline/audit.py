@@ -11,13 +11,12 @@ import msgpack
 
 from ...peers.entry import CorruptEntry, decode
 from ...peers.users.audit import Report, Verifier
-from ..queues.cells import AUDIT
+from ..rows.cells import AUDIT
+from ..rows.row_store import END, READ_MAX
 from ..state.audit import Record
 from ..storage.data_file import cannot_open, check_readable
 from ..storage.data_folder import FolderLock, StartError, check_data
-from ..storage.rows import INDEX, CorruptRow, rows_with_prefix, unseal
-
-READ_MAX = 1_000  # records read at a time
+from ..storage.rows import INDEX, CorruptRow, read, unseal
 
 
 class Stored(NamedTuple):
@@ -48,11 +47,11 @@ def _verify(txn: Any, dbs: dict[bytes, Any], expected: Iterable[str]) -> Stored:
     raw = txn.get(b"meta", db=dbs[b"state"])
     meta = {} if raw is None else msgpack.unpackb(unseal(b"meta", raw, "state"))
     first, _, _, newest, *_ = meta.get("audit", (None, None, None, ""))
-    verifier, after = Verifier(first), b""
-    while rows := rows_with_prefix(txn, dbs[b"cells"], AUDIT, after, READ_MAX):
+    verifier, records, start = Verifier(first), txn.cursor(dbs[b"cells"]), AUDIT
+    while rows := read(records, "cells", start, AUDIT + END, READ_MAX, False):
         for _, packed in rows:
             verifier.add(Record(*msgpack.unpackb(packed)).line)
-        after = rows[-1][0]
+        start = rows[-1][0] + b"\0"
     unwritten = 0
     cursor = txn.cursor(dbs[b"log"])
     if cursor.set_range(INDEX.pack(meta.get("applied", 0) + 1)):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import shutil
 from pathlib import Path
@@ -10,11 +11,12 @@ from typing import NamedTuple
 import lmdb
 
 from ...peers.durable_file import make_folder, sync_folder
-from ..storage.data_file import Unreadable, run_apart
+from ..storage.data_file import SystemFault, Unreadable, run_apart
 from ..storage.data_folder import StartError, check_data
 from ..storage.rows import put_new_disk_number
 from .check import Damaged, check_folder
 
+ATTEMPTS = 10
 MAP_SLACK_BYTES = 1 << 20  # free space in the copy, to write one row
 
 
@@ -42,7 +44,7 @@ def back_up(data: Path, target: Path) -> Backup:
         shutil.rmtree(part, ignore_errors=True)  # left by a backup that was killed
         make_folder(part)
         try:
-            run_apart(lambda: _copy(data, part))
+            _copy_apart(data, part)
             report = check_folder(part, in_cluster=False)
             sync_folder(part)
             part.replace(target)
@@ -61,10 +63,33 @@ def back_up(data: Path, target: Path) -> Backup:
     return Backup(report.entries, report.rows, size, report.damaged)
 
 
+def _copy_apart(data: Path, target: Path) -> None:
+    """Copy in a child process. Raises Unreadable.
+
+    LMDB knows readers by their pids, and refuses one that the daemon has, too, as it may happen if that runs in another
+    container. The next child has another pid.
+    """
+    for attempts_left in reversed(range(ATTEMPTS)):
+        try:
+            run_apart(lambda: _copy(data, target))
+            break
+        except SystemFault as fault:
+            if not attempts_left or os.strerror(errno.EAGAIN) not in str(fault):
+                raise
+
+
 def _copy(data: Path, target: Path) -> None:
-    # With LMDB's locks, so that a running daemon does not reuse the pages that this reader sees.
-    with lmdb.open(str(data), readonly=True, max_dbs=16) as env:
-        env.copy(str(target), compact=True)
+    for attempts_left in reversed(range(ATTEMPTS)):
+        # With LMDB's locks, so that a running daemon does not reuse the pages that this reader sees. map_size 0: as
+        # large as the daemon has it, since the file may grow before the copy begins.
+        with lmdb.open(str(data), readonly=True, max_dbs=16, map_size=0) as env:
+            try:
+                env.copy(str(target), compact=True)
+                break
+            except lmdb.MapResizedError:  # the daemon has just enlarged it
+                if not attempts_left:
+                    raise
+                (target / "data.mdb").unlink(missing_ok=True)
     size = (target / "data.mdb").stat().st_size
     with lmdb.open(str(target), map_size=size + MAP_SLACK_BYTES, max_dbs=16, mode=0o600) as env:
         state = env.open_db(b"state")

@@ -143,7 +143,7 @@ class Reader:
         live = merge(self._tried(queue, group), fresh)
         parts: Iterator[tuple[int, PendingRange | Outcome]] = merge(
             ((item.first, item) for item in live),
-            ((outcome.first, outcome) for outcome in queue.outcomes.from_offset(0)),
+            ((outcome.first, outcome) for outcome in queue.outcomes.between(0)),
             key=itemgetter(0),
         )
         batches = sorted(first for (first,) in queue.waiting_batches.values)

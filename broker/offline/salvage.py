@@ -134,7 +134,7 @@ class _Salvage:
 
     def _check_alone(self) -> None:
         me, saved = self._node, self._saved
-        nodes = {*self._end.members.everyone} | ({*saved.disks} if saved.consensus is None else set())
+        nodes = {*self._end.members.everyone} | ({*saved.disks} if saved.meta is None else set())
         if nodes != {me}:
             raise InvalidArgument(
                 f"node.id is {me}, but the members in {self._store.folder} are {', '.join(map(str, sorted(nodes)))}",

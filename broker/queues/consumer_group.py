@@ -24,11 +24,13 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import islice, takewhile
 
 from ...peers.commands import JobKinds
+from ..rows.row_store import RowStore
 from .extents import Extents
 from .key_order import BLOCKED_MAX, KeyOrder
 from .kind_index import KindIndex, Numbers
 from .message_ranges import BLOCKED, NEVER, READY, Extent, PendingRange, Span
 from .pending import PendingMessages
+from .pending_chunks import PendingChunks
 from .ranges import RangeSet
 from .suspects import Suspects
 from .wall_clock import WallClock
@@ -70,15 +72,18 @@ class Group:
         "user",
     )  # fmt: skip
 
-    def __init__(self, name: str, start: int, clock: WallClock, id: int = 0, keys: KeyOrder | None = None) -> None:
+    def __init__(
+        self, store: RowStore, queue_id: int, name: str, start: int, clock: WallClock, id: int = 0,
+        keys: KeyOrder | None = None,
+    ) -> None:  # fmt: skip
         self.name = name
         self.id = id  # never used twice in a queue
         self.floor = start
         self.cursor = start
         self.ended = RangeSet()  # a cancelled message may lie above the cursor
         self.skipped = RangeSet()
-        self.kinds = KindIndex()
-        self.pending = PendingMessages(clock, self.kinds)
+        self.kinds = KindIndex(store, queue_id)
+        self.pending = PendingMessages(clock, self.kinds, PendingChunks(store, queue_id, id))
         self.keys = keys  # None: the group is not ordered by key
         self.suspects: Suspects | None = None  # None: there are none
         self.leased = 0  # how many messages

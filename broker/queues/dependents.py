@@ -11,7 +11,8 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from ...peers.job_status import JobStatus
-from .cells import Key, PersistentMap
+from ..rows.cells import AWAITED, Key, PersistentMap
+from ..rows.row_store import RowStore
 
 Range = tuple[int, int]  # (first offset, end)
 Child = tuple[int, int]  # (queue id, first offset): a batch that waits
@@ -54,9 +55,11 @@ class Dependents:
 
     __slots__ = ("_buckets", "_by_offset", "_children", "_left", "awaited")
 
-    def __init__(self) -> None:
+    def __init__(self, store: RowStore, queue_id: int) -> None:
         # by (first, end, queue id of the child, first offset of the child)
-        self.awaited: PersistentMap[AwaitedRange] = PersistentMap(4, lambda packed: AwaitedRange(*packed))
+        self.awaited: PersistentMap[AwaitedRange] = PersistentMap(
+            store, AWAITED + queue_id.to_bytes(4, "big"), 4, lambda packed: AwaitedRange(*packed)
+        )
         self._by_offset: dict[int, list[Key]] = {}  # ranges of one offset
         self._children: dict[Range, set[Key]] = {}  # the others
         self._left: dict[Range, int] = {}  # how many jobs of these have not ended
@@ -138,8 +141,9 @@ class Dependents:
         self._buckets.clear()
         return found
 
-    def restored(self, left: Callable[[int, int], int]) -> None:
-        """`awaited` has been filled from disk. `left`: how many jobs of a range have not ended."""
+    def restore(self, left: Callable[[int, int], int]) -> None:
+        """Read the batches from the last checkpoint. `left`: how many jobs of a range have not ended."""
+        self.awaited.restore()
         for key in self.awaited.values:
             self._index(key, left)
 

@@ -1,17 +1,17 @@
 """Records of jobs: progress, log lines, and how each attempt failed. Most jobs have none.
 
-Jobs that failed together share one record, so if a lease of a thousand messages expires, that is a single row. New and
-changed records are in memory, all others on disk.
+Jobs that failed together share one record, so if a lease of a thousand messages expires, that is a single row.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Iterator
-from typing import Any
+from typing import Any, Final
 
-from ...peers.limits import ERROR_KEPT_MAX, LINES_BYTES_MAX, LINES_MAX, OFFSET_MAX
-from .message_ranges import CheckpointReader, Failure, JobRecord, SavedValues
+from ...peers.limits import ERROR_KEPT_MAX, LINES_BYTES_MAX, LINES_MAX
+from ..earlier_rows import has_retried
+from ..rows.row_store import Ranges, RowKind, RowStore, fields_of, number
+from .message_ranges import Failure, JobRecord, SavedValues
 
 FAILURES_MAX = 20  # of one job; older ones are dropped
 NACKED, REJECTED, EXPIRED, INTERRUPTED = "nacked", "rejected", "expired", "interrupted"  # `how` of a failure
@@ -28,56 +28,47 @@ def job_record_of(fields: Any) -> JobRecord:
     return record if record.saved is None else record._replace(saved=SavedValues(*record.saved))
 
 
+RECORDS: Final = RowKind("job_records", b"", lambda raw: job_record_of(fields_of(raw)))
+
+
 class JobRecords:
-    """The records of one queue, none of which overlap. `rows`: how many there are, in memory and on disk. `retried`:
-    how many jobs died and were submitted again. `dropped_values`: what the jobs have saved whose records the last
-    `sweep` has dropped."""
+    """The records of one queue, none of which overlap. `rows`: how many there are. `retried`: how many jobs died and
+    were submitted again. `dropped_values`: what the jobs have saved whose records the last `sweep` has dropped."""
 
-    __slots__ = ("_firsts", "_moved", "_recent", "dropped_values", "queue_id", "reader", "retried", "rows", "to_drop")
+    __slots__ = ("_records", "dropped_values", "retried", "rows", "to_drop")
 
-    def __init__(self, queue_id: int, reader: CheckpointReader) -> None:
-        self.queue_id = queue_id
-        self.reader = reader
+    def __init__(self, queue_id: int, store: RowStore) -> None:
         self.rows = self.retried = 0
         self.to_drop: list[tuple[int, int]] = []  # ranges of jobs whose records `sweep` will drop
         self.dropped_values: list[SavedValues] = []
-        self._recent: dict[int, JobRecord] = {}
-        self._firsts: list[int] = []  # the keys of `_recent`, ascending
-        self._moved: set[int] = set()  # first offsets of rows on disk that were replaced or dropped
+        self._records = Ranges(store, RECORDS, queue_id)
 
     # -- reading ------------------------------------------------------------------------------------------------------
 
     def at(self, offset: int) -> JobRecord | None:
         """The record of the job at `offset`."""
-        if not self.rows:
-            return None
-        at = bisect_right(self._firsts, offset) - 1
-        if at >= 0:
-            found = self._recent[self._firsts[at]]
-            if offset < found.end:
-                return found
-        row = self.reader.job_record(self.queue_id, offset)
-        return row if row is not None and offset < row.end and row.first not in self._moved else None
+        return self._records.over(offset) if self.rows else None
 
     def _next(self, offset: int, end: int) -> JobRecord | None:
         """The first record that ends behind `offset` and begins before `end`."""
-        found = self.at(offset)
-        if found is not None or not self.rows:
-            return found
-        at = bisect_left(self._firsts, offset)
-        first = min(self._firsts[at], end) if at < len(self._firsts) else end
-        on_disk = self.reader.next_job_record(self.queue_id, offset)
-        while on_disk is not None and on_disk < first and on_disk in self._moved:
-            on_disk = self.reader.next_job_record(self.queue_id, on_disk + 1)
-        first = first if on_disk is None else min(first, on_disk)
-        return self.at(first) if first < end else None
+        return self._records.next_over(offset, end) if self.rows else None
+
+    def along(self, first: int, end: int) -> Iterator[tuple[int, int, JobRecord | None]]:
+        """The jobs [first, end) in parts, as (first, end, record), each with the record that they share."""
+        while first < end:
+            found = self._next(first, end)
+            if found is None or first < found.first:
+                stop = end if found is None else found.first
+                yield first, stop, None
+                first = stop
+            if found is not None:
+                stop = min(end, found.end)
+                yield first, stop, found
+                first = stop
 
     def all(self) -> Iterator[JobRecord]:
         """All records, ascending."""
-        offset = 0
-        while (record := self._next(offset, OFFSET_MAX)) is not None:
-            yield record
-            offset = record.end
+        return (record for _, record in self._records.scan())
 
     # -- writing ------------------------------------------------------------------------------------------------------
 
@@ -122,11 +113,7 @@ class JobRecords:
 
     def _cut(self, record: JobRecord, first: int, end: int) -> None:
         """Remove [first, end) from a record; the rest stays."""
-        if record.first in self._recent:
-            del self._recent[record.first]
-            del self._firsts[bisect_left(self._firsts, record.first)]
-        else:
-            self._moved.add(record.first)
+        self._records.remove(number(record.first), record)
         self._count(record, -1)
         if record.first < first:
             self._put(record._replace(end=first))
@@ -134,8 +121,7 @@ class JobRecords:
             self._put(record._replace(first=end))
 
     def _put(self, record: JobRecord) -> None:
-        self._recent[record.first] = record
-        insort(self._firsts, record.first)
+        self._records.put(number(record.first), record)
         self._count(record, 1)
 
     def _count(self, record: JobRecord, sign: int) -> None:
@@ -145,18 +131,6 @@ class JobRecords:
 
     # -- disk ---------------------------------------------------------------------------------------------------------
 
-    @property
-    def changed_rows(self) -> int:
-        """How many rows the next checkpoint writes or deletes."""
-        return len(self._recent) + len(self._moved)
-
-    def take_recent(self) -> tuple[list[JobRecord], list[int]]:
-        """Hand over the changes to a checkpoint: records to write, and first offsets of rows to delete before that."""
-        records = [self._recent[first] for first in self._firsts]
-        moved = sorted(self._moved)
-        self._recent, self._firsts, self._moved = {}, [], set()
-        return records, moved
-
     def pack(self) -> list[Any]:
         """What the row of the queue keeps; the records have rows of their own."""
         return [self.rows, self.to_drop, self.retried]
@@ -164,11 +138,10 @@ class JobRecords:
     def restore(self, packed: Any) -> None:
         """The inverse of `pack`."""
         self.rows, self.to_drop = packed[0], [(first, end) for first, end in packed[1]]
-        self.retried = packed[2] if len(packed) > 2 else self._count_retried()
-
-    def _count_retried(self) -> int:
-        """Earlier versions did not count them."""
-        return sum([record.end - record.first for record in self.all() if record.again is not None])
+        if has_retried(packed):
+            self.retried = packed[2]
+        else:
+            self.retried = sum([record.end - record.first for record in self.all() if record.again is not None])
 
 
 # -- changes of a record ----------------------------------------------------------------------------------------------

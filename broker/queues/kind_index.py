@@ -20,13 +20,17 @@ from typing import Final, NamedTuple, TypeAlias
 
 from ...peers.commands import JobKinds
 from ...peers.errors import InvalidArgument
-from ...peers.job_needs import Room, kind_of
-from .cells import PersistentMap
+from ...peers.job_needs import Room, kind_of, with_round_memory
+from ..rows.cells import JOB_KINDS, PersistentMap
+from ..rows.row_store import RowStore
 from .ranges import RangeSet
 
 KINDS_MAX: Final = 240  # of the unfinished messages of one queue; a byte has room for them and UNKNOWN
 USER_KINDS_MAX: Final = 180  # so many of them may be there because of one user
 FIRST_KINDS_MAX: Final = 64, 48  # the same two, as long as the cluster speaks protocol 1
+# Memory may be any number of bytes, and programs compute it from the size of their input. So it is rounded up for kinds
+# that are new in a queue with many others: (of more than so many kinds, to so many steps between two powers of 2).
+ROUNDED: Final = ((100, 16), (130, 4), (155, 1))
 NUMBERS_MAX: Final = 1_000  # pulls that want different jobs, and of which the numbers of these are kept
 BLOCK_BITS: Final = 12  # a block has 4096 messages
 BLOCK: Final = 1 << BLOCK_BITS
@@ -60,10 +64,13 @@ class KindIndex:
 
     __slots__ = ("_numbers", "blocks", "names", "searched", "unfinished", "users")
 
-    def __init__(self) -> None:
+    def __init__(self, store: RowStore, queue_id: int) -> None:
         self.names: list[JobKinds] = [UNKNOWN]
         self.users = [0]
-        self.blocks: PersistentMap[bytearray] = PersistentMap(1, bytearray)  # by offset >> BLOCK_BITS
+        # by offset >> BLOCK_BITS
+        self.blocks: PersistentMap[bytearray] = PersistentMap(
+            store, JOB_KINDS + queue_id.to_bytes(4, "big"), 1, bytearray
+        )
         # Not a part of the state. By numbers: below this offset no message of these kinds is fresh.
         self.searched: dict[Numbers, int] = {}
         self._numbers: dict[Wanted, tuple[int, ...] | None] = {}  # what `numbers_of` has found, for the present names
@@ -88,6 +95,18 @@ class KindIndex:
         found = tuple([at for at, name in enumerate(self.names) if wanted.accepts(name)])
         self._numbers[wanted] = numbers = None if len(found) == len(self.names) else found
         return numbers
+
+    def rounded(self, kinds: JobKinds) -> JobKinds:
+        """The kinds of new messages as the queue should remember them, for the primary to write into its command."""
+        known = {*self.names}
+        new = {name: name for name in _each(kinds) if name not in known}
+        for most, steps in ROUNDED:
+            if len(known) + len({*new.values()} - known) <= most:
+                break
+            new = {name: name if isinstance(name, tuple) else with_round_memory(name, steps) for name in new}
+        if isinstance(kinds, tuple) and kinds:
+            return tuple([new.get(name, name) for name in kinds])  # type: ignore[misc]  # no kind of a batch is a tuple
+        return new.get(kinds, kinds)
 
     def check_room(self, kinds: JobKinds, unfinished: Ranges, user: int, protocol: int) -> None:
         """Raises InvalidArgument if the queue has messages of too many kinds to take these of `user`, too."""

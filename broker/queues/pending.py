@@ -51,10 +51,10 @@ class PendingMessages:
         "total",
     )  # fmt: skip
 
-    def __init__(self, clock: WallClock, kinds: KindIndex) -> None:
+    def __init__(self, clock: WallClock, kinds: KindIndex, chunks: PendingChunks) -> None:
         self.clock = clock
         self.kinds = kinds
-        self.chunks = PendingChunks()
+        self.chunks = chunks
         self._ready_heaps: dict[int, list[int]] = {}  # by lane: offsets of ranges that are ready
         # By lane: ranges with a time, whether it has come or not.
         self._timers: dict[int, TimerQueue] = {}
@@ -328,6 +328,11 @@ class PendingMessages:
         timed = self.delayed - sum(self._failed_counts.values())
         return timed - self.due_count(now_ms) + self.due_count(now_ms, only_failed=True)
 
+    @property
+    def bucket_count(self) -> int:
+        """How many buckets of times `due_count` looks at."""
+        return len(self._delayed_counts)
+
     def due_count(self, now_ms: int, only_failed: bool = False) -> int:
         """How many of the delayed messages could be delivered now. `only_failed`: of those that have failed before."""
         count, counts = 0, self._failed_counts if only_failed else self._delayed_counts
@@ -398,7 +403,8 @@ class PendingMessages:
 
     # -- disk --------------------------------------------------------------------------------------------------------
 
-    def restored(self) -> None:
-        """`chunks` has been filled from disk."""
+    def restore(self) -> None:
+        """Read the ranges from the last checkpoint."""
+        self.chunks.restore()
         for item in self.chunks.ranges():
             self._index(item)

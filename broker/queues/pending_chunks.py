@@ -12,9 +12,11 @@ from __future__ import annotations
 
 from array import array
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from typing import Final, NamedTuple
 
+from ..rows.cells import PENDING, read_cells
+from ..rows.row_store import Changes, RowStore
 from .message_ranges import PendingRange
 from .wall_clock import MOMENT
 
@@ -38,9 +40,11 @@ class Chunk(NamedTuple):
 class PendingChunks:
     """Ranges that do not overlap. None of them reaches from one chunk into the next."""
 
-    __slots__ = ("_changed", "_chunks", "_removed", "_thinned")
+    __slots__ = ("_changed", "_chunks", "_prefix", "_removed", "_store", "_thinned")
 
-    def __init__(self) -> None:
+    def __init__(self, store: RowStore, queue_id: int, group_id: int) -> None:
+        self._store = store
+        self._prefix = PENDING + queue_id.to_bytes(4, "big") + group_id.to_bytes(4, "big")
         self._chunks: dict[int, Chunk] = {}  # by offset >> CHUNK_BITS
         # since the last checkpoint
         self._changed: set[int] = set()  # chunks to write as a whole, or to delete
@@ -61,7 +65,7 @@ class PendingChunks:
             at = bisect_left(firsts, item.first)
             firsts.insert(at, item.first)
             fields[at * FIELDS : at * FIELDS] = array("q", item)
-        self._changed.add(number)
+        self._note_change(number)
 
     def remove(self, first: int) -> None:
         """Remove the range that begins at `first`."""
@@ -79,11 +83,19 @@ class PendingChunks:
             removed = self._removed[number] = bytearray(1 << CHUNK_BITS >> 3)
         bit = first & CHUNK_MASK
         removed[bit >> 3] |= 1 << (bit & 7)
-        self._thinned.add(number)
+        if number not in self._thinned:
+            self._thinned.add(number)
+            self._store.note(self)
 
     def clear(self) -> None:
-        self._changed.update(self._chunks, self._removed)
+        for number in (*self._chunks, *self._removed):
+            self._note_change(number)
         self._chunks.clear()
+
+    def _note_change(self, number: int) -> None:
+        if number not in self._changed:
+            self._changed.add(number)
+            self._store.note(self, CHUNK_ROWS)
 
     def at(self, offset: int) -> PendingRange | None:
         """The range that holds `offset`."""
@@ -126,16 +138,11 @@ class PendingChunks:
 
     # -- disk --------------------------------------------------------------------------------------------------------
 
-    @property
-    def changed_rows(self) -> int:
-        """How much the next checkpoint writes, in rows of usual size: a chunk may have 57 KB."""
-        return CHUNK_ROWS * len(self._changed) + len(self._thinned)
-
-    def take_changes(self) -> dict[bytes, bytes | None]:
-        """The cells to write since the last checkpoint, by key; None: delete it."""
-        cells: dict[bytes, bytes | None] = {}
+    def save(self, changes: Changes) -> None:
+        """Hand over what has changed to a checkpoint."""
+        cells = changes["cells"]
         for number in sorted(self._changed | self._thinned):
-            key = number.to_bytes(NUMBER_BYTES, "big")
+            key = self._prefix + number.to_bytes(NUMBER_BYTES, "big")
             chunk, removed = self._chunks.get(number), self._removed.get(number)
             if removed is not None and number not in self._changed and chunk is not None and _is_full(chunk, removed):
                 cells[key + REMOVED] = bytes(removed)
@@ -145,11 +152,10 @@ class PendingChunks:
                 cells[key + REMOVED] = None
                 del self._removed[number]
         self._changed, self._thinned = set(), set()
-        return cells
 
-    def restore(self, cells: Iterable[tuple[bytes, bytes]]) -> None:
-        """Fill an empty table from its cells, ascending by key."""
-        for key, value in cells:
+    def restore(self) -> None:
+        """Fill an empty table from its cells."""
+        for key, value in read_cells(self._store, self._prefix):  # ascending, so a chunk comes before what it lacks
             number = int.from_bytes(key[:NUMBER_BYTES], "big")
             if len(key) == NUMBER_BYTES:
                 fields = array("q", value)

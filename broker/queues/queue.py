@@ -15,14 +15,15 @@ from typing import Any
 
 from ...peers.errors import QueueFull
 from ...peers.queue_options import QUEUE, Options
-from .cells import AWAITED, JOB_KINDS, PENDING, WAITING_BATCH, Cells, PersistentMap, read_cells
+from ..rows.cells import AWAITED, JOB_KINDS, PENDING, WAITING_BATCH, PersistentMap
+from ..rows.row_store import END, RowStore
 from .consumer_group import Group
 from .dependents import Dependents, WaitingBatch
-from .extents import ExtentCache, Extents
+from .extents import Extents
 from .job_records import JobRecords
 from .key_order import KeyOrder
 from .message_ids import MessageIds
-from .message_ranges import CheckpointReader, Extent
+from .message_ranges import Extent
 from .outcomes import Outcomes
 from .ranges import RangeSet
 from .submitters import Submitters
@@ -31,7 +32,6 @@ from .wall_clock import WallClock
 BURST_US = 100_000  # of a queue with a rate
 US = 1_000
 DROP_MAX = 256  # extents dropped by one command; `Sweep` commands drop the others, so that no turn takes long
-QUEUE_ROWS = 3  # writing the row of a queue takes as long as writing so many small rows
 NAMES = 64  # message ids or keys in an extent that take as long to read from disk as an extent without any
 
 
@@ -76,10 +76,10 @@ class Queue:
         kind: str,
         options: Options,
         created_ms: int,
-        reader: CheckpointReader,
-        extent_cache: ExtentCache,
+        store: RowStore,
         clock: WallClock,
     ) -> None:
+        self.store = store
         self.id = id
         self.name = name
         self.kind = kind
@@ -93,38 +93,38 @@ class Queue:
 
         self.next = 0
         self.bytes = 0
-        self.extents = Extents(id, extent_cache)
+        self.extents = Extents(id, store)
         self.dropped = 0
         self.holes = RangeSet()
         self.trimmed = 0  # of a topic: messages below this offset are past the retention
         self.has_properties = False  # whether any message ever had some; otherwise nobody has to look for them
-        self.submitters = Submitters(id, reader)
+        self.submitters = Submitters(id, store)
 
         self.next_group_id = 0
         self.groups: dict[str, Group] = {}
-        self._removed_cells: Cells = {}  # of groups that were removed since the last checkpoint
 
         # only of queues, whose messages are jobs
-        self.outcomes = Outcomes(id, reader)
-        self.job_records = JobRecords(id, reader)
-        self.message_ids = MessageIds(id, reader)
-        self.dependents = Dependents()  # batches of any queue that wait for jobs of this queue
+        self.outcomes = Outcomes(id, store)
+        self.job_records = JobRecords(id, store)
+        self.message_ids = MessageIds(id, store)
+        self.dependents = Dependents(store, id)  # batches of any queue that wait for jobs of this queue
         # by first offset: batches of this queue that wait for jobs of any queue
-        self.waiting_batches: PersistentMap[WaitingBatch] = PersistentMap(1, lambda fields: WaitingBatch(*fields))
+        self.waiting_batches: PersistentMap[WaitingBatch] = PersistentMap(
+            store, WAITING_BATCH + id.to_bytes(4, "big"), 1, lambda fields: WaitingBatch(*fields)
+        )
 
     # -- groups ------------------------------------------------------------------------------------------------------
 
     def new_group(self, name: str, start: int) -> Group:
         """Add a group whose first message is the one at offset `start`."""
-        group = Group(name, start, self.clock, self.next_group_id, KeyOrder() if self.options.ordered_by else None)
+        keys = KeyOrder() if self.options.ordered_by else None
+        group = Group(self.store, self.id, name, start, self.clock, self.next_group_id, keys)
         self.next_group_id += 1
         self.groups[name] = group
         return group
 
     def remove_group(self, name: str) -> None:
-        group = self.groups.pop(name)
-        group.pending.clear()
-        self._removed_cells |= self._take_pending_cells(group)
+        self.groups.pop(name).pending.clear()
 
     # -- limits ------------------------------------------------------------------------------------------------------
 
@@ -153,11 +153,10 @@ class Queue:
             return self.next
         return self.groups[""].floor if self.kind == QUEUE else self.trimmed
 
-    def drop_done(self) -> tuple[list[tuple[Extent, bool]], bool]:
-        """Drop about DROP_MAX extents below `first_needed`. Returns them, each with whether it is on disk, and whether
-        there are more."""
+    def drop_done(self) -> tuple[list[Extent], bool]:
+        """Drop about DROP_MAX extents below `first_needed`. Returns them, and whether there are more."""
         keeps_from = self.first_needed
-        gone: list[tuple[Extent, bool]] = []
+        gone: list[Extent] = []
         spent = 0
         if self.kind == QUEUE and (kinds := self.groups[""].kinds).blocks.values:
             kinds.drop_below(keeps_from, self.next)
@@ -175,20 +174,22 @@ class Queue:
             if extent.keys is not None or extent.properties is not None:
                 names = len(extent.keys or ()) + len((extent.properties or {}).get("ids", ()))
                 spent += names // NAMES
-            gone.append((extent, self.extents.drop(extent)))
+            gone.append(extent)
+            self.extents.drop(extent)
             self.bytes -= extent.size
             self.dropped = end
         return gone, False
 
-    def drop_between(self, first: int, end: int) -> list[tuple[Extent, bool]]:
+    def drop_between(self, first: int, end: int) -> list[Extent]:
         """The messages [first, end) have just ended, but older ones have not: drop the extents all of whose messages
-        have ended. Returns what `drop_done` returns."""
+        have ended, and return them."""
         ended = self.groups[""].ended
         self.groups[""].kinds.drop_between(first, end, ended)
-        gone: list[tuple[Extent, bool]] = []
+        gone: list[Extent] = []
         for extent, _, _ in list(self.extents.between(first, end)):
             if (stop := ended.end_at(extent.first)) is not None and extent.end <= stop:
-                gone.append((extent, self.extents.drop(extent)))
+                gone.append(extent)
+                self.extents.drop(extent)
                 self.bytes -= extent.size
                 self.holes.add(extent.first, extent.end)
         return gone
@@ -198,69 +199,44 @@ class Queue:
         first = max(self.first_needed, self.dropped)
         return max(0, now_ms - self.extents.at(first).stamp_ms) if first < self.next else None
 
-    # -- cells of a checkpoint ---------------------------------------------------------------------------------------
+    # -- the checkpoint ----------------------------------------------------------------------------------------------
 
-    def changed_rows(self) -> int:
-        """About how many rows the next checkpoint writes for this queue."""
-        count = QUEUE_ROWS + len(self.extents.recent) + self.outcomes.changed_rows + self.job_records.changed_rows
-        count += self.message_ids.changed_rows + self.submitters.changed_rows
-        count += sum([values.changed_rows for _, values in self.maps()]) + len(self._removed_cells)
-        return count + sum([1 + group.pending.chunks.changed_rows for group in self.groups.values()])
-
-    def take_cells(self) -> Cells:
-        """The cells that changed since the last checkpoint."""
-        cells, self._removed_cells = self.message_ids.take_changes() | self._removed_cells, {}
-        for group in self.groups.values():
-            if self.deleted:
-                group.pending.clear()
-            cells |= self._take_pending_cells(group)
-        for prefix, values in self.maps():
-            cells |= values.take_changes(prefix)
+    def save_submitters(self) -> None:
+        """Call this before a checkpoint takes the outcomes: they decide how long submitters are known."""
         if self.deleted or (self.first_needed == self.next and self.outcomes.lowest() is None):
-            return cells | self.submitters.clear()
-        return cells | self.submitters.take_changes(self.first_known)
+            self.submitters.clear()
+        else:
+            self.submitters.save(self.first_known)
 
     def first_known(self) -> int:
         """Nothing is known any more of messages below this offset."""
         lowest = self.outcomes.lowest()
         return self.first_needed if lowest is None else min(lowest, self.first_needed)
 
-    def restore_cells(self, reader: CheckpointReader) -> None:
-        """Fill the pending messages of the groups, and who waits for which jobs, from disk."""
-        for prefix, values in self.maps():
-            values.restore(read_cells(reader, prefix))
+    def restore_cells(self) -> None:
+        """Read the pending messages of the groups, and who waits for which jobs."""
+        if self.kind == QUEUE:
+            self.waiting_batches.restore()
+            self.groups[""].kinds.blocks.restore()
         for group in self.groups.values():
-            group.pending.chunks.restore(read_cells(reader, self._pending_prefix(group)))
-            group.pending.restored()
-        if self.dependents:
-            self.dependents.restored(self.groups[""].unfinished_between)
+            group.pending.restore()
+        if self.kind == QUEUE:
+            self.dependents.restore(self.groups[""].unfinished_between)
 
-    def _take_pending_cells(self, group: Group) -> Cells:
-        prefix = self._pending_prefix(group)
-        return {prefix + key: packed for key, packed in group.pending.chunks.take_changes().items()}
-
-    def _pending_prefix(self, group: Group) -> bytes:
-        return PENDING + self.id.to_bytes(4, "big") + group.id.to_bytes(4, "big")
-
-    def maps(self) -> list[tuple[bytes, PersistentMap[Any]]]:
-        """The prefixes of their cells, and the maps: only queues have them."""
+    def maps(self) -> list[PersistentMap[Any]]:
+        """What only queues have, for a digest."""
         if self.kind != QUEUE:
             return []
-        maps: dict[bytes, PersistentMap[Any]] = {
-            WAITING_BATCH: self.waiting_batches,
-            AWAITED: self.dependents.awaited,
-            JOB_KINDS: self.groups[""].kinds.blocks,
-        }
-        return [(kind + self.id.to_bytes(4, "big"), values) for kind, values in maps.items()]
+        return [self.waiting_batches, self.dependents.awaited, self.groups[""].kinds.blocks]
 
 
-def queues_with_cells(reader: CheckpointReader) -> set[int]:
+def queues_with_cells(store: RowStore) -> set[int]:
     """The ids of queues that `restore_cells` finds something for."""
     found: set[int] = set()
     for kind in (PENDING, WAITING_BATCH, AWAITED, JOB_KINDS):
-        after = b""
-        while first := reader.cells(kind, after, 1):
+        start = kind
+        while first := store.disk.rows("cells", start, kind + END, 1):
             queue_id = int.from_bytes(first[0][0][len(kind) :][:4], "big")
             found.add(queue_id)
-            after = kind + (queue_id + 1).to_bytes(4, "big")
+            start = kind + (queue_id + 1).to_bytes(4, "big")
     return found

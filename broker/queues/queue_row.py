@@ -8,25 +8,25 @@ little memory.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from itertools import islice
 from typing import Any, NamedTuple
 
 import msgpack
 
 from ...peers.commands import JobKinds
 from ...peers.queue_options import QUEUE, Options, options_of
-from .cells import ID_RECHECK
+from ..rows.row_store import RowStore, number
 from .consumer_group import Group
-from .extents import ExtentCache
+from .extents import Extents
 from .key_order import KeyOrder
 from .kind_index import UNKNOWN
 from .leases import Lease
-from .message_ranges import CheckpointReader
+from .message_ids import MessageIds
+from .outcomes import Outcomes
 from .queue import Queue
 from .ranges import RangeSet
 from .suspects import Suspects
 from .wall_clock import WallClock
-
-OFFSET_MAX = NEVER_MS = (1 << 63) - 1
 
 
 class GroupRow(NamedTuple):
@@ -119,11 +119,23 @@ def unpack_row(raw: bytes) -> QueueRow:
     return QueueRow(*msgpack.unpackb(raw, use_list=False))
 
 
+def key_of(queue_id: int) -> bytes:
+    """The key of the row in the table `state`."""
+    return b"q" + number(queue_id)
+
+
+def stored_row(store: RowStore, queue_id: int) -> QueueRow:
+    """The row of a queue as of the last checkpoint."""
+    raw = store.disk.row("state", key_of(queue_id))
+    assert raw is not None, queue_id
+    return unpack_row(raw)
+
+
 class StoredQueue(Queue):
     """A queue that was not used since the start. It has no leases and no pending messages."""
 
-    def __init__(self, row: QueueRow, reader: CheckpointReader, extent_cache: ExtentCache, clock: WallClock) -> None:
-        vars(self).update(id=row.id, name=row.name, kind=row.kind, user=row.user, _source=(reader, extent_cache, clock))
+    def __init__(self, row: QueueRow, store: RowStore, clock: WallClock) -> None:
+        vars(self).update(id=row.id, name=row.name, kind=row.kind, user=row.user, store=store, clock=clock)
 
     def __getattr__(self, name: str) -> Any:
         """Python calls this for an attribute that the object lacks."""
@@ -135,7 +147,7 @@ class StoredQueue(Queue):
         setattr(self, name, value)
 
     def _load_from_disk(self) -> None:
-        self.load(unpack_row(self._source[0].queue(self.id)))
+        self.load(stored_row(self.store, self.id))
 
     def rests_until_ms(self) -> int:
         """Before this time no outcome, message id or message of it is past its retention."""
@@ -144,24 +156,30 @@ class StoredQueue(Queue):
             known = vars(self)["_rests_until_ms"] = min(self._retention_ends())
         return known
 
+    def has_children(self) -> bool:
+        """Whether an unfinished job of it may wait for others, or run with their results."""
+        known: bool | None = vars(self).get("_has_children")
+        if known is None:
+            row = stored_row(self.store, self.id)
+            known = row.has_properties and row.next > GroupRow(*row.groups[0]).floor
+            vars(self)["_has_children"] = known
+        return known
+
     def _retention_ends(self) -> Iterator[int]:
-        reader, prefix = self._source[0], ID_RECHECK + self.id.to_bytes(4, "big")
-        yield NEVER_MS
-        options = Options(**unpack_row(reader.queue(self.id)).options)
-        if (entry_index := reader.next_step(self.id, 0)) is not None and (step := reader.step(self.id, entry_index)):
+        options = Options(**stored_row(self.store, self.id).options)
+        for _, step in islice(Outcomes(self.id, self.store).steps_after(0), 1):
             yield step[0].stamp_ms + options.result_ttl_ms
-        for key, _ in reader.cells(prefix, b"", 1):
-            yield int.from_bytes(key[len(prefix) :][:8], "big")
+        yield MessageIds(self.id, self.store).next_recheck_ms()
         has_retention = (options.retention_ms, options.retention_bytes, options.retention_messages) != (None,) * 3
-        if has_retention and reader.extent(self.id, OFFSET_MAX) is not None:
+        if has_retention and Extents(self.id, self.store):
             yield 0  # a loaded topic is needed to find out
 
     def load(self, row: QueueRow) -> None:
         """Become a complete queue, without its leases and cells."""
-        source = self._source
+        store, clock = self.store, self.clock
         vars(self).clear()
         object.__setattr__(self, "__class__", Queue)
-        Queue.__init__(self, row.id, row.name, row.kind, Options(**row.options), row.created_ms, *source)
+        Queue.__init__(self, row.id, row.name, row.kind, Options(**row.options), row.created_ms, store, clock)
         self.paused, self.deleted, self.next, self.bytes = row.paused, row.deleted, row.next, row.size
         self.dropped, self.trimmed, self.has_properties = row.dropped, row.trimmed, row.has_properties
         self.holes = RangeSet.unpack(row.holes)
@@ -172,12 +190,13 @@ class StoredQueue(Queue):
         self.next_group_id = row.next_group_id
         self.user = row.user
         for fields in row.groups:
-            group = _group_of(GroupRow(*fields), self.clock)
+            group = _group_of(GroupRow(*fields), self)
             self.groups[group.name] = group
 
 
-def _group_of(row: GroupRow, clock: WallClock) -> Group:
-    group = Group(row.name, row.floor, clock, row.id, None if row.keys is None else KeyOrder.unpack(row.keys))
+def _group_of(row: GroupRow, queue: Queue) -> Group:
+    keys = None if row.keys is None else KeyOrder.unpack(row.keys)
+    group = Group(queue.store, queue.id, row.name, row.floor, queue.clock, row.id, keys)
     group.cursor, group.done, group.dead = row.cursor, row.done, row.dead
     group.ended, group.skipped = RangeSet.unpack(row.ended), RangeSet.unpack(row.skipped)
     group.suspects = Suspects(row.suspects) if row.suspects else None

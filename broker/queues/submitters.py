@@ -23,8 +23,8 @@ import msgpack
 
 from ...peers.commands import JobKinds
 from ...peers.job_needs import kind_of
-from .cells import SUBMITTERS, Cells, read_cells
-from .message_ranges import CheckpointReader
+from ..rows.cells import SUBMITTERS, read_cells
+from ..rows.row_store import RowStore
 
 NAME_MAX = 100  # characters of a client's name that are kept
 RUNS_MAX = 1024  # of a cell
@@ -63,14 +63,14 @@ class Submitters:
     """The runs of one queue or topic. `latest`: who submitted the last message, and its kind; None after a start, until
     the next."""
 
-    __slots__ = ("_firsts", "_origins", "_prefix", "_read", "_reader", "_stored", "latest")
+    __slots__ = ("_firsts", "_origins", "_prefix", "_read", "_store", "_stored", "latest")
 
-    def __init__(self, queue_id: int, reader: CheckpointReader) -> None:
+    def __init__(self, queue_id: int, store: RowStore) -> None:
         self.latest: tuple[Submitter, JobKinds] | None = None  # the kind is never a tuple with one for each message
         self._firsts: list[int] = []  # of the runs that are not on disk yet, ascending
         self._origins: list[Origin] = []  # of the same runs
         self._prefix = SUBMITTERS + queue_id.to_bytes(4, "big")
-        self._reader = reader
+        self._store = store
         self._stored: list[int] | None = None  # where each cell on disk begins; None: nobody has looked yet
         self._read: tuple[int, list[int], list[Origin]] = (-1, [], [])  # the cell that was read last, and its runs
 
@@ -113,7 +113,7 @@ class Submitters:
             return [], []
         first = stored[place - 1]
         if self._read[0] != first:
-            raw = self._reader.cell(self._key(first))
+            raw = self._store.disk.row("cells", self._key(first))
             assert raw is not None, (self._prefix, first)
             steps, numbers, packed = msgpack.unpackb(raw)
             origins = [_unpacked(each) for each in packed]
@@ -122,7 +122,7 @@ class Submitters:
 
     def _cells_on_disk(self) -> list[int]:
         if self._stored is None:
-            self._stored = [int.from_bytes(key, "big") for key, _ in read_cells(self._reader, self._prefix)]
+            self._stored = [int.from_bytes(key, "big") for key, _ in read_cells(self._store, self._prefix)]
         return self._stored
 
     def _key(self, first: int) -> bytes:
@@ -130,35 +130,29 @@ class Submitters:
 
     # -- disk ---------------------------------------------------------------------------------------------------------
 
-    @property
-    def changed_rows(self) -> int:
-        """How many cells the next checkpoint writes."""
-        return -(-len(self._firsts) // RUNS_MAX)
-
-    def take_changes(self, first_known: Callable[[], int]) -> Cells:
-        """The cells that changed since the last checkpoint. `first_known` returns the offset below which nothing is
-        known of any message."""
-        stored = self._cells_on_disk()
-        cells: Cells = {}
+    def save(self, first_known: Callable[[], int]) -> None:
+        """Write the runs since the last checkpoint. `first_known` returns the offset below which nothing is known of
+        any message: cells before it are deleted."""
+        stored, write = self._cells_on_disk(), self._store.write
         for at in range(0, len(self._firsts), RUNS_MAX):
             firsts, origins = self._firsts[at : at + RUNS_MAX], self._origins[at : at + RUNS_MAX]
             numbers = {origin: number for number, origin in enumerate(dict.fromkeys(origins))}
             steps = [second - first for first, second in pairwise(firsts)]
             packed = steps, [numbers[origin] for origin in origins], [_packed(origin) for origin in numbers]
-            cells[self._key(firsts[0])] = msgpack.packb(packed)
+            write("cells", self._key(firsts[0]), msgpack.packb(packed))
             stored.append(firsts[0])
         self._firsts, self._origins = [], []
         if len(stored) > 1:
             gone = max(0, bisect_right(stored, first_known()) - 1)  # the cell around `first_known` stays
-            cells |= {self._key(first): None for first in stored[:gone]}
+            for first in stored[:gone]:
+                write("cells", self._key(first), None)
             del stored[:gone]
-        return cells
 
-    def clear(self) -> Cells:
-        """The same if nothing is known of any message."""
-        cells: Cells = {self._key(first): None for first in self._cells_on_disk()}
+    def clear(self) -> None:
+        """Nothing is known of any message."""
+        for first in self._cells_on_disk():
+            self._store.write("cells", self._key(first), None)
         self.latest, self._firsts, self._origins, self._stored = None, [], [], []
-        return cells
 
 
 NOWHERE = Origin(UNKNOWN, None)

@@ -53,7 +53,7 @@ class Suspects:
 
     def deaths(self, first: int, end: int) -> int:
         """Of how many deaths a message was a part; of several messages the highest number."""
-        for number in range(len(self._sets), 0, -1):
-            if next(self._sets[number - 1].within(first, end), None) is not None:
+        for number, suspects in enumerate(self._sets):  # who was a part of two deaths was a part of one, too
+            if next(suspects.within(first, end), None) is None:
                 return number
-        return 0
+        return len(self._sets)

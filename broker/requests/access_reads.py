@@ -85,7 +85,7 @@ def audit(state: State, args: Args, now_ms: int, payload: PayloadReader, caller:
     log, user, ops, key = state.audit, args.get("user"), args.get("ops"), args.get("key")
     for op in ops or ():
         if op not in OPERATIONS and op not in OTHER_OPS:
-            raise InvalidArgument(f"there is no operation {shown(op)}", "docs/protocol.md lists them")
+            raise InvalidArgument(f"there is no operation {shown(op)}", "`penstock audit list` shows them")
     first = log.first
     if "since_ms" in args:
         first = log.first_since(args["since_ms"] - state.clock.offset_ms)

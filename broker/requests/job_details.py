@@ -4,14 +4,25 @@ from __future__ import annotations
 
 from typing import Any
 
-from ...peers.access import DEAD_SUFFIX
-from ...peers.headers import AFTER, KEY, NEEDS, ORIGIN_OFFSET, ORIGIN_QUEUE, RESERVED, TASK, TIME_LIMIT, client_header
+from ...peers.headers import (
+    AFTER,
+    ARGUMENTS,
+    KEY,
+    NEEDS,
+    ORIGIN_OFFSET,
+    ORIGIN_QUEUE,
+    RESERVED,
+    TASK,
+    TIME_LIMIT,
+    client_header,
+)
 from ...peers.job_status import JobStatus
 from ...peers.limits import ERROR_KEPT_MAX
 from ..commands.endings import holder_of
 from ..queues.message_ranges import Extent, JobRecord, Outcome
 from ..queues.queue import Queue
 from ..state.job_status import Jobs
+from ..state.queue_info import dead_letter_name
 from ..state.state import State
 from .payload_reader import PayloadReader
 
@@ -44,6 +55,8 @@ def describe_job(state: State, queue: Queue, offset: int, now_ms: int, payloads:
     place = place_of(state, queue, offset, info.get("dead_offset"))
     if place is not None:
         info |= _message(*place, payloads)
+    elif (body := kept_arguments(outcome, offset, payloads)) is not None:
+        info |= {"size": len(body), "body": body}
     info["history"] = _history(info, record)
     for times in (info, *info["history"]):  # until here they are log times
         to_wall_clock(state, times)
@@ -96,9 +109,17 @@ def _place(queue: Queue, offset: int) -> tuple[Extent, int] | None:
     return extent, extent.start + offset - extent.first
 
 
+def is_letter_there(state: State, queue: Queue, offset: int, dead_offset: int) -> bool:
+    """Whether the dead letter of a job can still be retried."""
+    letters = state.queues.get(dead_letter_name(state, queue))
+    if letters is None or letters.groups[""].has_ended(dead_offset):
+        return False
+    return _place_of_letter(state, queue, offset, dead_offset) is not None
+
+
 def _place_of_letter(state: State, queue: Queue, offset: int, dead_offset: int | None) -> tuple[Extent, int] | None:
     """The same for the dead letter of a job."""
-    letters = state.queues.get(queue.name if queue.name.endswith(DEAD_SUFFIX) else queue.name + DEAD_SUFFIX)
+    letters = state.queues.get(dead_letter_name(state, queue))
     place = _place(letters, dead_offset) if letters is not None and dead_offset is not None else None
     if place is None:
         return None
@@ -106,6 +127,15 @@ def _place_of_letter(state: State, queue: Queue, offset: int, dead_offset: int |
     headers = extent.extra_headers or {}
     is_it = headers.get(ORIGIN_QUEUE) == queue.name and headers[ORIGIN_OFFSET] + at - extent.start == offset
     return place if is_it else None
+
+
+def kept_arguments(outcome: Outcome | None, offset: int, payloads: PayloadReader) -> bytes | None:
+    """The body of a job that is done, if it was short; its message is gone."""
+    if outcome is None or outcome.start < 0 or not outcome.each:
+        return None
+    _, headers = payloads.messages(outcome.entry_index, outcome.start + offset - outcome.first, 1)
+    body: bytes | None = (headers[0] or {}).get(ARGUMENTS) if headers else None
+    return body
 
 
 def _message(extent: Extent, at: int, payloads: PayloadReader) -> dict[str, Any]:

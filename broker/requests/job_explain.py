@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple
 from ...peers.commands import JobKinds
 from ...peers.headers import POOL_OPTIONS
 from ...peers.job_needs import JobKind, Room, kind_of
-from ...peers.job_status import IN_HAND, UNFINISHED, JobStatus
+from ...peers.job_status import IN_HAND, UNFINISHED, JobStatus, status_in
 from ...peers.units import moment_text, size_text
 from ..commands.endings import holder_of
 from ..commands.retries import is_isolated
@@ -45,7 +45,7 @@ def explain(state: State, name: str, offset: int, now_ms: int, consumers: Consum
     if status not in UNFINISHED:
         why = f": {info['reason']}" if info.get("reason") else ""
         again = f"; it was retried as {info['retried_as']}" if "retried_as" in info else ""
-        return [_reason("ended", f"it has ended: {status}{why}{again}")]
+        return [_reason("ended", f"it has ended: {status_in(info)}{why}{again}")]
     return list(_waiting(state, queue, jobs, offset, consumers))
 
 
@@ -168,6 +168,7 @@ def _parents(state: State, queue: Queue, offset: int) -> Iterator[str]:
     """The parents that have not ended."""
     for name, first, count in (queue.extents.at(offset).properties or {}).get("after", ()):
         parent = state.queues.get(name)
+        state.work += 1
         if parent is None:
             continue
         for start, stop in parent.groups[""].ended.gaps(max(first, parent.groups[""].floor), first + count):

@@ -1,16 +1,18 @@
-"""Reads about jobs: their status, their results, and the stream of outcomes."""
+"""Reads about jobs: their status, one by one and as ranges, and what they have saved."""
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Iterator
+from typing import Any, Final
 
 from ...peers.errors import NotFound
-from ...peers.limits import ANSWER_BYTES, REASON_LISTED_MAX
-from ...peers.wire import pack_payload, unpack_payload
+from ...peers.job_status import JobStatus
+from ...peers.limits import RANGES_MAX, REASON_LISTED_MAX
+from ...peers.wire import pack_payload
 from ..commands.publish import holder_of
-from ..queues.message_ranges import Outcome
-from ..queues.queue import Queue
+from ..queues.outcomes import BLOCK
 from ..state.access import Caller
+from ..state.job_courses import without_outcome
 from ..state.job_status import Jobs, job_queue
 from ..state.state import State
 from .job_details import describe_job
@@ -18,11 +20,10 @@ from .payload_reader import PayloadReader, ReadResult
 from .permissions import is_of, only_of
 from .proposals import Args
 
-SCAN_MAX = 2_000  # outcomes that one request looks at, so that a rare status does not make a turn long
-STRETCH_WORK = 4  # of each: it may have to be read from disk
-SHARED_MAX = 4 << 20  # bytes of the errors of one step, once for each of the jobs that share one
-WHOLE_REASONS_MAX = 100  # outcomes of one step; if there are more, long reasons are cut
-ROW_BYTES = 100  # of an outcome without its data, and its reason
+STRETCH_WORK: Final = 4  # of each: it may have to be read from disk
+RANGES_WORK: Final = 8_000  # of one request for ranges, see `State.work`: about 16 ms
+
+Stretch = tuple[int, int, str, bool]  # (first, end, status, is_kept): whether there is an outcome, if they have ended
 
 
 def job_status(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
@@ -33,6 +34,62 @@ def job_status(state: State, args: Args, now_ms: int, payload: PayloadReader, ca
     known = sorted({*offsets} - {-1}, key=queue.outcomes.step_of)  # -1 is the offset of no job
     found = {offset: _listed(jobs.describe(offset)) for offset in [*known, -1]}
     return ReadResult({"jobs": [found[offset] for offset in offsets]})
+
+
+def job_ranges(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
+    """The statuses of neighbouring jobs, as ranges. `next`: where the next request goes on."""
+    jobs, end = Jobs(state, job_queue(state, args["queue"]), now_ms), args["offset"] + args["count"]
+    work_max, at = state.work + RANGES_WORK, args["offset"]
+    ranges: list[list[Any]] = []
+    for first, stop, status, is_kept in _stretches(jobs, at, end):
+        state.work += 1
+        at = stop
+        if ranges and ranges[-1][2:] == [status, is_kept]:
+            ranges[-1][1] += stop - first
+        else:
+            ranges.append([first, stop - first, status, is_kept])
+        if len(ranges) >= RANGES_MAX or state.work >= work_max:
+            break
+    return ReadResult({"ranges": ranges, "next": at})
+
+
+def _stretches(jobs: Jobs, first: int, end: int) -> Iterator[Stretch]:
+    """The jobs of [first, end), ascending. Neighbours may have the same status."""
+    known = min(end, jobs.queue.next)
+    for start, stop, status, _ in jobs.live(first, known) if first < known else ():
+        start, stop = max(first, start), min(stop, known)
+        if start < stop:
+            yield from _ended(jobs, first, start)
+            yield start, stop, status, False
+            first = stop
+    yield from _ended(jobs, first, known)
+    if (first := max(first, known)) < end:
+        yield first, end, JobStatus.UNKNOWN, False
+
+
+def _ended(jobs: Jobs, first: int, end: int) -> Iterator[Stretch]:
+    """The same of jobs that have ended. Mostly all of a block have ended alike: then nobody looks at each."""
+    queue, group = jobs.queue, jobs.group
+    while first < end:
+        block = first // BLOCK
+        start, stop = block * BLOCK, (block + 1) * BLOCK
+        there = min(stop, queue.next)
+        status = queue.outcomes.common_status(block, there - start - group.unfinished_between(start, there))
+        stop = min(stop, end)
+        if status is not None:
+            yield first, stop, status, True
+        else:
+            for outcome in queue.outcomes.between(first, stop):
+                jobs.state.work += STRETCH_WORK
+                yield from _without_outcome(jobs, first, outcome.first)
+                first = outcome.first + outcome.count
+                yield outcome.first, first, outcome.status, True
+            yield from _without_outcome(jobs, first, stop)
+        first = stop
+
+
+def _without_outcome(jobs: Jobs, first: int, end: int) -> Iterator[Stretch]:
+    return ((*course[:3], False) for course in without_outcome(jobs, first, end))
 
 
 def _listed(info: dict[str, Any]) -> dict[str, Any]:
@@ -47,7 +104,9 @@ def find_jobs(state: State, args: Args, now_ms: int, payload: PayloadReader, cal
     state.work += STRETCH_WORK * len(args["ids"])
     offsets, user = [holder_of(state, queue, id) for id in args["ids"]], only_of(caller, queue.name)
     if user is not None:
-        offsets = [at if at is not None and is_of(queue, user, at) else None for at in offsets]
+        known = sorted({at for at in offsets if at is not None})  # neighbours are read from the disk together
+        own = {at for at in known if is_of(queue, user, at)}
+        offsets = [at if at in own else None for at in offsets]
     return ReadResult({"offsets": offsets})
 
 
@@ -62,78 +121,3 @@ def saved_value(state: State, args: Args, now_ms: int, payload: PayloadReader, c
         raise NotFound(f"job {queue.name}/{offset} does not exist", "look at the list of jobs for its id")
     value = state.saved_value(queue, offset, args["name"])
     return ReadResult({"found": value is not None}, None if value is None else pack_payload([value]))
-
-
-def job_result(
-    state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None
-) -> ReadResult | None:
-    """None: the job has not ended."""
-    queue = job_queue(state, args["queue"])
-    offset = args["offset"]
-    if 0 <= offset < queue.next and not queue.groups[""].has_ended(offset):
-        return None  # most often it still waits, as a thousand others do, and `Jobs` looks at all leases
-    info = Jobs(state, queue, now_ms).describe(offset)
-    outcome = queue.outcomes.at(offset)
-    raw = None
-    if outcome is not None and outcome.start >= 0:
-        at = outcome.start + (offset - outcome.first if outcome.each else 0)
-        raw = pack_payload(payload.messages(outcome.entry_index, at, 1)[0])
-    return ReadResult({"status": info["status"], "reason": info.get("reason", "")}, raw)
-
-
-def call(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult | None:
-    """As `job_result`, of the job that a call has made."""
-    found = job_result(state, args, now_ms, payload, caller)
-    return None if found is None else ReadResult({"offset": args["offset"], **found.body}, found.payload)
-
-
-def outcomes(
-    state: State, args: dict[str, Any], now_ms: int, payload: PayloadReader, caller: Caller | None
-) -> ReadResult | None:
-    """What ended since; None: nothing did."""
-    queue = job_queue(state, args["queue"])
-    after, limit, size_max = args["after"], args["limit"], min(args["bytes"], ANSWER_BYTES)
-    rows: list[list[Any]] = []
-    bodies: list[bytes] = []
-    user = only_of(caller, queue.name)
-    for scanned, (entry_index, step) in enumerate(queue.outcomes.after(after), 1):
-        after = entry_index
-        state.work += STRETCH_WORK * (1 + len(step))
-        if user is not None:
-            step = _own_part(step, queue, user)
-            if scanned == SCAN_MAX:
-                limit = 0
-        raw = payload(entry_index) if any(outcome.start >= 0 for outcome in step) else b""
-        bodies += _bodies(step, unpack_payload(raw)[0] if raw else [])
-        long = None if len(step) <= WHOLE_REASONS_MAX else REASON_LISTED_MAX
-        rows += [[outcome.first, outcome.count, outcome.status, outcome.reason[:long]] for outcome in step]
-        limit -= sum([outcome.count for outcome in step])
-        size_max -= len(raw) + ROW_BYTES * len(step)
-        if limit <= 0 or size_max <= 0:
-            break
-    args["after"] = after  # if this request has to wait, it does not search the jobs of others again
-    return ReadResult({"next": after, "outcomes": rows}, pack_payload(bodies)) if rows or limit <= 0 else None
-
-
-def _own_part(step: list[Outcome], queue: Queue, user: int) -> list[Outcome]:
-    """What this user has submitted of the jobs that ended in one step."""
-    found: list[Outcome] = []
-    for outcome in step:
-        for first, end, submitter in queue.submitters.users(outcome.first, outcome.first + outcome.count):
-            if submitter == user:
-                found.append(outcome.part(first, end))
-    return found
-
-
-def _bodies(step: list[Outcome], stored: list[bytes]) -> list[bytes]:
-    """The result or error of each job of a step. `stored`: the bodies of its log entry."""
-    found: list[bytes] = []
-    left = SHARED_MAX
-    for outcome in step:
-        if outcome.start >= 0 and outcome.each:
-            found += stored[outcome.start : outcome.start + outcome.count]
-            continue
-        error = stored[outcome.start] if outcome.start >= 0 else b""
-        left -= len(error) * outcome.count
-        found += [error if left >= 0 else b""] * outcome.count  # else job_result has it
-    return found

@@ -29,7 +29,7 @@ from ..queues.submitters import Origin
 from ..state.access import Caller
 from ..state.job_status import Jobs, job_queue
 from ..state.state import State
-from .job_details import TIMES, course_of, place_of, to_wall_clock
+from .job_details import TIMES, course_of, kept_arguments, place_of, to_wall_clock
 from .payload_reader import PayloadReader, ReadResult
 from .permissions import only_of
 from .proposals import Args
@@ -48,6 +48,12 @@ UNTOLD: Final = frozenset((*TIMES, "owner", "reason", "text"))  # if they are 0 
 def search_jobs(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
     jobs = Jobs(state, job_queue(state, args["queue"]), now_ms)
     return ReadResult(_Search(jobs, args, payload, only_of(caller, jobs.queue.name)).run())
+
+
+def count_matches(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
+    jobs = Jobs(state, job_queue(state, args["queue"]), now_ms)
+    args = {**args, "order": NEWEST, "limit": 1, "bodies": False}
+    return ReadResult(_Search(jobs, args, payload, only_of(caller, jobs.queue.name)).count())
 
 
 def count_jobs(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
@@ -112,7 +118,7 @@ class _Search:
         for first, _ in group.ended.gaps(max(offset, group.floor), queue.next):
             found.append((first, queue.extents.at(first).stamp_ms))
             break
-        for outcome in queue.outcomes.from_offset(offset):
+        for outcome in queue.outcomes.between(offset):
             found.append((outcome.first, outcome.submitted_ms))
             break
         return min(found)[1]
@@ -121,7 +127,8 @@ class _Search:
         rows: list[dict[str, Any]] = []
         more = self._first < self._end
         for offset, outcome in self._matches() if more else ():
-            if len(rows) == self._limit:
+            is_enough = rows and self._has_bodies and self._state.work >= self._work_max
+            if len(rows) == self._limit or is_enough:
                 self.position = rows[-1]["offset"]
                 break
             rows.append(self._row(offset, outcome))
@@ -130,16 +137,24 @@ class _Search:
         searched_ms = self._state.clock.at(self._submitted_ms(max(0, self.position))) if more else None
         return {"jobs": rows, "more": more, "next": self.position, "searched_ms": searched_ms}
 
+    def count(self) -> dict[str, Any]:
+        """How many jobs it finds, without a look at each of them."""
+        found = sum(len(offsets) for offsets, _ in self._found())
+        return {"count": found, "more": self._first < self._end, "next": self.position}
+
     # -- looking -----------------------------------------------------------------------------------------------------
 
     def _matches(self) -> Iterator[tuple[int, Outcome | None]]:
-        """The jobs that are wanted, in the order of the search, until it has cost enough. What is between `_first` and
+        """The jobs that are wanted, in the order of the search."""
+        return ((offset, outcome) for offsets, outcome in self._found() for offset in offsets)
+
+    def _found(self) -> Iterator[tuple[Sequence[int], Outcome | None]]:
+        """The same, those together that are alike, until the search has cost enough. What is between `_first` and
         `_end` then was not looked at."""
         size = WINDOW_MIN
         while self._first < self._end:
             for first, end, status, outcome in self._stretches(*self._window(size)):
-                offsets = self._offsets(first, end, status, outcome)
-                yield from ((offset, outcome) for offset in offsets)
+                yield self._offsets(first, end, status, outcome), outcome
                 self._pass(first, end)
                 self._state.work += STRETCH_WORK
                 if self._state.work >= self._work_max:
@@ -298,15 +313,15 @@ class _Search:
         if reason := _reason(outcome, record):
             info["reason"] = reason[:REASON_LISTED_MAX]
         if self._has_bodies:
-            info["body"] = self._body(offset, info.get("dead_offset"))
+            info["body"] = self._body(offset, info.get("dead_offset"), outcome)
         to_wall_clock(self._state, info)
         return {name: value for name, value in info.items() if value or (value is not None and name not in UNTOLD)}
 
-    def _body(self, offset: int, dead_offset: int | None) -> bytes | None:
-        """The body of a job, if it is short. Once the search has cost enough, further ones are left out."""
+    def _body(self, offset: int, dead_offset: int | None, outcome: Outcome | None) -> bytes | None:
+        """The body of a job, if it is short."""
         place = place_of(self._state, self._queue, offset, dead_offset)
-        if place is None or self._state.work >= self._work_max:
-            return None
+        if place is None:
+            return kept_arguments(outcome, offset, self._payloads)
         extent, at = place
         if self._entry[0] != extent.entry_index:
             self._entry = (extent.entry_index, self._payloads(extent.entry_index))

@@ -38,6 +38,14 @@ def check_keys(state: State, caller: Caller, op: str, args: Args) -> None:
         raise PermissionDenied("a password is not enough to make a token", "log in first")
 
 
+def guessed_password(access: AccessTable, caller: Caller, args: Args) -> bytes | None:
+    """The key of somebody else's password, if a refused request names it. Nobody gets to know that key but by the
+    password: so the caller has guessed it, and the refusal tells him."""
+    public: bytes = args.get("public", b"")
+    known = access.keys.get(public)
+    return public if known is not None and known.kind == PASSWORD and known.user != caller.user else None
+
+
 def scope_hint(caller: Caller, right: str, name: str) -> str:
     """What to do if only the scope of a token keeps its user from this; "": the user has no right to it either."""
     if caller.scope is None or right not in rights_on(name, caller.grants):

@@ -5,7 +5,6 @@ Pure: the connections and the clock of the node are arguments.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 from typing import Any
 
@@ -13,14 +12,13 @@ from ...peers import commands as cmd
 from ...peers.errors import InvalidArgument, NotFound
 from ...peers.raft.core import Raft
 from ...peers.raft.messages import Members
-from ..config_values import IPC_PATH_MAX, PUBLIC_KEY
+from ...peers.texts.endpoints import to_connect
+from ..config_values import PUBLIC_KEY
 from ..state.state import State
 from .proposals import Args, Proposal
 
 NO_ADDRESS = cmd.Address("", "", "")  # of a member that is neither in the configuration nor in the log
 PROMOTE_LAG = 200  # entries: a learner that is no further behind becomes a voter
-# All nodes will connect to it, so it has to be one that libzmq accepts: see `connect_internal` in its socket_base.cpp.
-ENDPOINT = re.compile(r"tcp://[0-9A-Za-z\[:][0-9A-Za-z.:%\[\]_-]*:(?P<port>[0-9]{1,5})|ipc://(?P<path>\S+)")
 Disks = Mapping[int, int]  # node -> the disk (identity of the data folder) that it last had
 
 
@@ -78,7 +76,8 @@ def add(raft: Raft, state: State, disks: Disks, args: Args, now_ms: int) -> Prop
     """Add a node as a learner."""
     node = args["node"]
     key = _key(args, any(address.key for address in state.addresses.values()))
-    address = cmd.Address(_endpoint(args, "client"), _endpoint(args, "listen"), _endpoint(args, "publish"), key)
+    client, listen, publish = (to_connect(args[name], name) for name in ("client", "listen", "publish"))
+    address = cmd.Address(client, listen, publish, key)
     if node in raft.members.everyone:
         raise InvalidArgument(f"node {node} belongs to the cluster already", _other_id(raft, state))
     others = [other.key for member, other in state.addresses.items() if member in raft.members.everyone]
@@ -149,18 +148,6 @@ def check_transfer(raft: Raft, args: Args) -> int:
     if to == raft.node:
         raise InvalidArgument(f"node {to} is the primary already", "name another voter")
     return to
-
-
-def _endpoint(args: Args, name: str) -> str:
-    value: str = args[name]
-    found = ENDPOINT.fullmatch(value)
-    if found is not None and found["path"] and len(found["path"].encode()) > IPC_PATH_MAX:
-        raise InvalidArgument(f"{name} is {value!r:.80}", f"the path of an ipc socket has at most {IPC_PATH_MAX} bytes")
-    if found is None or (found["port"] and not 0 < int(found["port"]) < 65536):
-        raise InvalidArgument(
-            f"{name} is {value!r:.80}, which is no endpoint", 'give "tcp://HOST:PORT" or "ipc://PATH"'
-        )
-    return value
 
 
 def _key(args: Args, encrypted: bool) -> str:

@@ -83,6 +83,11 @@ def join_payload(parts: Sequence[Part]) -> bytes:
     return b"".join(bodies) + (NIL if bare else b"".join(headers))
 
 
+def with_headers(payload: bytes, headers: Sequence[bytes]) -> bytes:
+    """A payload that has none, with these packed headers, one for each message."""
+    return b"".join((payload[: -len(NIL)], b"\xdd", len(headers).to_bytes(4, "big"), *headers))
+
+
 def _whole(part: Part) -> tuple[bytes, bytes | None]:
     payload = part.payload
     outer = _list_lead(payload, 0)

@@ -19,6 +19,7 @@ from .payload import Bounds, Part, bounds_of, join_payload
 WEIGHT_MAX: Final = 1 << 20  # numbers of all kept bounds: about 8 MiB
 DELIVERY_BYTES: Final = 2 * ANSWER_BYTES  # the most that is delivered if a batch has messages of very different sizes
 READ_BYTES: Final = 64 << 20  # of log entries that are read for one delivery: a few messages may lie in many batches
+KEPT_BYTES: Final = 24 << 20  # of the payloads that were read from disk last; larger ones are not kept
 BYTES_OF_WORK: Final = 4096  # that are read or copied for one unit of `State.work`
 
 
@@ -29,13 +30,23 @@ class PayloadReader:
         self._raft, self._stored, self.state = raft, stored, state
         self._bounds: dict[int, Bounds] = {}
         self._weight = 0
+        self._kept: dict[int, bytes] = {}  # by entry, the latest ones last: neighbours may be asked for one by one
+        self._kept_bytes = 0
 
     def __call__(self, index: int) -> bytes:
         entry = self._raft.log.recent(index)
         if entry is not None:
             return entry.payload
+        kept = self._kept.get(index)
+        if kept is not None:
+            return kept
         payload = self._stored(index)
-        self.state.work += len(payload) // BYTES_OF_WORK
+        self.state.work += 1 + len(payload) // BYTES_OF_WORK
+        if len(payload) <= KEPT_BYTES:
+            self._kept[index] = payload
+            self._kept_bytes += len(payload)
+            while self._kept_bytes > KEPT_BYTES:
+                self._kept_bytes -= len(self._kept.pop(next(iter(self._kept))))
         return payload
 
     def bounds(self, index: int, payload: bytes) -> Bounds:

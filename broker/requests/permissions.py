@@ -11,23 +11,25 @@ that wait are not asked again: when rights change, the node ends the waits of th
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from itertools import islice
 
-from ...peers.access import ADMIN, EVERYTHING, MANAGE, PASSWORD, PULL, PUSH, RIGHTS, ROLES, SEE, Rule, rights_on
+from ...peers.access import ADMIN, EVERYTHING, MANAGE, PASSWORD, PULL, PUSH, READ, RIGHTS, ROLES, SEE, Rule
 from ...peers.errors import AlreadyExists, NotFound, PermissionDenied
 from ...peers.message_options import PROPERTIES
 from ...peers.operations import LEASE_OPS, OPERATIONS, NamedQueue
+from ...peers.version import RIGHTS_PROTOCOL
 from ..commands.delivery import lost
 from ..commands.publish import holder_of
 from ..commands.schedules import schedule_of
 from ..queues.queue import Queue
-from ..state.access import AccessTable, Caller
-from ..state.schedules import Schedule
+from ..state.access import Caller
 from ..state.state import State
+from ..tables.table import ONCE
 from .key_rights import check_keys, scope_hint
 from .proposals import Args, batch_args
 
 PARENTS = PROPERTIES["after"].kind  # other operations have an argument `after`, too, which is something else
-VERBS = {SEE: "see", PUSH: "push to", PULL: "pull from", MANAGE: "manage"}
+VERBS = {SEE: "see", READ: "read", PUSH: "push to", PULL: "pull from", MANAGE: "manage"}
 OF_PASSWORDS = ("hello", "ping", "bye", "whoami", "key_add")  # a key that is made from a password is good for these
 
 
@@ -41,7 +43,7 @@ def check(state: State, caller: Caller, op: str, args: Args) -> None:
         raise _denied_everywhere(caller, operation.rule, op)
     for queue in operation.queues(args):
         if queue.rights.isdisjoint(caller.on(queue.name)) and not _is_exempt(state, caller, op, args, queue):
-            raise _denied(state.access, caller, op, queue)
+            raise _denied(state, caller, op, queue)
     if operation.kinds.get("after") is PARENTS:
         _check_parents(state, caller, op, args.get("after", ()))
         if "ids" in args:
@@ -69,20 +71,18 @@ def _are_own_jobs(state: State, user: int, args: Args) -> bool:
 
 
 def _are_own_offsets(state: State, user: int, args: Args) -> bool:
-    checked = 0
+    """Offsets of which nothing is known belong to everybody. They tell nothing about those behind them: the submitters
+    of forgotten jobs are forgotten, too."""
+    queue = state.queues.get(args["queue"])
+    if queue is None:
+        return True
+    checked = queue.first_known()
     for offset in sorted({*args["offsets"]}):  # perhaps thousands, mostly neighbours
-        if offset < checked:
-            continue
-        if not _is_own_range(state, user, args["queue"], offset, offset + 1):
-            return False
-        checked = _end_of_run(state, args["queue"], offset)
+        if checked <= offset < queue.next:
+            ((_, checked, submitter),) = islice(queue.submitters.users(offset, queue.next), 1)
+            if submitter != user:
+                return False
     return True
-
-
-def _end_of_run(state: State, name: str, offset: int) -> int:
-    """Up to where the jobs behind this one have the same submitter."""
-    queue = state.queues.get(name)
-    return offset + 1 if queue is None else queue.submitters.run_at(offset)[1] or queue.next
 
 
 def _is_own_range(state: State, user: int, name: str, first: int, end: int) -> bool:
@@ -90,8 +90,11 @@ def _is_own_range(state: State, user: int, name: str, first: int, end: int) -> b
     queue = state.queues.get(name)
     if queue is None:
         return True
-    first, end = max(first, queue.first_known()), min(end, queue.next)
-    return all(submitter == user for _, _, submitter in queue.submitters.users(first, end))
+    for _, _, submitter in queue.submitters.users(max(first, queue.first_known()), min(end, queue.next)):
+        state.work += 1  # a queue may have a run for each job
+        if submitter != user:
+            return False
+    return True
 
 
 def _may_read(state: State, caller: Caller, queue: str, first: int, count: int) -> bool:
@@ -114,7 +117,7 @@ def _check_parents(state: State, caller: Caller, op: str, parents: Iterable[tupl
     to them."""
     for name, first, count in parents:
         if not _may_read(state, caller, name, first, count):
-            raise _denied(state.access, caller, op, NamedQueue(name, frozenset([PULL]), PUSH))
+            raise _denied(state, caller, op, NamedQueue(name, frozenset([READ, PULL, MANAGE]), PUSH))
 
 
 def _check_ids(state: State, caller: Caller, name: str, ids: Iterable[str]) -> None:
@@ -122,9 +125,9 @@ def _check_ids(state: State, caller: Caller, name: str, ids: Iterable[str]) -> N
     queue = state.queues.get(name)
     if queue is None or (user := only_of(caller, name)) is None:
         return
-    for id in ids:
-        offset = holder_of(state, queue, id)
-        if offset is not None and not is_of(queue, user, offset):
+    held = [(offset, id) for id in ids if (offset := holder_of(state, queue, id)) is not None]
+    for offset, id in sorted(held):  # in order, since neighbours are read from the disk together
+        if not is_of(queue, user, offset):
             raise AlreadyExists(f"the id {id!r} belongs to a job of somebody else", "give another id")
 
 
@@ -143,14 +146,17 @@ def _is_own_group(state: State, user: int, args: Args) -> bool:
 # belongs to everybody: the handler says that it is missing.
 OWN: Mapping[str, Callable[[State, int, Args], bool]] = {
     "job_status": _are_own_offsets,
-    **dict.fromkeys(("job_result", "job_info", "job_explain", "job_cancel", "job_retry", "job_forget"), _are_own_jobs),
+    **dict.fromkeys(
+        ("job_ranges", "job_result", "job_info", "job_explain", "job_cancel", "job_retry", "job_forget"), _are_own_jobs
+    ),
+    **dict.fromkeys(("job_courses", "job_parts"), _are_own_jobs),
     **dict.fromkeys(("group_seek", "group_retry", "group_delete"), _is_own_group),
 }
 
 
 def only_of(caller: Caller | None, queue: str) -> int | None:
     """The user whose jobs the caller may see in this queue. None: all jobs."""
-    if caller is None or not caller.on(queue).isdisjoint((PULL, MANAGE)):
+    if caller is None or not caller.on(queue).isdisjoint((READ, PULL, MANAGE)):
         return None
     return caller.user
 
@@ -164,7 +170,7 @@ def _check_schedule(state: State, caller: Caller, op: str, args: Args) -> None:
     if SEE not in on:
         raise NotFound(f"there is no schedule {schedule.name!r}", "look at the list of schedules for its name")
     if rule.rights.isdisjoint(on) and not (rule.own in on and schedule.user == caller.user):
-        raise _denied(state.access, caller, op, NamedQueue(schedule.queue, rule.rights, rule.own))
+        raise _denied(state, caller, op, NamedQueue(schedule.queue, rule.rights, rule.own))
 
 
 def _check_replaced(state: State, caller: Caller, op: str, args: Args) -> None:
@@ -175,12 +181,7 @@ def _check_replaced(state: State, caller: Caller, op: str, args: Args) -> None:
     if SEE not in on:  # the caller learns that the name is taken, and not by which queue
         raise AlreadyExists(f"schedule {former.name} exists already, and is of somebody else", "take another name")
     if MANAGE not in on:
-        raise _denied(state.access, caller, op, NamedQueue(former.queue, frozenset([MANAGE]), PUSH))
-
-
-def may_run(access: AccessTable, schedule: Schedule) -> bool:
-    """Whether the owner of a schedule may still push to its queue."""
-    return not access.realm or not schedule.user or PUSH in rights_on(schedule.queue, access.grants_of(schedule.user))
+        raise _denied(state, caller, op, NamedQueue(former.queue, frozenset([MANAGE]), PUSH))
 
 
 def _check_transaction(state: State, caller: Caller, op: str, args: Args) -> None:
@@ -206,7 +207,16 @@ def _check_shared(state: State, caller: Caller, leases: Iterable[int]) -> None:
             raise lost(lease_id)
 
 
+def _check_table_of_daemon(state: State, caller: Caller, op: str, args: Args) -> None:
+    """The right to all tables is none to this one: it has the answers to the repeated requests of everybody."""
+    if args["name"] == ONCE and ONCE in state.tables and not caller.is_admin:
+        raise PermissionDenied(
+            f"{caller.name} may not {op} {ONCE}: it belongs to the daemon", "only admins may: ask one"
+        )
+
+
 OTHERS: Mapping[str, Callable[[State, Caller, str, Args], None]] = {
+    **dict.fromkeys(("configure", "purge", "delete"), _check_table_of_daemon),
     **dict.fromkeys(LEASE_OPS, _check_leases),
     **dict.fromkeys(
         ("schedule", "schedule_remove", "schedule_pause", "schedule_resume", "schedule_run"), _check_schedule
@@ -227,16 +237,17 @@ def _denied_everywhere(caller: Caller, rule: Rule, op: str) -> PermissionDenied:
     return PermissionDenied(f"{caller.name} may not request {op}", scope_hint(caller, right, EVERYTHING) or remedy)
 
 
-def _denied(access: AccessTable, caller: Caller, op: str, queue: NamedQueue) -> PermissionDenied:
+def _denied(state: State, caller: Caller, op: str, queue: NamedQueue) -> PermissionDenied:
     """The same whether the queue exists or not."""
-    name, right = queue.name, min(queue.rights, key=RIGHTS.index)
+    known = queue.rights if state.protocol >= RIGHTS_PROTOCOL else queue.rights - {READ}
+    name, right = queue.name, min(known, key=RIGHTS.index)  # the smallest one that helps
     verb = "create" if op == "create" and right == MANAGE else VERBS[right]
     message = f"{caller.name} may not {verb} {name}"
     if queue.own in caller.on(name):
         message = f"this is not {caller.name}'s own, and {message}"
     if hint := scope_hint(caller, right, name):
         return PermissionDenied(message, hint)
-    user = access.users.get(caller.user)
+    user = state.access.users.get(caller.user)
     own = [role for role in user.roles if role not in ROLES] if user is not None else []
     to = f"one of the roles of {caller.name}: {', '.join(own)}" if own else f"a role, and give that to {caller.name}"
     return PermissionDenied(message, f"an admin can add {right}:{name} to {to}")

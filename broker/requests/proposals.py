@@ -10,13 +10,13 @@ from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
 from ...peers import commands as cmd
-from ...peers.commands import Command
+from ...peers.commands import Command, JobKinds
 from ...peers.errors import InvalidArgument, TooLarge, shown
 from ...peers.job_status import JobStatus
 from ...peers.limits import CHANGES_MAX, LINES_BYTES_MAX, NESTING_MAX, PARENTS_MAX, RANGES_MAX, SAVED_BYTES
 from ...peers.operations import EARLIEST, LATEST, OPERATIONS
 from ...peers.queue_options import QUEUE, check_options
-from ...peers.version import PROTOCOLS
+from ...peers.version import PROTOCOLS, RIGHTS_PROTOCOL
 from ...peers.wire import Headers, pack_payload, unpack_payload
 from ..queues.queue import Queue
 from ..state.once import check_answer
@@ -55,14 +55,14 @@ def _create(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
         return Proposal(cmd.Create(args["name"], args["kind"], options), NO_PAYLOAD)
     if args["kind"] != QUEUE:
         raise InvalidArgument(f"lease is given for a {args['kind']}", "only queues can be bound to a lease")
-    _check_protocol(bounds, "has queues that end with a lease")
+    check_protocol(bounds.state, "has queues that end with a lease")
     return Proposal(cmd.CreateBound(args["name"], options, args["lease"]), NO_PAYLOAD)
 
 
-def _check_protocol(bounds: Bounds, what: str) -> None:
+def check_protocol(state: State, what: str, protocol: int = NEW_COMMANDS_PROTOCOL) -> None:
     """Raises InvalidArgument as long as a node does not know the new commands. `what`: what its next version can do."""
-    if bounds.state.protocol < NEW_COMMANDS_PROTOCOL:
-        release = PROTOCOLS[NEW_COMMANDS_PROTOCOL].release
+    if state.protocol < protocol:
+        release = PROTOCOLS[protocol].release
         raise InvalidArgument(f"not all nodes have version {release}, which {what}", "upgrade the others first")
 
 
@@ -109,6 +109,8 @@ def append(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
             _check_takes_jobs(queue)
     keys = check_for(queue, some, headers)
     kinds = kinds_of(headers, bounds.state.protocol)
+    if kinds:
+        kinds = _rounded(kinds, queue)
     command = cmd.AppendMessages(name, count, len(raw), headers is None, properties, keys, kinds)
     return Proposal(command, raw)
 
@@ -134,6 +136,11 @@ def check_for(queue: Queue | None, some: list[bytes], headers: Headers) -> tuple
             "send smaller ones, or raise max_message of the queue",
         )
     return keys_of(headers) if queue.options.ordered_by else None
+
+
+def _rounded(kinds: JobKinds, queue: Queue | None) -> JobKinds:
+    """The kinds of a batch, as its queue is to remember them."""
+    return queue.groups[""].kinds.rounded(kinds) if kinds and queue is not None and queue.kind == QUEUE else kinds
 
 
 def bodies(
@@ -203,7 +210,7 @@ def _transact(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
             _check_takes_jobs(queue)
         keys, size = check_for(queue, batch, header), sum(map(len, batch))
         properties = properties_of(asked, count) if properties else None
-        kinds = kinds_of(header, bounds.state.protocol)
+        kinds = _rounded(kinds_of(header, bounds.state.protocol), queue)
         sends.append(cmd.AppendMessages(name, count, size, headers is None, properties, keys, kinds))
         at += count
     changes = args["expect"], args["put"], args["remove"], args["add"], args["ack"]
@@ -296,8 +303,9 @@ def _complete(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
     for name, count in outputs:
         batch, end = some[at : at + count], at + count
         header = headers and headers[at:end]
-        keys = check_for(bounds.state.queues.get(name), batch, header)
-        sized.append((name, count, sum(map(len, batch)), keys, kinds_of(header, bounds.state.protocol)))
+        queue = bounds.state.queues.get(name)
+        keys, kinds = check_for(queue, batch, header), _rounded(kinds_of(header, bounds.state.protocol), queue)
+        sized.append((name, count, sum(map(len, batch)), keys, kinds))
         at = end
     return Proposal(cmd.Complete(args["lease"], args["ranges"], tuple(sized), at, size, headers is None), raw)
 
@@ -332,7 +340,7 @@ def _save(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
 
 def _restore(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
     """The payload has the messages, then results and errors of jobs that have ended, then saved values."""
-    _check_protocol(bounds, "can restore jobs")
+    check_protocol(bounds.state, "can restore jobs")
     counts, ended = [row[1] for row in args["messages"]], [cmd.EndedJobs(*row) for row in args["ended"]]
     for some in ended:
         if some.bodies not in (0, some.count if some.status == JobStatus.DONE else int(some.status is not None)):
@@ -358,7 +366,7 @@ def _restore(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
         asked = properties_of(batch_args(args["queue"], count, properties), count) if properties else None
         ranges += len((asked or {}).get("after", ()))
         size, header = sum(map(len, some_bodies[at : at + count])), headers and headers[at : at + count]
-        kinds = kinds_of(header, bounds.state.protocol)
+        kinds = _rounded(kinds_of(header, bounds.state.protocol), queue)
         keys = keys_of(header) if queue is not None and queue.options.ordered_by else None
         messages.append(cmd.StoredMessages._make((*row[:-1], asked, size, keys, kinds)))
         at += count
@@ -370,7 +378,7 @@ def _restore(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
 
 
 def _restore_answers(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
-    _check_protocol(bounds, "can restore jobs")
+    check_protocol(bounds.state, "can restore jobs")
     raw, answers, _ = bodies(payload, len(args["answers"]), bounds)
     for answer in answers:
         check_answer(answer)
@@ -378,9 +386,16 @@ def _restore_answers(args: Args, payload: bytes | None, bounds: Bounds) -> Propo
 
 
 MakeProposal = Callable[[Args, bytes | None, Bounds], Proposal]
+
+
+def _schedule_give(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
+    check_protocol(bounds.state, "can give schedules to other users", RIGHTS_PROTOCOL)
+    return Proposal(cmd.GiveSchedule(args["name"], args["user"]), NO_PAYLOAD)
+
+
 PROPOSALS: Mapping[str, MakeProposal] = {
     "create": _create, "configure": _configure, "group_create": _group_create, "group_seek": _group_seek,
     "append": append, "call": _call, "nack": _nack, "reject": _reject, "extend": _extend, "complete": _complete,
     "job_progress": _progress, "job_log": _log, "job_save": _save, "transact": _transact, "hold": _hold,
-    "restore": _restore, "restore_answers": _restore_answers,
+    "restore": _restore, "restore_answers": _restore_answers, "schedule_give": _schedule_give,
 }  # fmt: skip

@@ -6,6 +6,7 @@ several queues, or about jobs of several users, leave out what the caller may no
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Mapping
 from typing import Any
 
@@ -18,13 +19,17 @@ from ..commands.schedules import schedule_of
 from ..commands.topics import start_offset, topic_of
 from ..queues.consumer_group import Piece
 from ..queues.message_ranges import Span
+from ..queues.outcomes import BLOCK
 from ..state.access import Caller
+from ..state.job_courses import counts_of_block, courses
+from ..state.job_errors import errors_of
 from ..state.job_status import Jobs, job_queue
 from ..state.queue_info import queue_info, table_info
 from ..state.state import EVERY_ROW, State
-from . import access_reads, job_reads, job_search, table_reads
+from . import access_reads, job_outcomes, job_reads, job_search, table_reads
 from .demand import demand
 from .payload_reader import PayloadReader, ReadResult, delivery, left_out
+from .permissions import only_of
 from .proposals import Args, start_of
 
 
@@ -134,20 +139,62 @@ def read(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: 
     return ReadResult({"lease": None, "ranges": ranges, "first": first, "next": end, "end": topic.next}, raw)
 
 
+def job_courses(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
+    jobs, at = Jobs(state, job_queue(state, args["queue"]), now_ms), args["offset"]
+    found: list[list[Any]] = []
+    work_max = state.work + job_search.SEARCH_WORK
+    for first, at, status, ms in courses(jobs, at, at + args["count"], args["times"]):  # noqa: B020  # behind the last
+        if found and found[-1][2:] == [status, ms]:
+            found[-1][1] += at - first
+        else:
+            found.append([first, at - first, status, ms])
+        if state.work >= work_max:
+            break
+    return ReadResult({"courses": found, "next": at})
+
+
+def job_parts(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
+    jobs, at, size = Jobs(state, job_queue(state, args["queue"]), now_ms), args["offset"], args["blocks"] * BLOCK
+    end, work_max = min(at + args["count"], jobs.queue.next), state.work + job_search.SEARCH_WORK
+    found: list[tuple[int, int, Counter[str]]] = []
+    while at < end and state.work < work_max:
+        stop, counts = min(end, (at // BLOCK + 1) * BLOCK), Counter[str]()
+        if stop - at == BLOCK:
+            counts = counts_of_block(jobs, at // BLOCK)
+        else:
+            for first, behind, status, _ in courses(jobs, at, stop, has_times=False):
+                counts[status] += behind - first
+        if found and at % size:
+            first, count, before = found.pop()
+            found.append((first, count + stop - at, before + counts))
+        else:
+            found.append((at, stop - at, counts))
+        at = stop
+    return ReadResult({"parts": [[*part[:2], dict(part[2])] for part in found], "next": at if at < end else None})
+
+
+def job_errors(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
+    queue = job_queue(state, args["queue"])
+    found, after = errors_of(state, queue, args["after"], only_of(caller, queue.name), job_search.SEARCH_WORK)
+    return ReadResult({"errors": [*found.items()], "next": after})
+
+
 # None: nothing yet
 WaitingRead = Callable[[State, dict[str, Any], int, PayloadReader, Caller | None], ReadResult | None]
 Read = Callable[[State, Args, int, PayloadReader, Caller | None], ReadResult]
 READS: Mapping[str, Read] = {
     "list": list_queues, "describe": describe, "peek": peek, "schedules": list_schedules, "schedule": describe_schedule,
-    "job_status": job_reads.job_status, "job_find": job_reads.find_jobs,
+    "job_status": job_reads.job_status, "job_ranges": job_reads.job_ranges, "job_find": job_reads.find_jobs,
     "jobs": job_search.search_jobs, "job_counts": job_search.count_jobs, "demand": demand,
+    "job_matches": job_search.count_matches, "job_courses": job_courses, "job_parts": job_parts,
+    "job_errors": job_errors,
     "job_info": job_reads.job_info, "job_saved": job_reads.saved_value, "whoami": access_reads.whoami,
     "users": access_reads.list_users, "roles": access_reads.list_roles, "keys": access_reads.list_keys,
     "rows_get": table_reads.get_rows, "rows_scan": table_reads.scan_rows, "answered": table_reads.answered,
     "audit": access_reads.audit,
 }  # fmt: skip
 WAITING_READS: Mapping[str, WaitingRead] = {
-    "job_result": job_reads.job_result, "outcomes": job_reads.outcomes, "read": read, "call": job_reads.call,
+    "job_result": job_outcomes.job_result, "outcomes": job_outcomes.outcomes, "read": read, "call": job_outcomes.call,
     "rows_changes": table_reads.row_changes,
 }  # fmt: skip
 

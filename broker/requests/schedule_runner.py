@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
+from typing import Any
+
+from msgpack import packb, unpackb
 
 from ...peers import commands as cmd
 from ...peers.commands import Command
 from ...peers.errors import InvalidArgument, shown
 from ...peers.message_options import PROPERTIES
+from ..commands.schedules import check, lost_right, may_run
 from ..queues.queue import RateLimiter
 from ..state.schedules import NEVER_MS, Schedule, Timing
 from ..state.state import State
 from .cron import Calendar
-from .permissions import may_run
 from .proposals import Args, Bounds, Proposal, append
 
 SINGLE = tuple(option.name for option in PROPERTIES.values() if not option.repeats)
@@ -55,6 +58,22 @@ class ScheduleRunner:
         )  # fmt: skip
         return Proposal(command, raw)
 
+    def kept(self, proposal: Proposal, user: int, stored: Callable[[int], bytes]) -> Proposal:
+        """An application may add its schedules whenever it starts. One that is the same goes on as it is: with its next
+        due time and its last job, and paused if somebody has paused it. So the command is one that changes nothing, and
+        whose answer is that of the other one. `stored`: reads the payload of a log entry. Raises NotFound,
+        InvalidArgument."""
+        command, payload = proposal
+        assert isinstance(command, cmd.AddSchedule)
+        schedule = self.state.schedules.by_name.get(command.name)
+        if schedule is None or schedule.user != user or _definition(schedule) != _definition_of(command):
+            return proposal
+        if stored(schedule.entry_index) != payload:
+            return proposal
+        check(self.state, schedule.job)
+        # If the daemon has paused it, the reason may be gone by now, such as that there was no queue.
+        return Proposal(cmd.PauseSchedule(schedule.name, schedule.paused and not schedule.reason, ""), b"")
+
     def _timing(self, args: Args, now_ms: int) -> Timing:
         cron, every_ms = args.get("cron"), args.get("every_ms")
         if (cron is None) == (every_ms is None):
@@ -86,7 +105,7 @@ class ScheduleRunner:
                 yield cmd.PauseSchedule(schedule.name, True, self.broken.pop(schedule.name))
                 continue
             if not may_run(self.state.access, schedule):
-                yield cmd.PauseSchedule(schedule.name, True, f"its owner may no longer push to {schedule.queue}")
+                yield cmd.PauseSchedule(schedule.name, True, lost_right(schedule))
                 continue
             self._limiter.take(rate, now_ms, 1)
             try:
@@ -96,6 +115,8 @@ class ScheduleRunner:
 
     def _fire(self, schedule: Schedule, wall_ms: int) -> cmd.FireSchedule:
         timing, due_ms = schedule.timing, schedule.next_ms
+        if timing.cron is None:
+            timing = timing._replace(first_ms=due_ms)  # `set_clock` may have moved it
         run_ms: int | None = due_ms
         next_ms = self._next_ms(timing, due_ms)
         if schedule.missed == "all":
@@ -114,11 +135,18 @@ class ScheduleRunner:
 
         A cron line goes on with the first due time that has not run yet. But after a large step back the time that was
         taken back was wrong, and a schedule must not wait until it comes again: that may take a year.
+
+        The due times of an interval are set back with the clock, and may be the same as earlier ones. They are 1 ms
+        later from then on, since consumers tell the jobs of a schedule apart by them.
         """
         next_times: list[tuple[str, int]] = []
-        if self.state.clock.offset_ms - offset_ms > REPEAT_MS:
+        back_ms = self.state.clock.offset_ms - offset_ms
+        if back_ms > 0:
             for schedule in self.state.schedules.by_name.values():
                 if schedule.timing.cron is None:
+                    next_times.append((schedule.name, schedule.next_ms - back_ms + 1))
+                    continue
+                if back_ms <= REPEAT_MS:
                     continue
                 with suppress(InvalidArgument):  # this node does not know the time zone: `due` will pause it
                     next_ms = self._next_ms(schedule.timing, now_ms + offset_ms)
@@ -129,3 +157,18 @@ class ScheduleRunner:
     def _next_ms(self, timing: Timing, after_ms: int) -> int:
         next_ms = self.calendar.next_ms(timing, after_ms)
         return NEVER_MS if next_ms is None else next_ms
+
+
+def _definition(schedule: Schedule) -> Any:
+    """What makes a schedule another one, except for its job and its owner."""
+    timing = schedule.timing
+    return _plain(timing.cron, timing.tz, timing.every_ms, schedule.missed, schedule.overlap, schedule.job)
+
+
+def _definition_of(command: cmd.AddSchedule) -> Any:
+    return _plain(command.cron, command.tz, command.every_ms, command.missed, command.overlap, command.job)
+
+
+def _plain(*fields: Any) -> Any:
+    """As after a restart: the disk knows no tuples."""
+    return unpackb(packb(fields))

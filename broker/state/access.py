@@ -14,7 +14,7 @@ from zlib import crc32
 
 from ...peers.access import ADMIN, EVERYTHING, ISSUE, LOGIN, NODE, ROLES, Grant, Grants, Scope, rights_on
 
-REMEMBERED_MAX = 20_000  # names of queues for which a caller's rights are remembered: clients may ask for any
+REMEMBERED_MAX = 1_000  # names of queues for which a caller's rights are remembered: clients may ask for any
 NODE_USER = 0  # what belongs to the key of a node, or is from the time before there were users
 
 

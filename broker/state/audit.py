@@ -1,20 +1,18 @@
 """The audit log: the records of who has changed what. See `peers/users/audit.py` for what a record looks like.
 
 Commands add records while they are applied, so a change and its record are one, and all nodes have the same records.
-New ones are in memory, all others on disk, each in a cell. Old ones are deleted when new ones come: by constants, not
-by settings, because nodes with different settings would get different states.
+Old ones are deleted when new ones come: by constants, not by settings, because nodes with different settings would get
+different states.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any, NamedTuple
-
-import msgpack
+from typing import Any, Final, NamedTuple
 
 from ...peers.users.audit import CONNECT, NONE_BEFORE, Act, hash_of, line_of
-from ..queues.cells import AUDIT, Cells
-from ..queues.message_ranges import CheckpointReader
+from ..rows.cells import AUDIT
+from ..rows.row_store import RowKind, Rows, RowStore, fields_of, number
 
 KEPT_MS, KEPT_BYTES = 90 * 86_400_000, 1 << 30
 DROPPED_MAX = 4  # records that a new one replaces: if the time of many is over at once, the next ones go on
@@ -28,18 +26,19 @@ class Record(NamedTuple):
     line: str
 
 
+RECORDS: Final = RowKind("cells", AUDIT, lambda raw: Record(*fields_of(raw)))
+
+
 class AuditLog:
     """Records are numbered from 1 on; `first` is the oldest that is kept, and `next` the number of the next one.
     `newest`: the hash of the newest record, which log entry `index` has added."""
 
-    def __init__(self, reader: CheckpointReader) -> None:
+    def __init__(self, store: RowStore) -> None:
         self.first = self.next = 1
         self.bytes = 0
         self.newest = NONE_BEFORE
         self.index = 0
-        self._reader = reader
-        self._recent: dict[int, Record] = {}
-        self._dropped: list[int] = []  # records to delete from disk
+        self._records = Rows(store, RECORDS)
         self._origins: dict[tuple[Any, ...], None] = {}  # from where each key has connected, in this order
 
     # -- writing ------------------------------------------------------------------------------------------------------
@@ -47,7 +46,7 @@ class AuditLog:
     def add(self, act: Act, index: int, stamp_ms: int, time_ms: int) -> None:
         """`time_ms`: what the wall clock shows."""
         line = line_of(self.next, time_ms, act, index, self.newest)
-        self._recent[self.next] = Record(stamp_ms, line)
+        self._records.put(number(self.next), Record(stamp_ms, line))
         self.next += 1
         self.bytes += len(line)
         self.newest, self.index = hash_of(line), index
@@ -60,8 +59,7 @@ class AuditLog:
             if self.bytes <= KEPT_BYTES and stamp_ms - oldest.stamp_ms < KEPT_MS:
                 return
             self.bytes -= len(oldest.line)
-            if self._recent.pop(self.first, None) is None:
-                self._dropped.append(self.first)
+            self._records.remove(number(self.first), oldest)
             self.first += 1
 
     # -- reading ------------------------------------------------------------------------------------------------------
@@ -72,8 +70,8 @@ class AuditLog:
 
     def lines(self, first: int) -> Iterator[str]:
         """The records from this number on."""
-        for number in range(max(first, self.first), self.next):
-            yield self._at(number).line
+        for at in range(max(first, self.first), self.next):
+            yield self._at(at).line
 
     def first_since(self, stamp_ms: int) -> int:
         """The number of the first record that was made at this log time or later; `next`, if there is none."""
@@ -86,27 +84,12 @@ class AuditLog:
                 high = middle
         return low
 
-    def _at(self, number: int) -> Record:
-        recent = self._recent.get(number)
-        if recent is not None:
-            return recent
-        raw = self._reader.cell(_key(number))
-        assert raw is not None, number
-        return Record(*msgpack.unpackb(raw))
+    def _at(self, at: int) -> Record:
+        found = self._records.get(number(at))
+        assert found is not None, at
+        return found
 
     # -- disk ---------------------------------------------------------------------------------------------------------
-
-    @property
-    def changed_rows(self) -> int:
-        """How many cells the next checkpoint writes or deletes."""
-        return len(self._recent) + len(self._dropped)
-
-    def take_cells(self) -> Cells:
-        """The cells that changed since the last checkpoint."""
-        cells: Cells = {_key(number): None for number in self._dropped}
-        cells |= {_key(number): msgpack.packb(record) for number, record in self._recent.items()}
-        self._recent, self._dropped = {}, []
-        return cells
 
     def pack(self) -> list[Any]:
         """All but the records, for a checkpoint and a digest."""
@@ -120,7 +103,3 @@ class AuditLog:
 
 def _origin(act: Act) -> tuple[Any, ...]:
     return act.user, act.kind, act.key, act.address, act.fingerprint if act.key else ""  # each login has a new key
-
-
-def _key(number: int) -> bytes:
-    return AUDIT + number.to_bytes(8, "big")

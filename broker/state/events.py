@@ -37,7 +37,8 @@ EventPosition = tuple[int, int]  # (index of the log entry, number of the event 
 EventFields = tuple[EventPosition, str, int, str | None, int, int, dict[str, Any]]
 
 MaySee = Callable[[str | None], bool]  # whether the events of this queue or topic are seen; None: those of no queue
-TEXTS = frozenset(("reason", "text"))  # fields of events that come from tasks and users
+# Fields of events that are not for everybody who sees them: what tasks and users have written, and who a client is.
+TEXTS, CLIENTS = frozenset(("reason", "text")), frozenset(("client",))
 
 
 class Subject(NamedTuple):
@@ -64,14 +65,14 @@ class Event(NamedTuple):
     count: int  # type: ignore[assignment]
     more: dict[str, Any]
 
-    def to_body(self, with_texts: bool = True) -> dict[str, Any]:
-        """The event as clients get it. `with_texts`: also the `TEXTS`."""
+    def to_body(self, hidden: frozenset[str] = frozenset()) -> dict[str, Any]:
+        """The event as clients get it, without the fields that are `hidden` from them."""
         body = {"cursor": cursor(self.position), "index": self.position[0], "type": self.type, "at_ms": self.at_ms}
         if self.queue is not None:
             body["queue"] = self.queue
         if self.count:
             body |= {"first": self.first, "count": self.count}
-        return body | (self.more if with_texts else {key: self.more[key] for key in self.more.keys() - TEXTS})
+        return body | {key: value for key, value in self.more.items() if key not in hidden}
 
 
 def cursor(position: EventPosition) -> str:
@@ -96,7 +97,7 @@ def types_of(patterns: tuple[str, ...]) -> frozenset[str]:
     """The types of events that match these globs. Raises InvalidArgument for a glob that matches none."""
     wanted: set[str] = set()
     for pattern in patterns:
-        some = {type for type in TYPES if fnmatchcase(type, pattern)}
+        some = {pattern} & TYPES or {type for type in TYPES if fnmatchcase(type, pattern)}
         if not some:
             raise InvalidArgument(
                 f"patterns has {shown(pattern)}, which matches no type of event",

@@ -6,8 +6,11 @@ entries, so no clock is needed. A queue costs nothing here before it is used.
 
 from __future__ import annotations
 
-from collections import Counter
-from math import inf
+from bisect import bisect_left
+from collections import Counter, defaultdict
+from collections.abc import Iterator
+from itertools import pairwise
+from math import ceil, inf, log
 from typing import Any, Final
 
 from ...peers.access import DEAD_SUFFIX
@@ -16,25 +19,37 @@ from ...peers.queue_options import QUEUE
 from ..queues.kind_index import KINDS_MAX
 from ..queues.queue import Queue
 
-BOUNDS_S: Final = (0.001, 0.004, 0.016, 0.06, 0.25, 1, 4, 15, 60, 240, 900, 3600)  # each about four times the last one
 LATELY: Final = 100  # jobs: of a kind with more, older ones count less and less
-BOUNDS_MS: Final = *(round(1000 * bound) for bound in BOUNDS_S), inf
+# Each answer has these, since alerts name them.
+MAIN_BOUNDS_S: Final = (0.001, 0.004, 0.016, 0.06, 0.25, 1, 4, 15, 60, 240, 900, 3600, 14_400, 86_400, 604_800)
+STEP: Final = 1.09  # at most, from one bound to the next. As these are rounded, each is less than a tenth higher
+
+
+def _between(low: float, high: float) -> Iterator[float]:
+    """The bounds behind `low`, up to `high`."""
+    steps = ceil(log(high / low) / log(STEP))
+    yield from (float(f"{low * (high / low) ** (step / steps):.3g}") for step in range(1, steps))
+    yield high
+
+
+BOUNDS_S: Final = (MAIN_BOUNDS_S[0], *(bound for pair in pairwise(MAIN_BOUNDS_S) for bound in _between(*pair)))
+BOUNDS_MS: Final = (*(round(1000 * bound, 2) for bound in BOUNDS_S), inf)
+MAIN: Final = frozenset(map(BOUNDS_S.index, MAIN_BOUNDS_S))
 
 
 class Histogram:
-    """How often something took up to each of BOUNDS_S, and longer. What is added here is added to `total`, too."""
+    """How often something took up to each of BOUNDS_S, and longer: `counts` by the place of the bound. What is added
+    here is added to `total`, too."""
 
     __slots__ = ("counts", "sum_ms", "total")
 
     def __init__(self, total: Histogram | None = None) -> None:
-        self.counts = [0] * (len(BOUNDS_S) + 1)
+        self.counts: defaultdict[int, int] = defaultdict(int)  # most of them are 0, in each of many thousand queues
         self.sum_ms: float = 0
         self.total = total
 
     def add(self, ms: float, count: int = 1) -> None:
-        at = 0
-        while ms > BOUNDS_MS[at]:
-            at += 1
+        at = bisect_left(BOUNDS_MS, ms)
         self.counts[at] += count
         self.sum_ms += ms * count
         if self.total is not None:
@@ -42,8 +57,12 @@ class Histogram:
             self.total.sum_ms += ms * count
 
     def info(self) -> dict[str, Any]:
-        """As clients get it; docs/protocol.md section 7 explains it."""
-        return {"bounds": list(BOUNDS_S), "counts": list(self.counts), "sum": self.sum_ms / 1000}
+        """As clients get it; docs/protocol.md section 7 explains it. Of the bounds it has the main ones, and both
+        around each count: so it is short, and says as much."""
+        used = self.counts.keys() - {len(BOUNDS_S)}
+        places = sorted(MAIN | used | {at - 1 for at in self.counts if at})
+        counts = [self.counts.get(at, 0) for at in (*places, len(BOUNDS_S))]
+        return {"bounds": [BOUNDS_S[at] for at in places], "counts": counts, "sum": self.sum_ms / 1000}
 
 
 class Figures:

@@ -69,7 +69,10 @@ class Jobs:
             return info
         if self.group.has_ended(offset):
             outcome = self.queue.outcomes.at(offset)
-            return info | self.ended(outcome, offset) if outcome is not None else info | {"status": JobStatus.EXPIRED}
+            if outcome is not None:
+                return info | self.ended(outcome, offset)
+            info["status"] = JobStatus.EXPIRED  # for a job that was acked, `status_in` corrects it
+            return info if self.queue.outcomes.acked.end_at(offset) is None else info | {"acked": True}
         info["submitter"] = self.submitter(offset)
         at = self._place_among_leased(offset)
         if at is not None:

@@ -7,8 +7,9 @@ from typing import Any
 from ...peers.access import DEAD_SUFFIX
 from ...peers.queue_options import QUEUE, TABLE, options_of
 from ..queues.consumer_group import Group
+from ..queues.extents import Extents
 from ..queues.queue import Queue
-from ..queues.queue_row import GroupRow, unpack_row
+from ..queues.queue_row import GroupRow, stored_row
 from ..queues.ranges import RangeSet
 from ..queues.wall_clock import WallClock
 from ..tables.table import Table
@@ -49,6 +50,7 @@ def queue_info(state: State, queue: Queue, now_ms: int, only: str | None = None)
     """Everything about one queue or topic, as docs/protocol.md section 3 lists it. `only`: of this group alone."""
     names = sorted(queue.groups) if only is None else [only]
     groups = [group_info(queue.groups[name], queue, now_ms) for name in names]
+    state.work += sum([queue.groups[name].pending.bucket_count for name in names]) >> 3
     info: dict[str, Any] = {
         "name": queue.name,
         "kind": queue.kind,
@@ -106,10 +108,10 @@ def figures_of(queue: Queue, now_ms: int) -> Figures:
 
 def stored_figures(state: State, queue_id: int) -> Figures:
     """The same of a `StoredQueue`, which has no leases and no pending messages. It is not loaded for that."""
-    row = unpack_row(state.reader.queue(queue_id))
+    row = stored_row(state.rows, queue_id)
     groups = [GroupRow(*fields) for fields in row.groups]
     ready = sum([row.next - group.floor - RangeSet.unpack(group.ended).total for group in groups])
-    oldest = state.reader.extent(queue_id, min([group.floor for group in groups])) if ready else None
+    oldest = Extents(queue_id, state.rows).at(min([group.floor for group in groups])) if ready else None
     return (
         row.name, row.kind, row.paused, ready, 0, 0, 0, sum([group.done for group in groups]),
         sum([group.dead for group in groups]), row.size, row.next, oldest and state.clock.at(oldest.stamp_ms),

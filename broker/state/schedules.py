@@ -11,6 +11,7 @@ from ..queues.wall_clock import WallClock
 from .access import AccessTable
 
 NEVER_MS = 2**53
+STOPPED_LISTED_MAX = 100  # in one answer
 STALE_MAX = 1_000  # entries of the heap that are no longer true, beyond as many as there are schedules
 
 
@@ -138,19 +139,16 @@ class Schedules:
     def __init__(self) -> None:
         self.by_name: dict[str, Schedule] = {}
         self.stopped: dict[str, None] = {}  # the names of those that the daemon has paused, the latest one last
-        self.fresh: set[int] = set()  # log entries of schedules that were added since the last checkpoint
         self._due: list[tuple[int, str]] = []  # a heap of (next_ms, name); entries that are no longer true are skipped
 
     def put(self, schedule: Schedule) -> None:
         """Add a schedule, or replace the one of that name."""
         self.by_name[schedule.name] = schedule
-        self.fresh.add(schedule.entry_index)
         self.arm(schedule)
 
     def remove(self, schedule: Schedule) -> None:
         del self.by_name[schedule.name]
         self.stopped.pop(schedule.name, None)
-        self.fresh.discard(schedule.entry_index)
 
     def pause(self, schedule: Schedule, reason: str) -> None:
         """`reason`: why the daemon does it; "": a user wants it."""
@@ -190,11 +188,6 @@ class Schedules:
                 return schedule
             heappop(self._due)
         return None
-
-    def take_fresh(self) -> set[int]:
-        """The log entries of new schedules; the checkpoint keeps them when it deletes the log around them."""
-        fresh, self.fresh = self.fresh, set()
-        return fresh
 
     def pack(self) -> list[Any]:
         return [schedule.pack() for _, schedule in sorted(self.by_name.items())]

@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 
 from ...peers.errors import PenstockError, ProtocolError, to_body
 from ..queues.submitters import submitter_of
+from ..rows.row_store import number
 
 WINDOW = 128  # numbered requests that a client may have without a reply; the same on all nodes, so it is no setting
 CALLS_MAX = 1_000  # answers to calls that a session keeps
@@ -129,6 +130,11 @@ class Session:
         if not self.cancelled:
             return []
         return [(lease, *each) for lease in leases for each in self.cancelled.pop(lease, ())]
+
+
+def key_of(session_id: int) -> bytes:
+    """The key of the row of a session in the table `state`."""
+    return b"s" + number(session_id)
 
 
 def _same_or_refusal(sequence: int, answer: Answer, crc: int, request_crc: int) -> Answer:

@@ -1,12 +1,12 @@
 """The replicated state: queues, tables, leases, sessions and schedules, and the changes that several commands share.
 
 Only commands of the log change it (`broker/commands/`), so it is equal on all nodes that have applied the same entries.
-The messages themselves stay in the log. The state counts which log entries are referred to, by extents of messages, by
-outcomes of jobs and by schedules; an entry without references is deleted.
+The messages themselves stay in the log, and `references` knows which entries are still needed.
 
 A checkpoint (`broker/node/checkpoint.py`) writes what changed since the last one. For that the state collects the ids
-of changed queues and sessions, and what was deleted. Deletions must wait for the checkpoint: after a crash the node
-applies the log behind the last checkpoint again, and needs everything that was there then.
+of changed queues, tables and sessions, and `rows` knows everything else. Log entries that nobody needs any more wait
+for the checkpoint, too: after a crash the node applies the log behind the last one again, and needs everything that was
+there then.
 
 The state also collects what the primary has to do after a turn: events to pass on, groups whose parked pulls may find
 messages now, and timers. None of that is a part of the state.
@@ -22,19 +22,21 @@ from ...peers.commands import Address, JobKinds
 from ...peers.errors import InvalidArgument, NotFound
 from ...peers.job_status import JobStatus
 from ...peers.queue_options import QUEUE, TOPIC, Options
-from ..queues.cells import BOUND, TABLE, Cells, PersistentMap, read_cells
 from ..queues.consumer_group import Group
 from ..queues.dependents import ParentEnd
-from ..queues.extents import ExtentCache
 from ..queues.leases import Lease, SharedLeases
-from ..queues.message_ranges import CheckpointReader, Extent, Outcome, SavedValues, Span
+from ..queues.message_ranges import Extent, Outcome, SavedValues, Span
 from ..queues.queue import Queue
+from ..queues.queue_row import key_of
 from ..queues.submitters import UNKNOWN, Submitter, user_of
 from ..queues.wall_clock import WallClock
+from ..rows.cells import BOUND, HOLD, TABLE, PersistentMap, read_cells
+from ..rows.row_store import CheckpointReader, RowStore
 from ..tables.changes import RowChanges
 from ..tables.table import ONCE, SWEPT_MAX, Row, Table
 from .access import AccessTable
 from .audit import AuditLog
+from .entry_references import EntryReferences
 from .events import TEXT_MAX, TYPES, EventFields
 from .job_figures import JobFigures
 from .schedules import Schedules
@@ -68,18 +70,6 @@ class Hold(NamedTuple):
     ends_ms: int
 
 
-class Deletions:
-    """What the next checkpoint deletes from disk."""
-
-    def __init__(self) -> None:
-        self.rows = 0  # how many rows and entries that are, about
-        self.extents: list[tuple[int, int]] = []  # (queue id, first offset)
-        self.steps: list[tuple[int, int, list[int]]] = []  # (queue id, entry index, first offsets of its outcomes)
-        self.entry_indexes: set[int] = set()  # log entries without references
-        self.queues: list[int] = []
-        self.sessions: list[int] = []
-
-
 def _bound_cell(lease_id: int, table_id: int, key: str) -> bytes:
     return BOUND + lease_id.to_bytes(8, "big") + table_id.to_bytes(4, "big") + key.encode()
 
@@ -87,9 +77,8 @@ def _bound_cell(lease_id: int, table_id: int, key: str) -> bytes:
 class State:
     """The state, and the changes to it that several commands share."""
 
-    def __init__(self, reader: CheckpointReader) -> None:
-        self.reader = reader
-        self.extent_cache = ExtentCache(reader)
+    def __init__(self, disk: CheckpointReader) -> None:
+        self.rows = RowStore(disk)
         self.applied = 0  # the index of the last entry that was applied
         self.stamp_ms = 0  # the log time of the last entry
         self.clock = WallClock()
@@ -105,7 +94,7 @@ class State:
         self.row_changes = RowChanges()
         self.leases: dict[int, Lease] = {}
         self.shared_leases: dict[int, SharedLeases] = {}  # by user; 0: there are no users, or it is a node
-        self.holds: PersistentMap[Hold] = PersistentMap(1, lambda fields: Hold(*fields))
+        self.holds: PersistentMap[Hold] = PersistentMap(self.rows, HOLD, 1, lambda fields: Hold(*fields))
         # By lease: the rows that are deleted when it ends, and the queues, as (queue id, "").
         self.bound: dict[int, BoundItems] = {}
         self.bound_queues: dict[int, int] = {}  # by the id of the queue: the lease with which it ends
@@ -113,11 +102,10 @@ class State:
         self.addresses: dict[int, Address] = {}  # of all nodes that ever were members
         self.disks: dict[int, int] = {}  # the identities of the members' data folders
         self.parent_ends: deque[ParentEnd] = deque()  # jobs ended for which others wait: not resolved yet
-        self.entry_references: dict[int, int] = {}  # by entry index: how many references beside the first one
-        self._referenced = 0  # the last log entry that got its first reference
+        self.references = EntryReferences()
         self.schedules = Schedules()
         self.access = AccessTable()
-        self.audit = AuditLog(reader)
+        self.audit = AuditLog(self.rows)
         self.skipped: dict[int, str] = {}  # log entries that could not be applied and were given up: what they were
         self.last_event = (0, -1)  # its position: (log entry, number in it)
         self.job_figures = JobFigures()  # of this node, and not a part of the state
@@ -128,8 +116,6 @@ class State:
         self.unsaved_queues: set[int] = set()
         self.touched_tables: set[int] = set()
         self.touched_sessions: set[int] = set()
-        self.deletions = Deletions()
-        self.cells: Cells = {}  # of deleted queues and tables, and of rows that are bound to leases
 
         # Queues that were touched since `requests/overview.py` looked at them last. None: nobody looks at queues.
         self.unseen_queues: set[int] | None = None
@@ -175,9 +161,7 @@ class State:
 
     def new_queue(self, name: str, kind: str, options: Options, user: int = 0) -> Queue:
         """Create a queue or topic for this user. The caller has checked that the name is free."""
-        queue = Queue(
-            self.next_queue_id, name, kind, options, self.stamp_ms, self.reader, self.extent_cache, self.clock
-        )
+        queue = Queue(self.next_queue_id, name, kind, options, self.stamp_ms, self.rows, self.clock)
         queue.user = user
         if kind == QUEUE:
             queue.new_group("", 0)
@@ -212,7 +196,7 @@ class State:
 
     def new_table(self, name: str, options: Options, user: int = 0) -> Table:
         """Create a table for this user. The caller has checked that the name is free."""
-        table = Table(self.next_queue_id, name, options, self.applied, self.stamp_ms, self.reader)
+        table = Table(self.next_queue_id, name, options, self.applied, self.stamp_ms, self.rows)
         table.user = user
         self.next_queue_id += 1
         self.tables[name] = self.tables_by_id[table.id] = table
@@ -233,7 +217,7 @@ class State:
         more = table.sweep()
         self.changes += SWEPT_MAX
         if not more:
-            self.cells |= table.take_cells() | {TABLE + table.id.to_bytes(4, "big"): None}
+            self.rows.write("cells", TABLE + table.id.to_bytes(4, "big"), None)
             del self.tables_by_id[table.id], self.unswept_tables[table.id]
         self.touched_tables.add(table.id)
 
@@ -290,14 +274,14 @@ class State:
 
     def _bind(self, lease_id: int, table_id: int, key: str) -> None:
         self.bound.setdefault(lease_id, {})[table_id, key] = None
-        self.cells[_bound_cell(lease_id, table_id, key)] = b""
+        self.rows.write("cells", _bound_cell(lease_id, table_id, key), b"")
 
     def _unbind(self, lease_id: int, table_id: int, key: str) -> None:
         bound = self.bound[lease_id]
         del bound[table_id, key]
         if not bound:
             del self.bound[lease_id]
-        self.cells[_bound_cell(lease_id, table_id, key)] = None
+        self.rows.write("cells", _bound_cell(lease_id, table_id, key), None)
 
     def _remove_bound_rows(self, lease_id: int) -> None:
         for table_id, key in [*self.bound.get(lease_id, ())]:
@@ -309,7 +293,7 @@ class State:
 
     def restore_bound(self) -> None:
         """Read from the checkpoint which rows and queues end with which lease."""
-        for cell, _ in read_cells(self.reader, BOUND):
+        for cell, _ in read_cells(self.rows, BOUND):
             lease_id, id, key = int.from_bytes(cell[:8], "big"), int.from_bytes(cell[8:12], "big"), cell[12:].decode()
             self.bound.setdefault(lease_id, {})[id, key] = None
             if not key:
@@ -348,7 +332,7 @@ class State:
         """Add messages, which lie in a log entry, to the end of a queue or topic. They are of these kinds."""
         if (submitter, kinds) != queue.submitters.latest:
             queue.submitters.begin_run(extent.first, submitter, kinds)
-        self.add_reference(extent.entry_index)
+        self.references.add(extent.entry_index, self.applied)
         queue.extents.append(extent)
         if queue.kind == QUEUE and queue.groups[""].kinds.names != [kinds]:  # they are equal nearly always
             queue.groups[""].add(extent.first, extent.count, kinds, user_of(submitter), self.protocol)
@@ -447,23 +431,25 @@ class State:
         if (figures := self.job_figures.counting(queue, self.applied)) is not None:
             figures.count_end(status, end - first)
         if group.floor < first:  # otherwise `drop_unneeded` drops the extents, with all others below the floor
-            self._delete_extents(queue, queue.drop_between(first, end))
+            for extent in queue.drop_between(first, end):
+                self.references.drop(extent.entry_index)
         if queue.dependents:
             self.parent_ends += queue.dependents.ended(first, end, status)
 
     def drop_unneeded(self, queue: Queue) -> None:
         """Delete what nobody needs of a queue. If that is too much for one command, `Sweep` commands continue."""
         gone, more = queue.drop_done()
-        self._delete_extents(queue, gone)
+        for extent in gone:
+            self.references.drop(extent.entry_index)
         if queue.job_records.to_drop:
             more = self._sweep_job_records(queue) or more
         if queue.deleted and not more:
             more = self.forget(queue, self.applied) or self._sweep_ids(queue)
             if not more:
-                self.cells |= queue.take_cells()
+                queue.submitters.clear()
+                self.rows.write("state", key_of(queue.id), None)
                 del self.by_id[queue.id]
                 self.job_figures.forget(queue.id)
-                self.deletions.queues.append(queue.id)
         if more:
             self.unswept[queue.id] = queue
         elif queue.id in self.unswept:
@@ -472,36 +458,8 @@ class State:
 
     def _sweep_ids(self, queue: Queue) -> bool:
         """Forget some message ids of a deleted queue. True: there are more."""
-        self.deletions.rows += 2 * queue.message_ids.sweep()
+        queue.message_ids.sweep()
         return queue.message_ids.count > 0
-
-    def _delete_extents(self, queue: Queue, dropped: list[tuple[Extent, bool]]) -> None:
-        """Extents were dropped; each comes with whether it is on disk."""
-        for extent, on_disk in dropped:
-            if on_disk:
-                self.deletions.extents.append((queue.id, extent.first))
-                self.deletions.rows += 1
-            self.drop_reference(extent.entry_index)
-
-    # -- references to log entries -----------------------------------------------------------------------------------
-
-    def add_reference(self, entry_index: int) -> None:
-        """An extent or a step refers to a log entry. The first reference is not counted, because nearly all entries
-        have a single one."""
-        if entry_index == self.applied and self._referenced != entry_index:
-            self._referenced = entry_index
-        else:
-            self.entry_references[entry_index] = self.entry_references.get(entry_index, 0) + 1
-
-    def drop_reference(self, entry_index: int) -> None:
-        """An extent, a step or a schedule no longer refers to a log entry. An entry without references is deleted."""
-        if entry_index not in self.entry_references:
-            self.deletions.entry_indexes.add(entry_index)
-            self.deletions.rows += 1
-        elif self.entry_references[entry_index] == 1:
-            del self.entry_references[entry_index]
-        else:
-            self.entry_references[entry_index] -= 1
 
     # -- outcomes of jobs --------------------------------------------------------------------------------------------
 
@@ -514,26 +472,19 @@ class State:
         for index, step in steps[:FORGET_MAX]:
             for outcome in step:
                 queue.job_records.drop(outcome.first, outcome.first + outcome.count)
-            if outcomes.forget_step(index, step):
-                self._delete_step(queue, index, step)
-            self.drop_reference(index)
+            outcomes.forget_step(index, step)
+            self.references.drop(index)
         if self._sweep_job_records(queue):
             self.unswept[queue.id] = queue
         self.touched_queues.add(queue.id)
         return len(steps) > FORGET_MAX
 
-    def _delete_step(self, queue: Queue, entry_index: int, step: list[Outcome]) -> None:
-        self.deletions.steps.append((queue.id, entry_index, [outcome.first for outcome in step]))
-        self.deletions.rows += 1 + len(step)
-
     def forget_outcomes(self, queue: Queue, some: list[Outcome]) -> None:
         """Forget how these jobs ended, and their records."""
         for outcome in some:
             queue.job_records.drop(outcome.first, outcome.first + outcome.count)
-        for entry_index, step in queue.outcomes.forget(some):
-            if step:
-                self._delete_step(queue, entry_index, step)
-            self.drop_reference(entry_index)
+        for entry_index in queue.outcomes.forget(some):
+            self.references.drop(entry_index)
         self.drop_unneeded(queue)
 
     # -- for the next checkpoint ---------------------------------------------------------------------------------------
@@ -544,15 +495,6 @@ class State:
         self.unsaved_queues |= touched
         if self.unseen_queues is not None:
             self.unseen_queues |= touched
-
-    def changed_rows(self) -> int:
-        """About how many rows the next checkpoint writes and deletes."""
-        self.sort_touched()
-        queues = [self.by_id[id] for id in self.unsaved_queues if id in self.by_id]
-        changed = len(self.touched_sessions) + self.deletions.rows + len(self.cells) + self.audit.changed_rows
-        changed += self.holds.changed_rows
-        changed += sum([self.tables_by_id[id].changed_rows for id in self.touched_tables if id in self.tables_by_id])
-        return changed + sum([queue.changed_rows() for queue in queues])
 
     # -- for the primary ---------------------------------------------------------------------------------------------
 

@@ -21,6 +21,7 @@ class CommitStats:
     def __init__(self, counters: Counters) -> None:
         self.counters = counters
         self._warned_s = -WARN_S
+        self._place = 0  # of the last commit among BOUNDS_MS
 
     def commit(self, txn: Any) -> None:
         """Commit the transaction: it is durable when this returns."""
@@ -29,9 +30,13 @@ class CommitStats:
         end_s = time.perf_counter()
         ms, counters = (end_s - start_s) * 1000, self.counters
         counters.commits += 1
-        times, at = counters.commit_times, 0
-        while ms > BOUNDS_MS[at]:  # as `Histogram.add` does it, but without a call: each message waits for a commit
+        # As `Histogram.add` does it, but without a call, since each message waits for a commit. Most take as long.
+        times, at = counters.commit_times, self._place
+        while ms > BOUNDS_MS[at]:
             at += 1
+        while at and ms <= BOUNDS_MS[at - 1]:
+            at -= 1
+        self._place = at
         times.counts[at] += 1
         times.sum_ms += ms
         if ms > counters.commit_max_ms:

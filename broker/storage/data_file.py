@@ -19,8 +19,9 @@ import signal
 import struct
 import warnings
 from collections.abc import Callable
+from functools import cache
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, BinaryIO, Final
 
 import lmdb
 
@@ -29,7 +30,8 @@ from .data_folder import DATA, StartError
 from .rows import INDEX, TABLES
 
 MAGIC: Final = 0xBEEFC0DE
-HEADER_BYTES: Final = 16  # of a page, before the fields of META
+HEADERS: Final = {1: 16, 3: 24}  # bytes of a page before the fields of META, by the format of LMDB 0.9 and of 1.0
+ENGINES: Final = {1: 0, 3: 1}  # the major version of LMDB that reads a format: py-lmdb has one or both
 # Magic number, version, address, map size; of the two inner tables page size, flags and counts; last page, transaction.
 META: Final = struct.Struct("=IIQQ I44x 48x QQ")
 REMEDY: Final = (
@@ -72,7 +74,15 @@ def check_readable(folder: Path, everything: bool = False) -> None:
 
 def _check(file: Path, everything: bool) -> None:
     size = file.stat().st_size
-    counted = _counted_bytes(file)
+    with file.open("rb") as raw:
+        data_format, metas = _read_metas(raw)
+    if not _has_engine(data_format):
+        raise StartError(
+            f"{file} has format {data_format} of LMDB, and the installed py-lmdb {lmdb.__version__} cannot read it",
+            "the data need not be damaged: install the py-lmdb that has written it, or a newer one",
+        )
+    *_, page_bytes, last_page, _ = max(metas, key=lambda meta: meta[-1])  # the one of the later transaction holds
+    counted = page_bytes * (last_page + 1)
     try:
         run_apart(lambda: _read(file, size, everything or size < counted))
     except SystemFault:
@@ -83,24 +93,47 @@ def _check(file: Path, everything: bool) -> None:
         raise
 
 
-def _counted_bytes(file: Path) -> int:
-    """The size of the file by LMDB's count. It has two meta pages; the one with the later transaction holds."""
-    with file.open("rb") as raw:
-        head = raw.read(HEADER_BYTES + META.size)
-        if len(head) < HEADER_BYTES + META.size:
-            raise Unreadable(f"it has only {len(head)} bytes")
-        first = META.unpack_from(head, HEADER_BYTES)
-        raw.seek(first[4])
-        other = raw.read(HEADER_BYTES + META.size)
-    metas = [first, META.unpack_from(other, HEADER_BYTES)] if len(other) == len(head) else [first]
-    if len(metas) < 2 or any(meta[0] != MAGIC for meta in metas):
-        raise Unreadable("its first pages are not those of a data file")
-    *_, page_bytes, last_page, _ = max(metas, key=lambda meta: meta[-1])
-    return int(page_bytes * (last_page + 1))
+def _read_metas(raw: BinaryIO) -> tuple[int, list[tuple[int, ...]]]:
+    """The format of the file, and the fields of its two meta pages. Raises Unreadable."""
+    length = max(HEADERS.values()) + META.size
+    head = raw.read(length)
+    if len(head) < length:
+        raise Unreadable(f"it has only {len(head)} bytes")
+    for header_bytes in HEADERS.values():
+        first = META.unpack_from(head, header_bytes)
+        if first[0] == MAGIC:
+            raw.seek(first[4])
+            other = raw.read(length)
+            if len(other) == length and (second := META.unpack_from(other, header_bytes))[0] == MAGIC:
+                return first[1], [first, second]
+    raise Unreadable("its first pages are not those of a data file")
+
+
+def _has_engine(data_format: int) -> bool:
+    major = ENGINES.get(data_format)
+    return major is not None and major in engines()
+
+
+@cache
+def engines() -> tuple[int, ...]:
+    """The major versions of LMDB that this py-lmdb has."""
+    found = []
+    for major in ENGINES.values():
+        try:
+            lmdb.version(lib_version=major)
+        except lmdb.Error:
+            continue
+        except TypeError:  # before py-lmdb 3 there was only one
+            return (lmdb.version()[0],)
+        found.append(major)
+    return tuple(found)
 
 
 def _read(file: Path, size: int, everything: bool) -> None:
-    with lmdb.open(str(file.parent), map_size=size + SPARE_BYTES, max_dbs=16, lock=False) as env:
+    is_writable = os.access(file, os.W_OK)
+    with lmdb.open(
+        str(file.parent), map_size=size + SPARE_BYTES, max_dbs=16, lock=False, readonly=not is_writable
+    ) as env:
         tables: dict[bytes, Any] = {}
         for table in TABLES:
             with contextlib.suppress(lmdb.NotFoundError):  # this version added it
@@ -110,6 +143,8 @@ def _read(file: Path, size: int, everything: bool) -> None:
                 _read_rows(txn.cursor(tables[table]))
             if b"log" in tables and (cursor := txn.cursor(tables[b"log"])).set_range(INDEX.pack(_floor(txn, tables))):
                 _read_rows(cursor)
+        if not is_writable:
+            return
         with env.begin(write=True) as txn:  # a change needs free pages, so LMDB reads the list of these
             txn.put(b"\0", bytes(1 << 16))
             txn.abort()

@@ -75,8 +75,8 @@ class FolderLock:
             _check_use(folder)
             _make_private(folder)
             file = self._lock(folder / LOCK, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW)
-            os.ftruncate(file, 0)
-            os.pwrite(file, str(os.getpid()).encode(), 0)
+            size = os.pwrite(file, str(os.getpid()).encode(), 0)
+            os.ftruncate(file, size)  # afterwards: on a full disk, an empty file would get no space again
         except BlockingIOError as fault:
             self.close()
             raise InUse(

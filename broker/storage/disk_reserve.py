@@ -1,8 +1,8 @@
 """A file whose only purpose is to be deleted when the disk is full.
 
-Other programs can fill the disk to the last byte. A daemon then stops at its next write and cannot start again: even a
-start writes a little, and so does every delete that would make room. So the data folder contains the file `reserve`.
-The daemon deletes it when it finds the disk full, at the start or later, and makes it again when there is room.
+Other programs can fill the disk to the last byte. The data file has space of its own then (`space_ahead.py`), but not
+on all file systems, and a start writes other files, too. So the data folder contains the file `reserve`. The daemon
+deletes it when it finds the disk full, at the start or later, and makes it again when there is room.
 """
 
 from __future__ import annotations
@@ -36,12 +36,13 @@ class DiskReserve:
             self._allocate(size)
 
     def _allocate(self, size: int) -> None:
-        descriptor = os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
         try:
-            os.posix_fallocate(descriptor, 0, size)
-        except OSError as fault:  # a disk quota, or a file system that cannot do it: the node works without the reserve
-            self._path.unlink()
+            descriptor = os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+            try:
+                os.posix_fallocate(descriptor, 0, size)
+            finally:
+                os.close(descriptor)
+        except OSError as fault:  # a quota, no inodes, or a file system that cannot do it: the node works without it
+            self._path.unlink(missing_ok=True)
             self._is_refused = True
             logger.warning("cannot reserve %d bytes in %s: %s", size, self._path.parent, fault.strerror)
-        finally:
-            os.close(descriptor)

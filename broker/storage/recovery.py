@@ -29,7 +29,7 @@ from ...peers.raft.log import RaftLog
 from ...peers.raft.messages import Members
 from ..commands.state_machine import StateMachine
 from ..node import checkpoint
-from ..queues.message_ranges import CheckpointReader
+from ..rows.row_store import CheckpointReader
 from .damaged_entries import DamagedEntries, Log
 from .rows import SavedState
 
@@ -39,6 +39,9 @@ class Disk(CheckpointReader, Log, Protocol):
 
     def saved_state(self) -> SavedState:
         """Raft's term and vote, and the rows of the last checkpoint. Raises CorruptRow."""
+
+    def keep_members(self, consensus: bytes) -> None:
+        """Write the first members, in a row that the first checkpoint replaces."""
 
     def replay(self, after: int | None = None) -> Iterable[Entry]:
         """The entries behind `after`, in order. Raises CorruptEntry."""
@@ -70,12 +73,14 @@ def recover(disk: Disk, first: Members, cache_bytes: int, folder: Path | None) -
     """
     saved = disk.saved_state()
     state_machine = _restore(disk, saved)
-    known = checkpoint.Consensus(0, 0, [(0, first)])
-    if saved.consensus is not None:
-        found = checkpoint.unpack_consensus(saved.consensus)
-        # Before its first election a node may have written a checkpoint, but then the configuration still decides.
-        if found.floor or saved.hard != HardState(0, 0):
-            known = found
+    known = None if saved.consensus is None else checkpoint.unpack_consensus(saved.consensus)
+    # Before its first election a node may have written a checkpoint, but then the configuration still decides.
+    if known is None or (not known.floor and saved.hard == HardState(0, 0)):
+        known = checkpoint.Consensus(0, 0, [(0, first)])
+        if folder is not None and not first.learners:
+            # From then on it does not: a node that was away may get a new one, with nodes that have no vote yet. With
+            # their votes it could be elected, although it lacks what was committed.
+            disk.keep_members(checkpoint.pack_consensus(known))
     log = RaftLog(known.floor, known.term, disk.entries, cache_bytes)
     scan = _LogScan(disk.replay, known.history)
     if folder is not None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import secrets
 import struct
 import zlib
-from collections.abc import Callable
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -28,7 +28,7 @@ TABLES = (b"log", b"extents", b"outcomes", b"steps", b"state", b"pins", b"notes"
 # replaced.
 OWN_ROWS = (b"format", b"hard", b"disk", b"disks", b"reports", b"writes")
 INDEX = struct.Struct(">Q")  # the key of a log entry: its index
-READ_BYTES = 4 << 20  # of cells that are read at a time: each row of a table may have megabytes
+READ_BYTES = 4 << 20  # of rows that are read at a time: each one of a table may have megabytes
 Raw = Any  # bytes, or a view of them
 
 
@@ -45,7 +45,7 @@ class Tables(NamedTuple):
     steps: Any  # the outcomes that one log entry decided, by entry index
     state: Any  # one row for each queue ("q...") and session ("s..."), "meta", "consensus", and OWN_ROWS
     pins: Any  # indexes of entries above the floor that contain messages or results, so that they outlive the floor
-    job_records: Any  # progress, log lines and failures of jobs
+    job_records: Any  # progress, log lines and failures of jobs, by offset
     cells: Any  # pending messages, message ids and other small rows, told apart by the beginning of their keys
 
 
@@ -62,17 +62,37 @@ class SavedState(NamedTuple):
     reports: dict[int, DiskReport]  # the latest report of each other node
 
 
+def saved_state(rows: Mapping[bytes, bytes]) -> SavedState:
+    """The same, from its rows without checksums."""
+    hard, disk, disks, reports = (rows.get(key) for key in (b"hard", b"disk", b"disks", b"reports"))
+    return SavedState(
+        HardState(0, 0) if hard is None else HardState(*msgpack.unpackb(hard)),
+        rows.get(b"consensus"),
+        rows.get(b"meta"),
+        [row for key, row in sorted(rows.items()) if key[:1] == b"q"],
+        [row for key, row in sorted(rows.items()) if key[:1] == b"s"],
+        0 if disk is None else msgpack.unpackb(disk),
+        {} if disks is None else dict(msgpack.unpackb(disks)),
+        {} if reports is None else {node: DiskReport(*report) for node, report in msgpack.unpackb(reports)},
+    )
+
+
 def check_format(txn: Any, state: Any, folder: Path) -> None:
     """Refuse an unknown disk format; in a new folder, choose a disk number. Raises StartError."""
-    found = txn.get(b"format", db=state)
-    if found is not None and found not in [b"%d" % known for known in FORMATS]:
-        raise StartError(
-            f"{folder} has disk format {found.decode(errors='replace')}, and this version reads up to {FORMAT}",
-            "start the version that wrote it, or give another data folder",
-        )
+    refuse_unknown(txn, state, folder)
     raise_format(txn, state, PROTOCOLS[1].disk_format)
     if txn.get(b"disk", db=state) is None:
         put_new_disk_number(txn, state)
+
+
+def refuse_unknown(txn: Any, state: Any, folder: Path) -> None:
+    """Raises StartError if a later version has written the data."""
+    found = txn.get(b"format", db=state)
+    if found is not None and bytes(found) not in [b"%d" % known for known in FORMATS]:
+        raise StartError(
+            f"{folder} has disk format {bytes(found).decode(errors='replace')}, and this version reads up to {FORMAT}",
+            "start the version that wrote it, or give another data folder",
+        )
 
 
 def raise_format(txn: Any, state: Any, disk_format: int) -> None:
@@ -97,11 +117,6 @@ def format_of(meta: bytes) -> int:
 def put_new_disk_number(txn: Any, state: Any) -> None:
     """Give this data folder an identity of its own; see peers/transport/node_identity.py."""
     put(txn, state, b"disk", msgpack.packb(1 + secrets.randbelow(2**63 - 1)))
-
-
-def key(queue_id: int, number: int) -> bytes:
-    """The key of a row that belongs to a queue. Rows of one queue are neighbours, in order of `number`."""
-    return queue_id.to_bytes(4, "big") + number.to_bytes(8, "big")
 
 
 def put(txn: Any, db: Any, key: bytes, packed: bytes) -> None:
@@ -132,68 +147,17 @@ def check(table: bytes, key: Raw, raw: Raw) -> None:
         raise CorruptRow(f"the pin {bytes(key).hex()} is corrupt: it is not empty")
 
 
-def row_at_or_below(txn: Any, db: Any, queue_id: int, number: int, what: str) -> Any:
-    """The row of this queue with the highest number that is not above `number`, or None. Raises CorruptRow."""
-    wanted = key(queue_id, number)
-    cursor = txn.cursor(db)
-    if cursor.set_range(wanted):
-        if cursor.key() != wanted and not cursor.prev():
-            return None
-    elif not cursor.last():
-        return None
-    found = bytes(cursor.key())
-    if found[:4] != wanted[:4]:
-        return None
-    return msgpack.unpackb(unseal(found, cursor.value(), what), use_list=False)
-
-
-def rows_between(txn: Any, db: Any, queue_id: int, first: int, end: int, what: str) -> list[Any]:
-    """The rows of this queue with numbers in [first, end), ascending. Raises CorruptRow."""
-    cursor, found, behind = txn.cursor(db), [], key(queue_id, end)
-    if cursor.set_range(key(queue_id, first)):
-        for at, raw in cursor:  # until a key that is too high
-            if at >= behind:
-                break
-            found.append(msgpack.unpackb(unseal(at, raw, what), use_list=False))
-    return found
-
-
-def next_number(txn: Any, db: Any, queue_id: int, number: int) -> int | None:
-    """The lowest number of a row of this queue that is not below `number`."""
-    cursor = txn.cursor(db)
-    if not cursor.set_range(key(queue_id, number)):
-        return None
-    found = bytes(cursor.key())
-    return int.from_bytes(found[4:], "big") if found[:4] == queue_id.to_bytes(4, "big") else None
-
-
-def rows_with_prefix(txn: Any, db: Any, prefix: bytes, after: bytes, limit: int) -> list[tuple[bytes, bytes]]:
-    """The first rows whose keys begin with `prefix` and follow `after`: at most `limit`, and fewer if they are large.
-    Raises CorruptRow."""
-    cursor = txn.cursor(db)
-    return _read(cursor, cursor.next, cursor.set_range(after + b"\0" if after else prefix), prefix, limit)
-
-
-def last_with_prefix(txn: Any, db: Any, prefix: bytes, before: bytes, limit: int) -> list[tuple[bytes, bytes]]:
-    """The last rows whose keys begin with `prefix` and come before `before`, if that is not empty; the last one first,
-    and as many as `rows_with_prefix` returns. Raises CorruptRow."""
-    cursor = txn.cursor(db)
-    end = before or _behind(prefix)
-    return _read(cursor, cursor.prev, cursor.prev() if cursor.set_range(end) else cursor.last(), prefix, limit)
-
-
-def _read(cursor: Any, step: Callable[[], bool], more: bool, prefix: bytes, limit: int) -> list[tuple[bytes, bytes]]:
+def read(cursor: Any, table: str, start: bytes, end: bytes, limit: int, is_reverse: bool) -> list[tuple[bytes, bytes]]:
+    """See `CheckpointReader.rows`. Raises CorruptRow."""
+    if is_reverse:
+        step, more = cursor.prev, cursor.prev() if cursor.set_range(end) else cursor.last()
+    else:
+        step, more = cursor.next, cursor.set_range(start)
     found: list[tuple[bytes, bytes]] = []
     size = 0
-    while more and len(found) < limit and size < READ_BYTES and (at := bytes(cursor.key())).startswith(prefix):
-        value = bytes(unseal(at, cursor.value(), "cell"))
-        found.append((at, value))
+    while more and len(found) < limit and size < READ_BYTES and start <= (key := bytes(cursor.key())) < end:
+        value = bytes(unseal(key, cursor.value(), table))
+        found.append((key, value))
         size += len(value)
         more = step()
     return found
-
-
-def _behind(prefix: bytes) -> bytes:
-    """The first key behind all that begin with `prefix`."""
-    counted = prefix.rstrip(b"\xff")
-    return counted[:-1] + bytes([counted[-1] + 1])

@@ -15,9 +15,11 @@ import msgpack
 from ...peers.entry import CorruptEntry
 from ...peers.raft.messages import Members
 from ..node.checkpoint import unpack_consensus
+from .data_file import engines
 from .data_folder import DATA, INCOMING
 from .rows import OWN_ROWS, TABLES, CorruptRow, check, format_of, raise_format, unseal
 from .snapshot_export import RECORD
+from .space_ahead import SpaceAhead
 
 MAP_BYTES = 64 << 20  # of the new file at first, and the least by which it grows
 
@@ -42,19 +44,23 @@ class SnapshotImport:
             raise NoRoom(f"it needs {used_bytes} bytes, and {free_bytes} are free in {data}")
         self.folder = data / INCOMING
         self.folder.mkdir(0o700)
+        # LMDB 0.9, whatever the environment of this process prefers: all versions of Penstock can read that.
+        engine: dict[str, Any] = {"lib_version": 0} if engines() == (0, 1) else {}
         self._env = lmdb.open(
-            str(self.folder), map_size=MAP_BYTES, max_dbs=16, sync=True, metasync=True, writemap=False, mode=0o600
-        )
+            str(self.folder), map_size=MAP_BYTES, max_dbs=16, sync=True, metasync=True, writemap=False, mode=0o600,
+            **engine,
+        )  # fmt: skip
         self._dbs = [self._env.open_db(table) for table in TABLES]
         self._state = self._dbs[TABLES.index(b"state")]
         self._page_bytes = int(self._env.stat()["psize"])
+        self._ahead: SpaceAhead | None = None  # of a snapshot that is received
 
     @property
     def file(self) -> Path:
         return self.folder / DATA
 
     def write(self, payload: bytes) -> int:
-        """Write the records of one piece in one transaction. Returns their number. Raises BadSnapshot."""
+        """Write the records of one piece in one transaction. Returns their number. Raises BadSnapshot, NoRoom."""
         self._make_room(len(payload))
         view = memoryview(payload)
         at = records = 0
@@ -77,8 +83,12 @@ class SnapshotImport:
 
     def _make_room(self, size: int) -> None:
         info = self._env.info()
+        file_bytes = (info["last_pgno"] + 1) * self._page_bytes
         # Twice the size: a write takes whole pages, and LMDB reuses freed pages only after the next commit.
-        needed = (info["last_pgno"] + 1) * self._page_bytes + 2 * size + MAP_BYTES // 2
+        self._ahead = self._ahead or SpaceAhead(self.file, file_bytes)
+        if not self._ahead.keep(file_bytes, 2 * size):
+            raise NoRoom(f"the disk of {self.folder.parent} has filled up meanwhile")
+        needed = file_bytes + 2 * size + MAP_BYTES // 2
         if needed > info["map_size"]:
             self._env.set_mapsize(needed + max(MAP_BYTES, info["map_size"] // 4))
 
@@ -101,12 +111,18 @@ class SnapshotImport:
                 txn.put(key, row, db=self._state)
             if (meta := txn.get(b"meta", db=self._state)) is not None:
                 raise_format(txn, self._state, format_of(unseal(b"meta", meta, "state")))
-        self._env.close()
+        self._close()
 
     def discard(self) -> None:
         """Delete what was received."""
-        self._env.close()
+        self._close()
         clear(self.folder.parent)
+
+    def _close(self) -> None:
+        if self._ahead is not None:
+            self._ahead.close()
+            self._ahead = None
+        self._env.close()
 
 
 def clear(data: Path) -> None:

@@ -6,8 +6,8 @@ after a turn, never between. The daemon sends replies and votes only when `commi
 every guarantee. Only with `storage.durability = "interval"` does the transaction stay open until `flush` commits it,
 every `storage.interval_ms`; then a power failure can lose acknowledged changes.
 
-The state machine reads rows of the last checkpoint while it works (`extent`, `outcome`, `cell` and others), since it
-has only newer changes in memory.
+The state machine reads rows of the last checkpoint while it works (`row`, `rows`), since it has only newer changes in
+memory.
 
 LMDB never changes a page that a reader may see, but copies it. That has two effects here. The file needs free pages
 for a whole turn (HEADROOM_BYTES); `grow` enlarges it between turns. And a reader that stays open keeps LMDB from
@@ -27,13 +27,11 @@ import msgpack
 
 from ...peers.commands import SetProtocol
 from ...peers.durable_file import sync_folder
-from ...peers.entry import CorruptEntry, Entry, HardState, decode, encode, payload_of
+from ...peers.entry import CorruptEntry, Entry, decode, encode, payload_of
 from ...peers.raft.log import LOGGED_BYTES
 from ...peers.transport.messages import DiskReport
 from ..node.checkpoint import Writes
 from ..node.turn_context import Counters
-from ..queues.job_records import job_record_of
-from ..queues.message_ranges import Extent, JobRecord, Outcome
 from . import rows
 from .checkpoint_writer import log_floor, save
 from .commit_stats import CommitStats
@@ -43,11 +41,11 @@ from .disk_reserve import DiskReserve
 from .rows import INDEX, OWN_ROWS, TABLES, CorruptRow, SavedState, Tables, put, seal, unseal
 from .snapshot_export import SnapshotExport
 from .snapshot_import import SnapshotImport, clear
+from .space_ahead import SpaceAhead
 
 HEADROOM_BYTES = 64 << 20  # free space in the file beyond the limit, for the pages that a turn copies
 FULL = 0.9  # publishing is refused above this share of the limit; acks and deletes use the rest
 FULL_BELOW_BYTES = 8192  # with less room than this the storage is reported as full
-DECODED_MAX = 50_000  # outcomes of jobs that stay decoded until the turn ends
 DISK_RESERVE_BYTES = 1 << 30  # to leave free on the disk; or a tenth of the disk, if that is less
 
 
@@ -104,7 +102,6 @@ class Store:
         self._log, self._state = self._dbs.log, self._dbs.state
         self._page_bytes = int(self._env.stat()["psize"])
         self._read: Any = None
-        self._steps: dict[tuple[int, int], dict[int, Outcome]] = {}  # those that this turn has read, by first offset
         self._write: Any = None  # only with durability "interval": open from one fsync to the next
         self._unsafe_bytes = 0  # of payloads in `_write`
         self._reports: dict[int, DiskReport] = {}  # to be written with the next commit
@@ -116,6 +113,9 @@ class Store:
         except BaseException:
             self._env.close()
             raise
+        self._ahead = SpaceAhead(self._data, self._file_bytes())
+        self._ahead.keep(self._file_bytes())
+        self.opened = self.write_number  # before this process has written anything
 
     @property
     def _headroom_bytes(self) -> int:
@@ -125,38 +125,22 @@ class Store:
 
     def saved_state(self) -> SavedState:
         """Read Raft's term and vote, and the rows of the last checkpoint. `replay` reads the log behind it."""
-        hard = HardState(0, 0)
-        consensus: bytes | None = None
-        meta: bytes | None = None
-        queues: list[bytes] = []
-        sessions: list[bytes] = []
-        disk, disks, reports = 0, dict[int, int](), dict[int, DiskReport]()
-        for key, raw in self._txn().cursor(self._state):
-            if key in (b"format", b"writes"):
-                continue
-            value = unseal(key, raw, "state")
-            if key == b"hard":
-                hard = HardState(*msgpack.unpackb(value))
-            elif key == b"disk":
-                disk = msgpack.unpackb(value)
-            elif key == b"disks":
-                disks = dict(msgpack.unpackb(value))
-            elif key == b"reports":
-                reports = {node: DiskReport(*report) for node, report in msgpack.unpackb(value)}
-            elif key == b"meta":
-                meta = value
-            elif key == b"consensus":
-                consensus = value
-            elif key.startswith(b"q"):
-                queues.append(value)
-            else:
-                sessions.append(value)
-        return SavedState(hard, consensus, meta, queues, sessions, disk, disks, reports)
+        found = {
+            bytes(key): bytes(unseal(key, raw, "state"))
+            for key, raw in self._txn().cursor(self._state)
+            if key not in (b"format", b"writes")
+        }
+        return rows.saved_state(found)
 
     def keep_disks(self, disks: Mapping[int, int]) -> None:
         """Write the disk numbers of all nodes. Messages that rely on them may be handled only afterwards."""
         with self.transaction() as (txn, _):
             put(txn, self._state, b"disks", msgpack.packb(sorted(disks.items())))
+
+    def keep_members(self, consensus: bytes) -> None:
+        """See `recover`."""
+        with self.transaction() as (txn, _):
+            put(txn, self._state, b"consensus", consensus)
 
     def keep_reports(self, reports: Mapping[int, DiskReport]) -> None:
         """Write the latest reports of the other nodes with the next commit: they are not worth an fsync."""
@@ -193,8 +177,7 @@ class Store:
 
     def commit(self, writes: Writes) -> None:
         """Make a turn durable, in one transaction. Any error stops the node: what the disk then holds is unknown."""
-        if self._read is not None or self._steps:
-            self._end_read()
+        self._end_read()
         if not writes.entries and not any(writes[2:]) and writes.truncate_from is None:
             return
         txn = self._write or self._env.begin(write=True)
@@ -267,7 +250,6 @@ class Store:
         return self._read
 
     def _end_read(self) -> None:
-        self._steps.clear()
         # LMDB cannot reuse the pages that were freed since a reader began: without this the file would grow for ever.
         if self._read is not None:
             self._read.abort()
@@ -303,63 +285,17 @@ class Store:
         """The payload of a log entry. Raises CorruptEntry."""
         return payload_of(index, self._raw(index))
 
-    # The state machine reads these rows of the last checkpoint: see `CheckpointReader`.
+    # The state machine reads the last checkpoint: see `CheckpointReader`.
 
-    def queue(self, queue_id: int) -> bytes:
-        key = b"q" + INDEX.pack(queue_id)
-        return bytes(unseal(key, self._txn().get(key, db=self._state), "state"))
+    def row(self, table: str, key: bytes) -> bytes | None:
+        raw = self._txn().get(key, db=getattr(self._dbs, table))
+        return None if raw is None else bytes(unseal(key, raw, table))
 
-    def extent(self, queue_id: int, offset: int) -> Extent | None:
-        row = rows.row_at_or_below(self._txn(), self._dbs.extents, queue_id, offset, "extent")
-        return None if row is None else Extent(*row)
-
-    def outcome(self, queue_id: int, offset: int) -> tuple[int, int, int] | None:
-        row: tuple[int, int, int] | None = rows.row_at_or_below(
-            self._txn(), self._dbs.outcomes, queue_id, offset, "outcome"
-        )
-        return row
-
-    def outcomes_between(self, queue_id: int, first: int, end: int) -> list[tuple[int, int, int]]:
-        return rows.rows_between(self._txn(), self._dbs.outcomes, queue_id, first, end, "outcome")
-
-    def next_outcome(self, queue_id: int, offset: int) -> int | None:
-        return rows.next_number(self._txn(), self._dbs.outcomes, queue_id, offset)
-
-    def step(self, queue_id: int, entry_index: int) -> list[Outcome] | None:
-        key = rows.key(queue_id, entry_index)
-        raw = self._txn().get(key, db=self._dbs.steps)
-        if raw is None:
-            return None
-        return [Outcome(*fields) for fields in msgpack.unpackb(unseal(key, raw, "step"), use_list=False)]
-
-    def outcome_of(self, queue_id: int, entry_index: int, first: int) -> Outcome:
-        # A step may have thousands of outcomes: decoding it for each of them would stop the daemon for a minute.
-        steps, key = self._steps, (queue_id, entry_index)
-        found = steps.get(key)
-        if found is None:
-            found = {outcome.first: outcome for outcome in self.step(*key) or ()}
-            while steps and sum(map(len, steps.values())) + len(found) > DECODED_MAX:
-                del steps[next(iter(steps))]
-            steps[key] = found
-        return found[first]
-
-    def next_step(self, queue_id: int, after: int) -> int | None:
-        return rows.next_number(self._txn(), self._dbs.steps, queue_id, after + 1)
-
-    def job_record(self, queue_id: int, offset: int) -> JobRecord | None:
-        row = rows.row_at_or_below(self._txn(), self._dbs.job_records, queue_id, offset, "job record")
-        return None if row is None else job_record_of(row)
-
-    def next_job_record(self, queue_id: int, offset: int) -> int | None:
-        return rows.next_number(self._txn(), self._dbs.job_records, queue_id, offset)
-
-    def cell(self, key: bytes) -> bytes | None:
-        raw = self._txn().get(key, db=self._dbs.cells)
-        return None if raw is None else bytes(unseal(key, raw, "cell"))
-
-    def cells(self, prefix: bytes, after: bytes, limit: int, is_reverse: bool = False) -> list[tuple[bytes, bytes]]:
-        find = rows.last_with_prefix if is_reverse else rows.rows_with_prefix
-        return find(self._txn(), self._dbs.cells, prefix, after, limit)
+    def rows(
+        self, table: str, start: bytes, end: bytes, limit: int, is_reverse: bool = False
+    ) -> list[tuple[bytes, bytes]]:
+        cursor = self._txn().cursor(getattr(self._dbs, table))
+        return rows.read(cursor, table, start, end, limit, is_reverse)
 
     # -- snapshots ----------------------------------------------------------------------------------------------------
 
@@ -390,6 +326,7 @@ class Store:
         with self._env.begin() as txn:
             own = {key: row for key in OWN_ROWS if (row := txn.get(key, db=self._state)) is not None}
         own[b"writes"] = seal(b"writes", msgpack.packb(self.write_number))
+        self._ahead.close()
         self._env.close()
         self._put_in_place(snapshot_import, own)
         self._open(self.limit_bytes)
@@ -414,8 +351,14 @@ class Store:
             pages += stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"]
         return int(pages) * self._page_bytes
 
-    def room_bytes(self) -> int:
-        """How much may still be published. A reserve remains for acks and deletes, which make room again."""
+    def _file_bytes(self) -> int:
+        """Up to the last page that was ever used."""
+        return (int(self._env.info()["last_pgno"]) + 1) * self._page_bytes
+
+    def room_bytes(self, next_bytes: int = 0) -> int:
+        """How much may still be published. A reserve remains for acks and deletes, which make room again. Space for the
+        next `next_bytes` is set aside, unless the disk has none."""
+        self._ahead.keep(self._file_bytes(), next_bytes)
         free, reserve = self._disk_room()
         return max(0, min(int(self.limit_bytes * FULL) - self.used_bytes(), free - reserve))
 
@@ -426,10 +369,10 @@ class Store:
         return free - size > (reserve // 2 if had_room else reserve * 3 // 4)
 
     def _disk_room(self) -> tuple[int, int]:
-        """(What LMDB can still write, in free pages of the file and on the disk; how much of it is the reserve)."""
-        file_bytes = (self._env.info()["last_pgno"] + 1) * self._page_bytes
+        """(What LMDB can still write, in free pages of the file, behind them and on the disk; how much of it is the
+        reserve)."""
         disk = os.statvfs(self.folder)
-        free = disk.f_bavail * disk.f_frsize + max(0, file_bytes - self.used_bytes())
+        free = disk.f_bavail * disk.f_frsize + max(0, self._ahead.end_bytes - self.used_bytes())
         return free, min(DISK_RESERVE_BYTES, disk.f_blocks * disk.f_frsize // 10)
 
     def usage(self) -> dict[str, Any]:
@@ -441,6 +384,8 @@ class Store:
         """Between turns: enlarge the file if a turn might not find enough free pages. The limit for users stays."""
         info = self._env.info()
         file_bytes = (info["last_pgno"] + 1) * self._page_bytes
+        if file_bytes > self._ahead.enough_bytes:
+            self._ahead.keep(file_bytes)
         if file_bytes + HEADROOM_BYTES + self.turn_bytes_max > info["map_size"] and self._write is None:
             self._end_read()
             self._end_export()
@@ -450,5 +395,6 @@ class Store:
         self.flush()
         self._end_read()
         self._end_export()
+        self._ahead.close()
         self._env.close()
         self._lock.close()

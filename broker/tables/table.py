@@ -1,31 +1,19 @@
 """One table: rows with a value and a version, ordered by key.
 
-The rows lie on disk, one cell for each (`broker/queues/cells.py`). In memory are only those that changed since the last
-checkpoint: `_changed` has the new row by key, or None if the row is deleted. Whoever looks for a row looks there first.
-So a million rows take no memory, and a checkpoint writes only what changed.
-
-Rows with a ttl have a second cell, whose key begins with the time at which the row expires. By these the primary finds
-the rows to delete (`overdue`). Until then a row is there, but counts as deleted for everybody who asks with the present
-time.
+Rows with a ttl fall due when it is over, and then the primary deletes them (`overdue`). Until then a row is there, but
+counts as deleted for everybody who asks with the present time.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterator
-from heapq import merge
-from itertools import islice
-from operator import itemgetter
 from typing import Any, Final, NamedTuple
-
-import msgpack
 
 from ...peers.errors import QueueFull
 from ...peers.queue_options import TABLE, Options, options_of
-from ..queues.cells import READ_MAX, ROW, ROW_EXPIRY, Cells
-from ..queues.message_ranges import CheckpointReader
+from ..rows.cells import ROW, ROW_EXPIRY
+from ..rows.row_store import END, READ_MAX, RowKind, Rows, RowStore, fields_of
 
-NEVER_MS: Final = 1 << 62
 ONCE: Final = "penstock.once"  # the table in which the daemon keeps answers (`broker/state/once.py`)
 SWEPT_MAX: Final = 1_000  # rows of a deleted table that one command removes, about 10 ms
 EXPIRED_MAX: Final = 1_000  # rows that one command deletes because their ttl is over
@@ -51,17 +39,18 @@ def size_of(key: str, value: bytes) -> int:
     return len(key.encode()) + len(value)
 
 
+ROWS: Final = RowKind(
+    "cells", ROW, lambda raw: Row(*fields_of(raw)), due_prefix=ROW_EXPIRY, due_ms=lambda row: row.expires_ms or None,
+    weight=2,  # each lies on a page of its own if the keys are random
+)  # fmt: skip
+
+
 class Table:
     """`rows`, `bytes`: of all rows, also of expired ones that are not deleted yet. `due_ms`: no row expires before.
     `created`: the log entry that has created or cleared the table."""
 
     __slots__ = (
-        "_changed",
-        "_gone_expiries",
-        "_keys",
-        "_prefix",
-        "_reader",
-        "_swept",
+        "_rows",
         "bytes",
         "created",
         "created_ms",
@@ -74,9 +63,7 @@ class Table:
         "user",
     )
 
-    def __init__(
-        self, id: int, name: str, options: Options, created: int, created_ms: int, reader: CheckpointReader
-    ) -> None:
+    def __init__(self, id: int, name: str, options: Options, created: int, created_ms: int, store: RowStore) -> None:
         self.id = id
         self.name = name
         self.options = options
@@ -87,12 +74,7 @@ class Table:
         self.rows = 0
         self.bytes = 0
         self.due_ms = 0  # nobody has looked yet
-        self._reader = reader
-        self._prefix = id.to_bytes(4, "big")
-        self._changed: dict[str, Row | None] = {}
-        self._keys: list[str] = []  # of `_changed`, ascending
-        self._gone_expiries: dict[str, int] = {}  # by key: when its row on disk expires, if the row has changed since
-        self._swept = ""  # of a deleted table: rows on disk up to this key are removed
+        self._rows = Rows(store, ROWS, id)
 
     # -- reading -----------------------------------------------------------------------------------------------------
 
@@ -103,58 +85,32 @@ class Table:
 
     def stored(self, key: str) -> Row | None:
         """The row of this key. It may have expired: then it still takes room, but nobody may see it."""
-        if key in self._changed:
-            return self._changed[key]
-        raw = self._reader.cell(ROW + self._prefix + key.encode())
-        return None if raw is None else Row(*msgpack.unpackb(raw))
+        return self._rows.get(key.encode())
 
     def scan(
         self, prefix: str, after: str, is_reverse: bool = False, limit: int = READ_MAX
     ) -> Iterator[tuple[str, Row]]:
         """The rows whose keys begin with `prefix`, from behind `after` on, also those that have expired. `limit`: how
         many the caller will probably take."""
-        if after and not after.startswith(prefix) and (after > prefix) is is_reverse:
-            after = ""  # it lies before all of these rows
-        parts = self._on_disk(prefix, after, is_reverse, limit), self._in_memory(prefix, after, is_reverse)
-        return merge(*parts, key=itemgetter(0), reverse=is_reverse)
-
-    def _on_disk(self, prefix: str, after: str, is_reverse: bool, limit: int) -> Iterator[tuple[str, Row]]:
-        """Without those that have changed since the last checkpoint."""
-        start = ROW + self._prefix
-        at, step = start + after.encode() if after else b"", min(limit + 1, READ_MAX)
-        while some := self._reader.cells(start + prefix.encode(), at, step, is_reverse):
-            for cell, raw in some:
-                key = cell[len(start) :].decode()
-                if key not in self._changed:
-                    yield key, Row(*msgpack.unpackb(raw))
-            at = some[-1][0]
-
-    def _in_memory(self, prefix: str, after: str, is_reverse: bool) -> Iterator[tuple[str, Row]]:
-        keys = self._keys
-        first = bisect_left(keys, prefix)
-        end = bisect_left(keys, True, first, key=lambda key: not key.startswith(prefix))
+        start = prefix.encode()
+        end = start[:-1] + bytes([start[-1] + 1]) if start else END
         if after and is_reverse:
-            end = min(end, bisect_left(keys, after))
+            end = min(end, after.encode())
         elif after:
-            first = max(first, bisect_right(keys, after))
-        found = keys[first:end]
-        for key in reversed(found) if is_reverse else found:
-            if (row := self._changed[key]) is not None:
-                yield key, row
+            start = max(start, after.encode() + b"\0")
+        return ((key.decode(), row) for key, row in self._rows.scan(start, end, is_reverse, limit))
 
     # -- changing ----------------------------------------------------------------------------------------------------
 
     def replace(self, key: str, before: Row | None, row: Row | None) -> None:
         """Write a row, or delete it. `before`: what `stored` says of this key; one of the two is a row."""
-        if key not in self._changed:
-            insort(self._keys, key)
-            if before is not None and before.expires_ms:
-                self._gone_expiries[key] = before.expires_ms
-        self._changed[key] = row
         if before is not None:
             self.rows -= 1
             self.bytes -= size_of(key, before.value)
+            if row is None:
+                self._rows.remove(key.encode(), before)
         if row is not None:
+            self._rows.put(key.encode(), row, before)
             self.rows += 1
             self.bytes += size_of(key, row.value)
             if row.expires_ms and row.expires_ms < self.due_ms:
@@ -178,71 +134,21 @@ class Table:
 
     def overdue(self, now_ms: int) -> tuple[str, ...]:
         """Up to EXPIRED_MAX keys of rows that have expired. If there are none, `due_ms` is exact afterwards."""
-        found: list[str] = []
-        next_ms = NEVER_MS
-        for key, row in self._changed.items():
-            if row is not None and row.is_over(now_ms):
-                found.append(key)
-            elif row is not None and row.expires_ms:
-                next_ms = min(next_ms, row.expires_ms)
-        for key, expires_ms in self._expiries():
-            if expires_ms > now_ms or len(found) >= EXPIRED_MAX:
-                next_ms = min(next_ms, expires_ms)
-                break
-            found.append(key)
-        if not found:
+        keys, next_ms = self._rows.overdue(now_ms, EXPIRED_MAX)
+        if not keys:
             self.due_ms = next_ms
-        return tuple(found[:EXPIRED_MAX])
-
-    def _expiries(self) -> Iterator[tuple[str, int]]:
-        """The rows on disk that expire, the next one first."""
-        prefix, at = ROW_EXPIRY + self._prefix, b""
-        while some := self._reader.cells(prefix, at, EXPIRED_MAX):
-            for cell, _ in some:
-                key = cell[len(prefix) + 8 :].decode()
-                if key not in self._changed:
-                    yield key, int.from_bytes(cell[len(prefix) :][:8], "big")
-            at = some[-1][0]
+        return tuple([key.decode() for key in keys])
 
     # -- a deleted table ---------------------------------------------------------------------------------------------
 
     def sweep(self) -> bool:
-        """Remove some rows of a deleted table. False: none is left. Nodes may remove them in a different order, which
-        does not matter, because nobody looks at them any more."""
-        left = count = min(SWEPT_MAX, self.rows)
-        for key in [key for key, row in self._changed.items() if row is not None][:count]:
-            self._changed[key] = None
-            left -= 1
-        for key, row in islice(self._on_disk("", self._swept, False, left), left):
-            self._swept = key
-            if row.expires_ms:
-                self._gone_expiries[key] = row.expires_ms
-            self._changed[key] = None
+        """Remove some rows of a deleted table. False: none is left."""
+        count = min(SWEPT_MAX, self.rows)
+        self._rows.sweep(count)
         self.rows -= count
         return self.rows > 0
 
     # -- the checkpoint ----------------------------------------------------------------------------------------------
-
-    @property
-    def changed_rows(self) -> int:
-        """About how many rows the next checkpoint writes or deletes. Each lies on a page of its own if the keys are
-        random, so it counts double."""
-        return 2 * len(self._changed) + 1
-
-    def take_cells(self) -> Cells:
-        """The cells that changed since the last checkpoint."""
-        cells: Cells = {}
-        for key, expires_ms in self._gone_expiries.items():
-            cells[self._expiry_cell(key, expires_ms)] = None
-        for key, row in self._changed.items():
-            cells[ROW + self._prefix + key.encode()] = None if row is None else msgpack.packb(row)
-            if row is not None and row.expires_ms:
-                cells[self._expiry_cell(key, row.expires_ms)] = b""
-        self._changed, self._keys, self._gone_expiries = {}, [], {}
-        return cells
-
-    def _expiry_cell(self, key: str, expires_ms: int) -> bytes:
-        return ROW_EXPIRY + self._prefix + expires_ms.to_bytes(8, "big") + key.encode()
 
     def pack(self) -> list[Any]:
         """The row of the table itself. The order of the fields is the disk format."""
@@ -260,9 +166,9 @@ class Table:
         ]
 
     @classmethod
-    def unpack(cls, raw: bytes, reader: CheckpointReader) -> Table:
-        id, name, options, created, created_ms, deleted, rows, size, user = msgpack.unpackb(raw, use_list=False)
-        table = cls(id, name, Options(**options), created, created_ms, reader)
+    def unpack(cls, raw: bytes, store: RowStore) -> Table:
+        id, name, options, created, created_ms, deleted, rows, size, user = fields_of(raw)
+        table = cls(id, name, Options(**options), created, created_ms, store)
         table.deleted, table.rows, table.bytes, table.user = deleted, rows, size, user
         return table
 

@@ -98,6 +98,7 @@ def bench(
       tables           a table with a million rows: memory, restart, and the
                        longest wait of a publish while random rows change,
                        compared with a bare LMDB commit of as many rows
+      study            300,000 jobs with large results: processor time and memory
 
     \b
     Cases with pools of two ranks each. `jobs` runs all of them:
@@ -145,10 +146,12 @@ def _chosen(cases: str | None, nodes: int, secure: bool, own: bool) -> tuple[dic
     from . import delayed_cases as delayed
     from . import job_cases as jobs
     from . import scale_cases as scale
+    from . import study_case as studies
     from . import table_cases as tables
 
     known = usual.CASES | scale.SCALE_CASES | delayed.DELAYED_CASES | tables.TABLE_CASES | jobs.JOB_CASES
-    more_columns = usual.COLUMNS | scale.COLUMNS | delayed.COLUMNS | tables.COLUMNS | jobs.COLUMNS
+    known["study"] = studies.study
+    more_columns = usual.COLUMNS | scale.COLUMNS | delayed.COLUMNS | tables.COLUMNS | jobs.COLUMNS | studies.COLUMNS
     default = usual.DEFAULT_CASES if nodes == 1 else usual.CLUSTER_CASES
     if own and nodes == 1 and not secure:
         default = ("disk", *default)

@@ -113,9 +113,9 @@ def overview(setting: Setting) -> Row:
 
         def measure(column: str, action: Callable[[], Any]) -> Any:
             client.snapshot_node()  # now, so that no checkpoint counts
-            before_s = _cpu_s(daemon.pid)
+            before_s = cpu_s(daemon.pid)
             result = action()
-            row[column] = round((_cpu_s(daemon.pid) - before_s) * 1000, 2)
+            row[column] = round((cpu_s(daemon.pid) - before_s) * 1000, 2)
             return result
 
         measure("list_cpu_ms", client.list_queues)
@@ -144,9 +144,9 @@ def demand(setting: Setting) -> Row:
         took_ms: list[float] = []
         with client.consumer("kinds", tasks=["task1"], prefetch=0) as consumer:
             for _ in range(1 + ASKED):
-                before_s = _cpu_s(daemon.pid)
+                before_s = cpu_s(daemon.pid)
                 client.demand("kinds")
-                took_ms.append((_cpu_s(daemon.pid) - before_s) * 1000)
+                took_ms.append((cpu_s(daemon.pid) - before_s) * 1000)
                 consumer.ack_many(consumer.receive_many(10)).wait()
     return {
         "case": "demand", "nodes": 1, "durability": setting.durability, "made": KINDS_BATCHES * KINDS_BATCH,
@@ -154,7 +154,7 @@ def demand(setting: Setting) -> Row:
     }  # fmt: skip
 
 
-def _cpu_s(pid: int) -> float:
+def cpu_s(pid: int) -> float:
     """The processor time of a process. Linux makes the number of its clock from the id of the process."""
     return clock_gettime(~pid << 3 | 2)
 

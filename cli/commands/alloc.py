@@ -13,9 +13,11 @@ import click
 
 from ...peers.access import ALLOCATORS, Grant
 from ...peers.errors import InvalidArgument, NotFound
+from ...peers.texts.decoding import read_text
 from ..common import output
 from ..common.exit_codes import OK, SIGNALLED, stop_by_signal
-from ..common.options import Command, CommandGroup, Options, complete_names, confirm, duration, size
+from ..common.options import Command, CommandGroup, Options, complete_names, confirm, duration, memory
+from ..common.other_words import earlier
 
 if TYPE_CHECKING:
     from ...alloc.learned import AllocatorRecords
@@ -39,13 +41,24 @@ def _read_file(ctx: click.Context, param: click.Parameter, path: Path | None) ->
     if path is None:
         return
     try:
-        found = tomllib.loads(path.read_text())
-    except (tomllib.TOMLDecodeError, UnicodeDecodeError) as fault:
+        found = tomllib.loads(read_text(path))
+    except tomllib.TOMLDecodeError as fault:
         raise InvalidArgument(f"{path} is no TOML: {fault}") from fault
-    known = {each.name for each in ctx.command.params}
+    known = {each.name: each for each in ctx.command.params}
     if unknown := [key for key in found if key.replace("-", "_") not in known]:
         raise InvalidArgument(f"{path} has the unknown key {unknown[0]}", "keys are the names of the options of `add`")
-    ctx.default_map = {key.replace("-", "_"): value for key, value in found.items()}
+    values = {key.replace("-", "_"): value for key, value in found.items()}
+    ctx.default_map = {key: _as_given(path, known[key], value) for key, value in values.items()}
+
+
+def _as_given(path: Path, option: click.Parameter, value: Any) -> Any:
+    """The value of an option as the command line would have it. A single one of several needs no brackets."""
+    takes_several = option.nargs == -1 or getattr(option, "multiple", False)
+    values = value if takes_several and isinstance(value, list) else [value]
+    if wrong := [each for each in values if not isinstance(each, (str, int, float))]:
+        example = '["one", "two"]' if takes_several else '"one"'
+        raise InvalidArgument(f"{path} has {wrong[0]!r} for the key {option.name}", f"write {option.name} = {example}")
+    return [str(each) for each in values] if takes_several else value
 
 
 COUNT = click.IntRange(min=1)
@@ -69,7 +82,12 @@ SETTINGS = (
     click.option("--cpus", type=COUNT, help="CPUs of each node.  [default: whole nodes]"),
     click.option("--ranks", type=COUNT, help="How many jobs run at once on each node.  [default: one for each CPU]"),
     click.option("--gpus", default=0, type=click.IntRange(min=0), help="GPUs of each node."),
-    click.option("--memory", type=size, help="Memory of each node, such as 64GiB.  [default: what the manager gives]"),
+    click.option(
+        "--memory",
+        type=memory,
+        metavar="SIZE",
+        help="Memory of each node, such as 64GiB.  [default: what the manager gives]",
+    ),
     click.option(
         "--min-nodes",
         default=0,
@@ -314,13 +332,16 @@ def resume(options: Options, name: str, table: str) -> None:
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @table_option
 @click.pass_obj
-def remove(options: Options, name: str, now: bool, yes: bool, table: str) -> None:
-    """Remove an allocator. What waits is cancelled; what runs ends when it has no work.
+def delete(options: Options, name: str, now: bool, yes: bool, table: str) -> None:
+    """Delete an allocator. What waits is cancelled; what runs ends when it has no work.
 
     The agent does it, and then forgets the allocator.
     """
-    confirm(f"Remove the allocator {name}?", yes)
+    confirm(f"Delete the allocator {name}?", yes)
     _change(options, name, table, state="ending" if now else "removed")
+
+
+alloc.add_command(earlier(delete, "remove"))
 
 
 @alloc.command()

@@ -42,7 +42,7 @@ def list_clients(options: Options) -> None:
 def kick(options: Options, id: int) -> None:
     """Cut the connections of the client with this ID, and release what it has leased, without a failure.
 
-    The client connects again by itself. To keep it out, revoke its key first: `penstock token revoke` or `penstock user
+    The client connects again by itself. To keep it out, revoke its key first: `penstock token delete` or `penstock user
     disable` also cut its connections. If it was just publishing or settling messages, it may get the error
     SessionExpired, since it cannot know whether that was done.
     """

@@ -15,9 +15,10 @@ import click
 from ...peers.errors import Closed, NoQuorum, NotFound, PenstockError, Timeout
 from ...peers.users.addresses import ADDRESS_FILE
 from ..common import output
-from ..common.exit_codes import NO_PRIMARY, OK
+from ..common.exit_codes import NO_PRIMARY, OK, Refused
 from ..common.options import CommandGroup, Options, confirm
-from .daemon import config_option, configured, data_option
+from ..common.told import told
+from .daemon import config_option, configured, data_option, warn_of_risk
 
 if TYPE_CHECKING:
     from ...client import Client
@@ -47,11 +48,14 @@ def status(options: Options) -> int:
     lag_bytes, heard_ms (since its last message), connected, room_bytes (how much may still be published before its
     storage is full). Only the primary knows match, lag and heard_ms; they are
     empty if no primary is known. Then the exit code is 5.
+
+    A warning says so if the loss of one more node would stop the cluster. With --json, `spare` is the number of nodes
+    that it can still lose.
     """
     info = look(options)
     members = [_member_row(info, member) for member in info.members]
     if options.json:
-        output.print_json({**output.jsonable(info), "members": members})
+        output.print_json({**output.jsonable(info), "spare": info.majority.spare, "members": members})
     else:
         output.rows(members, MEMBER_COLUMNS, as_json=False, title=f"term {info.term}, commit {info.commit}")
         for member in info.members:
@@ -60,6 +64,7 @@ def status(options: Options) -> int:
     if info.primary is None:
         output.note(f"node {info.node} knows no primary: the cluster accepts no changes now")
         return NO_PRIMARY
+    warn_of_risk(info)
     return OK
 
 
@@ -104,8 +109,8 @@ def _absence(client: Client, node: int) -> str:
                 reason = f": {member.refusal}" if member.refusal else ""
                 return (
                     f"node {node} is not connected to the primary, node {info.primary}, yet{reason}. Is its daemon "
-                    f"running, and does its daemon.toml list node {info.primary}? Otherwise copy this [[cluster.peer]] "
-                    f"from that of node {info.primary}, and start it again"
+                    f"running, and does its daemon.toml list a node that still belongs to the cluster? Otherwise copy "
+                    f"this [[cluster.peer]] from that of node {info.primary}, and start it again"
                 )
             time.sleep(POLL_S)
     except PenstockError as fault:  # the node was added all the same
@@ -120,7 +125,8 @@ def _absence(client: Client, node: int) -> str:
 def remove(options: Options, node: int, yes: bool) -> None:
     """Remove a node from the cluster for good.
 
-    Its number NODE can never be used again.
+    Its number NODE can never be used again. Prints `spare`, the number of nodes that the cluster can lose now, and a
+    warning if that is none: a new node counts only when it has a vote.
     """
     with options.connect() as client:
         info = client.cluster()
@@ -128,7 +134,9 @@ def remove(options: Options, node: int, yes: bool) -> None:
         voters = [member.node for member in info.members if member.voter and member.node != node]
         confirm(f"Remove node {node} for good? That leaves {len(voters)} nodes with a vote.", yes)
         client.cluster_remove(node)
-    output.one({"node": node, "removed": True}, options.json)
+    left = replace(info, members=tuple(member for member in info.members if member.node != node))
+    output.one({"node": node, "removed": True, "spare": left.majority.spare}, options.json)
+    warn_of_risk(left)
 
 
 @cluster.command()
@@ -137,11 +145,17 @@ def remove(options: Options, node: int, yes: bool) -> None:
 def transfer(options: Options, node: int) -> None:
     """Make another node the primary.
 
-    NODE takes over as soon as it has all log entries. Clients reconnect by themselves.
+    NODE takes over as soon as it has all log entries. Clients reconnect by themselves. Exit code 1 if another node is
+    the primary afterwards.
     """
     with options.connect() as client:
-        client.cluster_transfer(node)
-    output.one({"node": node, "asked_to_stand": True}, options.json)
+        primary = client.cluster_transfer(node)
+    if primary != node:
+        raise Refused(
+            f"node {node} has not taken over: node {primary} is the primary",
+            "`penstock node list` shows whether it runs, and how far it is behind",
+        )
+    told(f"node {node} is the primary now", {"node": node, "asked_to_stand": True, "primary": node}, options.json)
 
 
 @cluster.command()
@@ -223,7 +237,8 @@ def list_(options: Options) -> None:
 def crash(options: Options, number: int | None, yes: bool) -> None:
     """Kill the process of a node, to test a fail-over.
 
-    This works like `kill -9`. The node stays down until you start it again.
+    This works like `kill -9`. The node stays down until you start it again. Prints which it was, and the id of the
+    process that has ended.
     """
     info = look(options)
     if number is None and info.primary is None:
@@ -232,8 +247,15 @@ def crash(options: Options, number: int | None, yes: bool) -> None:
     role = _role(info, member)
     confirm(f"Crash node {member.node}, the {role} at {member.endpoint}?", yes)
     with _at(options, member).connect(read_only=True) as client:
+        if not _is_same(client.cluster(), info):
+            raise Closed(
+                f"another broker answers at {member.endpoint}, as seen from here",
+                "run the command on the machine of the node",
+            )
+        pid = client.status()["pid"]
         client.crash_node()
-    output.one({"node": member.node, "role": role, "endpoint": member.endpoint, "crashed": True}, options.json)
+    done = {"node": member.node, "role": role, "endpoint": member.endpoint, "crashed": True, "pid": pid}
+    output.one(done, options.json)
 
 
 def look(options: Options) -> ClusterInfo:
@@ -247,7 +269,12 @@ def look(options: Options) -> ClusterInfo:
             theirs = client.cluster()
     except PenstockError:
         return info  # the primary is down, and the other nodes have not noticed yet
-    return theirs if theirs.term >= info.term else info
+    return theirs if theirs.term >= info.term and _is_same(theirs, info) else info
+
+
+def _is_same(one: ClusterInfo, other: ClusterInfo) -> bool:
+    """Whether these are views of one cluster. Behind a tunnel, the address of a node may lead to another broker."""
+    return {member.node for member in one.members} == {member.node for member in other.members}
 
 
 def _member(info: ClusterInfo, node: int | None) -> MemberInfo:
@@ -285,6 +312,6 @@ def _node_row(options: Options, info: ClusterInfo, member: MemberInfo) -> dict[s
     except PenstockError:
         return row
     role = status["role"] if member.voter else "learner"
-    if status["failed_entry"] is not None:  # see "A log entry cannot be applied" in docs/operations.md
+    if status["failed_entry"] is not None:  # see "A log entry cannot be applied" in docs/operations/trouble.md
         role = "failed"
     return row | {"role": role, **{name: status[name] for name in ("term", "applied", "pid", "version")}}

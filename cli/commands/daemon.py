@@ -7,19 +7,21 @@ processes (`local/supervisor.py`).
 from __future__ import annotations
 
 import faulthandler
+import json
 import logging
+import shlex
 import shutil
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from importlib.util import find_spec
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
-from ...broker import config as configuration
-from ...broker.config import Config, Pool
+from ...broker import config_file
+from ...broker.config import Config, Pool, key_path
 from ...peers.errors import InvalidArgument, NotFound
 from ...peers.stderr_log import log_to_stderr
 from ...peers.users.addresses import ADDRESS_FILE, LOGIN_FILE
@@ -27,10 +29,19 @@ from ..common import output
 from ..common.exit_codes import FAILED, OK, Refused
 from ..common.options import Command, Options
 from ..local.node_folder import node_token
-from ..local.processes import end_with_parent, gpus_option, memory_option, parent_option, spawn
+from ..local.processes import (
+    end_with_parent,
+    gpus_option,
+    jobs_per_process_option,
+    memory_option,
+    parent_option,
+    spawn,
+)
 
 if TYPE_CHECKING:
+    from ...client.types.cluster_info import ClusterInfo
     from ...compute.pool.config import PoolConfig, PoolPlan
+    from ...compute.tasks.task import Task
 
 log = logging.getLogger("penstock")
 
@@ -105,9 +116,11 @@ def serve(
 @click.option(
     "--tasks", default="penstock.compute.forecast", show_default=True, metavar="MODULE", help="Module with the tasks."
 )
+@click.option("--allow-commands", is_flag=True, help="Run any program of `job run`, too, as this user.")
 @click.option("--ranks", default=2, show_default=True, type=click.IntRange(min=1), help="How many jobs run at once.")
 @memory_option
 @gpus_option
+@jobs_per_process_option
 @click.option("--no-mpi", is_flag=True, help="Leave out tasks that need MPI.")
 @click.option("--web/--no-web", default=True, help="Serve the console in the browser, if the extra `web` is installed.")
 @parent_option
@@ -120,9 +133,11 @@ def up(
     advertise: str | None,
     queue: tuple[str, ...],
     tasks: str,
+    allow_commands: bool,
     ranks: int,
     memory: int | None,
     gpus: int | None,
+    jobs_per_process: int | None,
     no_mpi: bool,
     web: bool,
     parent_pid: int | None,
@@ -140,13 +155,27 @@ def up(
     # Otherwise the supervisor would start a pool again and again that cannot run.
     refuse_second(Path(settings.node.data), [tasks])
     with starts_after(settings.node.listen):
-        plan, lacking = _plan(PoolConfig((), queue, tasks, ranks, mpi=not no_mpi, memory=memory, gpus=gpus))
-    queues, mpi = [*plan.tasks], "auto" if plan.config.mpi else "none"
-    pool = Pool(queue or tuple(queues), (tasks,), ranks=ranks, memory_bytes=memory, gpus=gpus, mpi=mpi)
+        wanted = PoolConfig((), queue, tasks, ranks, mpi=not no_mpi, memory=memory, gpus=gpus)
+        plan, lacking = _plan(replace(wanted, allow_commands=allow_commands))
+    mpi = "auto" if plan.config.mpi else "none"
+    pool = Pool(
+        queue or tuple(plan.tasks),
+        (tasks,),
+        (),
+        allow_commands,
+        ranks=ranks,
+        memory_bytes=memory,
+        gpus=gpus,
+        jobs_per_process=jobs_per_process,
+        mpi=mpi,
+    )
 
-    def ready(endpoint: str) -> None:
+    def ready(endpoint: str, queues: Sequence[str]) -> None:
+        # One without MPI, if there is one: the pool may have found that this does not work.
+        task = min(plan.tasks[queues[0]].values(), key=lambda each: each.collective)
+        submit = f"penstock job submit {queues[0]} {_example(task)} --wait"
         has_users = (Path(settings.node.data) / ADDRESS_FILE).exists()
-        use = _how_to_log_in(settings, queues, tasks) if has_users else _how_to_use(endpoint, queues, tasks)
+        use = _how_to_log_in(settings, queues, submit) if has_users else _how_to_use(endpoint, queues, submit)
         for line in [*use, *lacking, "Ctrl-C stops both."]:
             output.note(line)
         if options.json:
@@ -170,12 +199,21 @@ def status(options: Options) -> None:
     from ...client.types.histogram import Histogram  # a slow import
 
     with options.connect(read_only=True) as client:
-        found = client.status()
+        found, cluster = client.status(), client.cluster()
     if not options.json:
         for name in ("commit_seconds", "wait_seconds", "run_seconds"):
             if name in found:  # older nodes count nothing of the kind
                 found[name] = Histogram.from_body(found[name]).summary()
     output.one(found, options.json)
+    warn_of_risk(cluster)
+
+
+def warn_of_risk(cluster: ClusterInfo) -> None:
+    """Say so if the loss of one more node would stop the cluster."""
+    from ...client.concerns import risk_of  # a slow import
+
+    if risk := risk_of(cluster):
+        output.note(f"The cluster is at risk: {risk}")
 
 
 @click.command(cls=Command)
@@ -216,8 +254,8 @@ def configured(
     """The file of the configuration (None: there is none, only defaults) and its settings, with those of the command
     line."""
     source = config or (CONFIG_FILE if Path(CONFIG_FILE).is_file() else None)
-    settings = Config() if source is None else configuration.load(source)
-    return source, configuration.override(settings, data, listen, advertise)
+    settings = Config() if source is None else config_file.load(source)
+    return source, config_file.override(settings, data, listen, advertise)
 
 
 def data_folder(settings: Config) -> Path:
@@ -293,7 +331,10 @@ def _plan(config: PoolConfig) -> tuple[PoolPlan, list[str]]:
 
 
 def _with_pools(
-    source: str | None, settings: Config, pools: tuple[Pool, ...], ready: Callable[[str], None] | None = None
+    source: str | None,
+    settings: Config,
+    pools: tuple[Pool, ...],
+    ready: Callable[[str, Sequence[str]], None] | None = None,
 ) -> int:
     from ..local.private_daemon import DaemonEnded
     from ..local.supervisor import supervise
@@ -304,7 +345,7 @@ def _with_pools(
     others = [peer.client for peer in settings.cluster.peers if peer.id != settings.node.id]
     log_to_stderr(settings.node.log_level)
     arguments += ["--advertise", settings.node.advertise] if settings.node.advertise else []
-    key_file = configuration.key_path(settings, source)
+    key_file = key_path(settings, source)
     try:
         return supervise(arguments, Path(settings.node.data), pools, others, ready, key_file, settings.has_users)
     except DaemonEnded as ended:
@@ -315,22 +356,22 @@ def _with_pools(
 
 def _for_web(source: str | None, settings: Config, endpoint: str) -> str:
     """Where `penstock web` finds the daemon: its endpoint, or its address if it has users."""
-    token = node_token(Path(settings.node.data), configuration.key_path(settings, source))
+    token = node_token(Path(settings.node.data), key_path(settings, source))
     return endpoint if token is None else str(token.address)
 
 
-def _how_to_use(endpoint: str, queues: list[str], tasks: str) -> list[str]:
+def _how_to_use(endpoint: str, queues: Sequence[str], submit: str) -> list[str]:
     where = "" if endpoint == "tcp://127.0.0.1:7470" else f" --endpoint {endpoint}"
     return [
         f"The daemon listens on {endpoint}, and a pool runs the jobs of {', '.join(queues)}. Try in another terminal:",
-        f"    penstock job submit {queues[0]} {_example(tasks)} --wait{where}",
+        f"    {submit}{where}",
         f"    penstock queue list{where}",
         f"    penstock queue create notes{where} && penstock push notes 'hello'{where}",
         "Only this machine can connect; for others: --listen tcp://0.0.0.0:7470",
     ]
 
 
-def _how_to_log_in(settings: Config, queues: list[str], tasks: str) -> list[str]:
+def _how_to_log_in(settings: Config, queues: Sequence[str], submit: str) -> list[str]:
     data = Path(settings.node.data)
     first = data / LOGIN_FILE
     address, name = (data / ADDRESS_FILE).read_text().strip(), "admin" if first.exists() else "NAME"
@@ -339,11 +380,12 @@ def _how_to_log_in(settings: Config, queues: list[str], tasks: str) -> list[str]
         f"The daemon listens on {listen} for users, and everything is encrypted. A pool runs the jobs of "
         f"{', '.join(queues)}. Try on any machine that reaches the daemon:",
         f"    penstock login {address} --user {name}",
-        f"    penstock job submit {queues[0]} {_example(tasks)} --wait",
+        f"    {submit}",
         "The address after `login` is not secret; `penstock address` prints it again.",
         *([f"The password of admin is in {first}."] if first.exists() else []),
     ]
 
 
-def _example(tasks: str) -> str:
-    return "'{\"assets\": [0, 1, 2]}'" if tasks == "penstock.compute.forecast" else "'{...}'"
+def _example(task: Task[..., Any]) -> str:
+    """Arguments for this task, as a shell takes them."""
+    return shlex.quote(json.dumps(task.example))

@@ -1,15 +1,17 @@
-"""The commands that work on a data folder without a running daemon: check, backup."""
+"""The commands that work on a data folder without a running daemon: check, backup, look."""
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 
 import click
 
 from ...broker.config import Config
 from ..common import output
-from ..common.exit_codes import FAILED, OK
+from ..common.exit_codes import FAILED, OK, SIGNALLED
 from ..common.options import Command, Options, confirm
+from ..local.processes import PENSTOCK
 from .daemon import config_option, configured, data_option
 
 CHECK_COLUMNS = ("table", "entry", "holds", "queue", "first", "count", "why")
@@ -86,7 +88,8 @@ def backup(options: Options, folder: Path, config: str | None, data: str | None)
     anything is damaged.
 
     To restore, stop the daemon and start it with the copy as --data. A cluster does not accept one of its nodes with
-    restored data: see "Backups" in docs/operations.md.
+    restored data: let a new node join instead. If all nodes are lost, run `penstock cluster force-new` on the copy of
+    the one that was furthest, start it, and let new nodes join.
 
     \b
     Example:
@@ -101,3 +104,34 @@ def backup(options: Options, folder: Path, config: str | None, data: str | None)
     for item in made.damaged:
         output.note(f"damaged: {item.table} {item.why}")
     return FAILED if made.damaged else OK
+
+
+@click.command(cls=Command, context_settings={"allow_interspersed_args": False})
+@click.argument("folder", type=click.Path(exists=True, file_okay=False, path_type=Path))
+@click.argument("command", nargs=-1, metavar="[-- COMMAND...]")
+@click.pass_obj
+def look(options: Options, folder: Path, command: tuple[str, ...]) -> int:
+    """Look something up in the backup FOLDER, while the cluster runs.
+
+    COMMAND is one of `penstock` that only reads, such as `job list`. It shows what the daemon would have shown at the
+    moment of the backup. Without COMMAND, a shell is opened, where all commands of `penstock` and programs with
+    `penstock.connect()` see the backup, until `exit`.
+
+    Nothing in FOLDER is changed, and changes are refused. Nothing connects to the cluster, and no node or client of it
+    comes here. FOLDER may also be the data folder of a node: while its daemon runs, a copy is made first.
+
+    \b
+    Examples:
+      penstock look /backup/today -- job list mail --status dead
+      penstock look /backup/today
+    """
+    from ..local.look import run_in, shown  # lmdb: not for --help
+
+    with shown(folder) as place:
+        if words := [word for at, word in enumerate(command) if at or word != "--"]:
+            words = [*PENSTOCK, *(words[1:] if words[0] == "penstock" else words)]
+        else:
+            output.note(f"`penstock` shows {folder} as of {place.moment:%Y-%m-%d %H:%M:%S} now, until `exit`")
+            words = [os.environ.get("SHELL") or "/bin/sh"]
+        code = run_in(place, words)
+    return code if code >= 0 else SIGNALLED - code

@@ -11,6 +11,7 @@ from ...peers.operations import STARTS
 from ..common import output
 from ..common.options import CommandGroup, Options, ReadCommand, complete_names, confirm
 from ..common.positions import start_at
+from ..common.told import told
 from .queues import info_row
 
 COLUMNS = ("name", "lag", "ready", "delayed", "leased", "done", "dead", "floor", "oldest_ms")
@@ -58,7 +59,8 @@ def create(options: Options, topic: str, group: str, start: str, at: str | None)
     """
     begin = start_at(start, at)
     with options.connect() as client:
-        output.one(info_row(client.create_group(topic, group, begin)), options.json)
+        row = info_row(client.create_group(topic, group, begin))
+        told(f"created the group {group} of {topic}", row, options.json)
 
 
 @group.command(name="list", cls=ReadCommand)

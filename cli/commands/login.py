@@ -10,15 +10,17 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ...peers.errors import InvalidArgument, NotFound, Unauthenticated
+from ...peers.errors import InvalidArgument, NotFound, PenstockError, Unauthenticated
 from ..common import output
 from ..common.options import Command, CommandGroup, Options
+from ..common.other_words import earlier
 from ..common.passwords import ask_password, stdin_option
+from ..common.stdin import next_line
 from .daemon import config_option, configured, data_folder, data_option
 
 if TYPE_CHECKING:
     from ...client.contexts import Contexts
-    from ...peers.users.addresses import Token
+    from ...peers.users.addresses import Address, Token
 
 COLUMNS = ("context", "user", "kind", "expires", "current", "nodes")
 
@@ -35,6 +37,11 @@ def login(options: Options, target: str | None, context: str | None, from_stdin:
     makes a key for this machine, which all commands and programs of yours use from now on. It lasts for 12 hours, and
     longer while they use it. Without ADDRESS, you log in again where you did last.
 
+    When the nodes of a cluster have moved, ADDRESS alone is enough: the logins and tokens of this machine follow. If
+    you log in with a URL where the address is published (https:// or file://), they follow by themselves.
+
+    ADDRESS may also be how you reach a daemon behind a login node, such as ssh://ana@login.example.org.
+
     With a TOKEN, which an admin or `penstock token add` has made, neither a user nor a password is needed. For a single
     -, you are asked for the address or the token, or it is read from stdin. Do so with a token: others can see the
     arguments of commands.
@@ -45,10 +52,12 @@ def login(options: Options, target: str | None, context: str | None, from_stdin:
       penstock login - < pool.token
     """
     from ...client import connect, contexts  # slow imports
-    from ...client.login import log_in
-    from ...peers.users.addresses import TOKEN_PREFIX, Address, Token
+    from ...client.far_address import address_of
+    from ...client.login import log_in, present
+    from ...client.whereabouts import is_published
+    from ...peers.users.addresses import TOKEN_PREFIX, Token
 
-    text = _pasted() if target == "-" else target
+    text, published = _pasted() if target == "-" else target, ""
     if text is not None and text.startswith(TOKEN_PREFIX):
         if options.user is not None:
             raise InvalidArgument("--user is given, and a token belongs to a user", "leave out --user")
@@ -57,17 +66,54 @@ def login(options: Options, target: str | None, context: str | None, from_stdin:
         with options.reaching(nodes), connect(nodes, token=text, retry_for=options.patience) as client:
             token = token._replace(user=client.whoami().user or "")
     else:
-        former = _former(contexts.load(), options.user) if text is None else None
-        user = options.user or (former.user if former is not None else None)
-        if user is None:
+        if text is not None:
+            address, published = address_of(text), text.strip() if is_published(text) else ""
+            former = _follow(address, published) if options.user is None else None
+            if former is not None and _is_valid(options, contexts.load().token(former)):
+                output.one(_row(contexts.load(), former), options.json)
+                return
+        else:
+            former = _former(contexts.load(), options.user)
+            address = present(contexts.load(), former)
+        user = options.user or (None if former is None else contexts.load().token(former).user)
+        if not user:
             raise InvalidArgument("the user is missing", "add --user NAME")
-        address = Address.parse(text) if text is not None else former.address  # type: ignore[union-attr]
         password = ask_password(f"Password of {user}", from_stdin)
         with options.reaching([*address.nodes]):
             token = log_in(address, user, password, round(options.patience * 1000))
-    name = context or _free_name(contexts.load(), token)
-    contexts.save(name, token)
+    known = contexts.load()
+    name = context or _free_name(known, token)
+    contexts.save(name, token, published=published or known.published.get(name, ""))
     output.one(_row(contexts.load(), name), options.json)
+
+
+def _follow(address: Address, published: str) -> str | None:
+    """The logins and tokens of this machine follow their cluster to this address. Returns the one that is used from now
+    on; None: there is none."""
+    from ...client import contexts
+
+    with contexts.changing() as known:
+        names = [name for name, token in known.tokens.items() if token.address.realm == address.realm]
+        for name in names:
+            if known.tokens[name].address.members_index <= address.members_index:
+                known.tokens[name] = known.tokens[name]._replace(address=address)
+            if published:
+                known.published[name] = published
+        if names and known.current not in names:
+            known.current = names[0]
+        return known.current if names else None
+
+
+def _is_valid(options: Options, token: Token) -> bool:
+    """Whether the cluster still accepts this key."""
+    from ...client import connect
+
+    try:
+        with options.reaching([*token.address.nodes]):
+            connect(token=str(token), retry_for=options.patience).close()
+    except Unauthenticated:
+        return False
+    return True
 
 
 def _pasted() -> str:
@@ -75,18 +121,17 @@ def _pasted() -> str:
     if sys.stdin.isatty():
         typed: str = click.prompt("Address or token", hide_input=True, err=True)
         return typed.strip()
-    text = sys.stdin.readline().strip()
+    text = next_line().strip()
     if not text:
         raise InvalidArgument("stdin is empty: it has no address and no token", "write one of them into its first line")
     return text
 
 
-def _former(known: Contexts, user: str | None) -> Token:
-    """The login that is to be made anew. Raises InvalidArgument."""
-    names = [known.current, *known.tokens]
-    for token in (known.tokens[name] for name in names if name in known.tokens):
-        if token.is_login and user in (None, token.user):
-            return token
+def _former(known: Contexts, user: str | None) -> str:
+    """The context of the login that is to be made anew. Raises InvalidArgument."""
+    for name in (known.current, *known.tokens):
+        if name in known.tokens and known.tokens[name].is_login and user in (None, known.tokens[name].user):
+            return name
     raise InvalidArgument(
         "the address is missing", "`penstock address` prints it on the machine of the daemon; it begins with penstock1:"
     )
@@ -112,7 +157,7 @@ def logout(options: Options, context: str | None) -> None:
 
     CONTEXT is its name in `penstock context list`.  [default: the current one]
 
-    A token is only forgotten here, since other machines may use it: `penstock token revoke` makes it invalid.
+    A token is only forgotten here, since other machines may use it: `penstock token delete` makes it invalid.
     """
     from ...client import connect, contexts  # slow imports
 
@@ -146,10 +191,13 @@ def whoami(options: Options) -> None:
 def address(options: Options, config: str | None, data: str | None) -> None:
     """Print the address of a daemon with users, which others need for `penstock login`.
 
-    Run it on the machine of the daemon, with its --config or --data or in its working directory. Elsewhere it prints
-    the address of your current login. An address is not secret: it has the endpoints and the public keys of all nodes.
+    Run it on the machine of the daemon, with its --config or --data or in its working directory. Elsewhere it asks the
+    cluster of your current login. An address is not secret: it has the endpoints and the public keys of all nodes.
+
+    Colleagues log in with `penstock login ADDRESS --user NAME`. After the nodes have moved, those who had logged in
+    before need no --user and no password.
     """
-    from ...client.login import resolve  # a slow import
+    from ...client.login import published_address, resolve  # slow imports
     from ...peers.users.addresses import ADDRESS_FILE
 
     _, settings = configured(config, data, ())
@@ -164,7 +212,12 @@ def address(options: Options, config: str | None, data: str | None) -> None:
         credentials = resolve(list(options.endpoint) or None, options.user, None, None, 0)[1]
         if credentials is None:
             raise NotFound("there is no daemon with users here", "give its --data, or log in")
-        text = str(credentials.token.address)
+        try:
+            with options.connect() as client:
+                text = str(published_address(client._connection))
+        except PenstockError as error:
+            text = str(credentials.token.address)
+            output.note(f"This is the address as of the last connection: {error.message}")
     if options.json:
         output.print_json({"address": text})
     else:
@@ -209,7 +262,7 @@ def use(options: Options, name: str) -> None:
 @context.command()
 @click.argument("name")
 @click.pass_obj
-def remove(options: Options, name: str) -> None:
+def delete(options: Options, name: str) -> None:
     """Forget a login without asking the daemon.
 
     Its key remains valid until it expires; `penstock logout` revokes it.
@@ -218,12 +271,16 @@ def remove(options: Options, name: str) -> None:
     output.one({"removed": name}, options.json)
 
 
+context.add_command(earlier(delete, "remove"))
+
+
 def _forget(name: str) -> None:
     from ...client import contexts
 
     with contexts.changing() as known:
         known.token(name)
         del known.tokens[name]
+        known.published.pop(name, None)
         if known.current == name:
             known.current = ""
 

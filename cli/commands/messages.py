@@ -11,10 +11,12 @@ import click
 
 from ...peers.errors import InvalidArgument
 from ...peers.headers import KEY
+from ...peers.texts.decoding import byte_lines, is_wide
 from ..common import output
 from ..common.exit_codes import SIGNALLED, stop_by_signal
 from ..common.flags import given
 from ..common.message_flags import message_flags
+from ..common.once import once_option, stored_lines
 from ..common.options import Command, Options, complete_names, duration
 from ..common.positions import position
 
@@ -36,35 +38,52 @@ TAKE = 1000  # messages of one receive
     help="Send the content of this file.",
 )
 @message_flags
+@once_option
 @click.pass_obj
-def push(options: Options, /, name: str, body: str | None, file: Path | None, **values: Any) -> None:
+def push(options: Options, /, name: str, body: str | None, file: Path | None, once: str | None, **values: Any) -> None:
     """Publish messages to a queue or topic.
 
     BODY is the message; with `-`, each line of stdin is a message. The command returns when all messages are confirmed.
-    For a topic, only --header, --key and --file are allowed.
+    If the queue is full before, the error says up to which line they are stored, and no later one is. For a topic, only
+    --header, --key, --once and --file are allowed.
 
     \b
     Examples:
       penstock push mails 'hello' --delay 10m
-      cat addresses.txt | penstock push mails -
+      cat addresses.txt | penstock push mails - --once monday
     """
     chosen = given(values)
+    if body is not None and file is None:
+        one = body.encode(errors="surrogateescape")
+    elif body is None and file is not None:
+        one = file.read_bytes()
+    else:
+        raise InvalidArgument("one body is needed", "give BODY, or - for the lines of stdin, or --file FILE")
     if "id" in chosen and body == "-":
         raise InvalidArgument("--id cannot be used for the lines of stdin", "each message needs an id of its own")
-    bodies = _bodies(body, file)
-    pushed = 0
+    if "id" in chosen and once is not None:
+        raise InvalidArgument("--id and --once are both given", "one of them is enough")
+    before = 0
     with options.connect() as client, client.producer(name) as producer:
-        for item in bodies:
-            receipt = producer.send(item, **chosen)
-            pushed += 1
-        producer.flush(timeout=options.timeout)
-        result: dict[str, Any] = {"name": name, "pushed": pushed}
-        if pushed:
-            result["last"] = receipt.wait(timeout=options.timeout)
-        if options.json:
-            output.print_json(result)
+        if body == "-":
+            stdin = sys.stdin.buffer
+            convert = "iconv -f UTF-16 -t UTF-8 | " if is_wide(stdin) else ""
+            with output.counted(byte_lines(stdin), "lines") as lines, stored_lines(once, before_tail=convert):
+                found = producer.send_all(lines, once=once, timeout=options.timeout, **chosen)
+            (sent, last), before = found, found.repeated
+        elif once is not None:
+            found = producer.send_all([one], once=once, timeout=options.timeout, **chosen)
+            (sent, last), before = found, found.repeated
         else:
-            output.note("1 message published" if pushed == 1 else f"{pushed} messages published")
+            sent, last = 1, producer.send(one, **chosen).wait(timeout=options.timeout)
+        if options.json:
+            more = {} if last is None else {"last": last}
+            more |= {} if once is None else {"pushed_before": before}
+            output.print_json({"name": name, "pushed": sent, **more})
+        else:
+            now = sent - before
+            said = "1 message published" if now == 1 else f"{now} messages published"
+            output.note(f"{said}; {before} had been published before" if before else said)
 
 
 @click.command(cls=Command)
@@ -153,13 +172,3 @@ def _print(message: Message, as_json: bool) -> None:
         output.print_json(message_row(message))
     else:
         output.print_body(message.body)
-
-
-def _bodies(body: str | None, file: Path | None) -> Iterator[bytes]:
-    """The bodies to send. Raises InvalidArgument at once if there is not exactly one source of them."""
-    if body is not None and file is None:
-        lines = (line.rstrip(b"\r\n") for line in sys.stdin.buffer)
-        return lines if body == "-" else iter([body.encode(errors="surrogateescape")])
-    if body is None and file is not None:
-        return iter([file.read_bytes()])
-    raise InvalidArgument("one body is needed", "give BODY, or - for the lines of stdin, or --file FILE")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 import sys
 import time
 from collections import defaultdict
@@ -14,12 +15,13 @@ import click
 
 from ...client.jobs.commands import COMMANDS_QUEUE
 from ...client.jobs.functions import FUNCTIONS_QUEUE
-from ...peers.errors import InvalidArgument
+from ...peers.errors import InvalidArgument, NotFound, PenstockError
+from ...peers.users.addresses import ADDRESS_PREFIX, Address
 from ..common import output
 from ..common.exit_codes import OK, SIGNALLED
 from ..common.options import CommandGroup, Options, duration
 from ..jobs.submit import FORECAST
-from ..local.processes import end_with_parent, gpus_option, memory_option, parent_option
+from ..local.processes import end_with_parent, gpus_option, jobs_per_process_option, memory_option, parent_option
 
 if TYPE_CHECKING:
     from rich.text import Text
@@ -117,6 +119,7 @@ def pool() -> None:
 @click.option(
     "--cancel-grace", default="5s", show_default=True, type=duration, help="Time for a cancelled job to end by itself."
 )
+@jobs_per_process_option
 @click.option("--idle", type=duration, help="End the pool when it has had no job for so long.  [default: never]")
 @click.option(
     "--ends",
@@ -152,6 +155,7 @@ def start(
     lease: float,
     grace: float,
     cancel_grace: float,
+    jobs_per_process: int | None,
     idle: float | None,
     ends: str | None,
     save: float,
@@ -163,14 +167,12 @@ def start(
 ) -> int:
     """Start a pool and run jobs until SIGTERM or Ctrl-C, or until --ends or --idle.
 
-    Tasks that run on several ranks at once need the extra `mpi`; the error says how to install it. To write
-    tasks, see docs/pools.md.
+    A task is a function of MODULE with `@penstock.task(queue="NAME")` above it. Collective ones need the extra `mpi`.
 
     \b
     Example:
       penstock pool start --tasks my_package.tasks --ranks 4
-      penstock pool start --allow my_package.models --ranks 4
-      penstock pool start --allow-commands --ranks 4
+      penstock pool start --allow my_package.models --allow-commands
     """
     from ...compute.pool.config import PoolConfig
     from ...compute.pool.pool import run_pool
@@ -203,6 +205,7 @@ def start(
         hosts=hosts,
         address=address,
         host_timeout_s=host_timeout,
+        jobs_per_process=jobs_per_process,
     )
     return _detach(config, log, options) if detach else run_pool(config)
 
@@ -214,7 +217,8 @@ def list_(options: Options, state_dir: Path | None) -> None:
     """List the pools on all hosts, and those on this machine that work for other daemons.
 
     Columns: host, name, pid, phase, queues, ranks, busy (ranks with jobs), in_hand (leased jobs), done, failed, tasks,
-    user (whose key it has: pools choose their host and name themselves).
+    user (whose key it has: pools choose their host and name themselves). On a terminal and with --json also endpoint
+    (of their daemon).
     """
     from ...compute.pool.registry import pool_status
     from ...compute.pool.reporter import info_of
@@ -223,9 +227,13 @@ def list_(options: Options, state_dir: Path | None) -> None:
     with options.connect() as client:
         pools = client.pools()
     known = {(pool.host, pool.pid) for pool in pools}
-    here = [info_of(state, UsageMeter()) for state in pool_status(state_dir)]
-    pools += [pool for pool in here if (pool.host, pool.pid) not in known]
-    output.rows((pool._asdict() for pool in pools), LISTED, options.json)
+    rows = [{**pool._asdict(), "endpoint": " ".join(options.endpoints)} for pool in pools]
+    for state in pool_status(state_dir):
+        pool = info_of(state, UsageMeter())
+        if (pool.host, pool.pid) not in known:
+            rows.append({**pool._asdict(), "endpoint": state.endpoint})
+    # Scripts know the columns that a pipe gets, and the last one of them.
+    output.rows(rows, (*LISTED, "endpoint") if sys.stdout.isatty() else LISTED, options.json)
 
 
 @pool.command()
@@ -298,12 +306,13 @@ def _pictures(state_dir: Path | None) -> Iterator[Callable[[int], list[Text]]]:
 def stop(options: Options, name: str, state_dir: Path | None) -> None:
     """Stop a pool, given by its name or pid.
 
-    Running jobs may finish; jobs that have not started go back to the queue.
+    Running jobs may finish; jobs that have not started go back to the queue. A pool of `penstock up` or
+    `penstock serve` starts again by itself, with its tasks as they are now.
     """
     from ...compute.pool.registry import stop_pool
 
     timeout_s = 20.0 if options.timeout is None else options.timeout
-    _print(stop_pool(_name_or_pid(name), state_dir=state_dir, timeout_s=timeout_s), options.json)
+    _print(stop_pool(_meant(options, name, state_dir), state_dir=state_dir, timeout_s=timeout_s), options.json)
 
 
 @pool.command()
@@ -319,11 +328,39 @@ def scale(options: Options, name: str, ranks: int, state_dir: Path | None) -> No
     from ...compute.pool.registry import scale_pool
 
     timeout_s = 20.0 if options.timeout is None else options.timeout
-    _print(scale_pool(_name_or_pid(name), ranks, state_dir=state_dir, timeout_s=timeout_s), options.json)
+    _print(scale_pool(_meant(options, name, state_dir), ranks, state_dir=state_dir, timeout_s=timeout_s), options.json)
 
 
-def _name_or_pid(text: str) -> str | int:
-    return int(text) if text.isdecimal() else text
+def _meant(options: Options, name: str, state_dir: Path | None) -> str | int:
+    """The name or pid of the pool that the user means. If --endpoint names a daemon, the pools of others are none.
+    Raises NotFound."""
+    from ...compute.pool.registry import pool_status
+
+    named = [pool for pool in pool_status(state_dir) if name in (pool.name, str(pool.pid))]
+    if not options.endpoint or not named:
+        return int(name) if name.isdecimal() else name
+    own = _pools_of(options, named)
+    if not own:
+        where = " and ".join(sorted({pool.endpoint for pool in named}))
+        raise NotFound(
+            f"the pool {name} on this machine works for the daemon at {where}", "leave out --endpoint, or name that one"
+        )
+    return own[0].pid if len(own) == 1 else name
+
+
+def _pools_of(options: Options, pools: list[PoolState]) -> list[PoolState]:
+    """Those of them that work for the daemon of `options`. It may be down, or known to them by another address."""
+    nodes: set[str] = set()
+    for each in options.endpoint:
+        nodes.update(Address.parse(each).nodes if each.startswith(ADDRESS_PREFIX) else (each,))
+    if own := [pool for pool in pools if nodes & {*pool.endpoint.split()}]:
+        return own
+    try:
+        with options.connect() as client:
+            known = {(pool.host, pool.pid) for pool in client.pools()}
+    except PenstockError:
+        return []
+    return [pool for pool in pools if (socket.gethostname(), pool.pid) in known]
 
 
 def _fields(state: PoolState) -> dict[str, Any]:

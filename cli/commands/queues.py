@@ -3,24 +3,28 @@
 from __future__ import annotations
 
 from base64 import b64decode
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
 from ...client.types.demand import KindDemand
-from ...peers.queue_options import QUEUE
+from ...peers.errors import InvalidArgument
+from ...peers.queue_options import QUEUE, TABLE, TOPIC
 from ..common import output
 from ..common.flags import given, queue_flags
 from ..common.options import CommandGroup, Options, ReadCommand, complete_names, confirm
+from ..common.told import told
 from .messages import message_row
 
 if TYPE_CHECKING:
+    from ...client import Client
     from ...client.types.queues import QueueInfo, TopicInfo
 
 COLUMNS = (
     "name", "ready", "delayed", "waiting", "leased", "done", "dead", "bytes", "oldest_ms", "paused", "dead_letters",
 )  # fmt: skip
 SHOWN = ("name", "ready", "delayed", "waiting", "leased", "dead_letters", "oldest_ms", "paused")
+EMPTIED: Final = {QUEUE: "purge", TOPIC: "trim", TABLE: "clear"}  # the command that deletes what is in it
 
 name_argument = click.argument("name", shell_complete=complete_names("queue"))
 
@@ -42,7 +46,7 @@ def create(options: Options, /, name: str, **values: Any) -> None:
       penstock queue create mails --max-failures 5 --retry-delay 10s
     """
     with options.connect() as client:
-        _print(client.create_queue(name, **given(values)), options)
+        told(f"created the queue {name}", _row(client.create_queue(name, **given(values)), options), options.json)
 
 
 @queue.command(name="list", cls=ReadCommand)
@@ -64,7 +68,7 @@ def list_(options: Options) -> None:
 def show(options: Options, name: str) -> None:
     """Show the options and counts of a queue."""
     with options.reading() as client:
-        _print(client.describe(name), options)
+        output.one(_row(client.describe(name), options), options.json)
 
 
 @queue.command(cls=ReadCommand)
@@ -88,7 +92,7 @@ def demand(options: Options, names: tuple[str, ...]) -> None:
 def delete(options: Options, name: str, yes: bool) -> None:
     """Delete a queue with all its messages and results."""
     with options.connect() as client:
-        info = client.describe(name)
+        info = described(client, name, QUEUE)
         confirm(f"Delete the queue {name} with {info.unfinished} messages?", yes)
         client.delete(name)
         output.one({"deleted": name}, options.json)
@@ -104,7 +108,7 @@ def purge(options: Options, name: str, yes: bool) -> None:
     Messages that are leased to a consumer stay.
     """
     with options.connect() as client:
-        info = client.describe(name)
+        info = described(client, name, QUEUE, EMPTIED[QUEUE])
         confirm(f"Delete the {info.unfinished - info.leased} waiting messages of {name}?", yes)
         output.one({"name": name, "purged": client.purge(name)}, options.json)
 
@@ -115,7 +119,7 @@ def purge(options: Options, name: str, yes: bool) -> None:
 def pause(options: Options, name: str) -> None:
     """Pause a queue. It accepts messages but delivers none."""
     with options.connect() as client:
-        _print(client.pause(name), options)
+        told(f"paused the queue {name}", _row(client.pause(name), options), options.json)
 
 
 @queue.command()
@@ -124,7 +128,7 @@ def pause(options: Options, name: str) -> None:
 def resume(options: Options, name: str) -> None:
     """Resume the delivery of a paused queue."""
     with options.connect() as client:
-        _print(client.resume(name), options)
+        told(f"resumed the queue {name}", _row(client.resume(name), options), options.json)
 
 
 @queue.command()
@@ -172,17 +176,28 @@ def peek(options: Options, name: str, limit: int) -> None:
 def configure(options: Options, /, name: str, **values: Any) -> None:
     """Change options of a queue. Options that are not given keep their value."""
     with options.connect() as client:
-        _print(client.configure(name, **given(values)), options)
+        told(f"changed the queue {name}", _row(client.configure(name, **given(values)), options), options.json)
 
 
-def _print(info: QueueInfo | TopicInfo, options: Options) -> None:
-    """Print a queue. Its text leaves out the nameless group that each queue has: the counts are the same. Histograms
-    are summed up."""
+def _row(info: QueueInfo | TopicInfo, options: Options) -> dict[str, Any]:
+    """The properties of a queue. As text, histograms are summed up, and the nameless group that each queue has is left
+    out: its counts are the same."""
     row = info_row(info)
     if info.kind == QUEUE and not options.json:
         del row["groups"]
         row |= {name: it.summary() for name in ("wait_seconds", "run_seconds") if (it := getattr(info, name))}
-    output.one(row, options.json)
+    return row
+
+
+def described(client: Client, name: str, kind: str, verb: str = "delete") -> QueueInfo | TopicInfo:
+    """A queue or topic that a command is about to change for good. Raises InvalidArgument if it is not of this kind."""
+    info = client.describe(name)
+    if info.kind != kind:
+        verb = verb if verb == "delete" else EMPTIED[info.kind]
+        raise InvalidArgument(
+            f"{name} is a {info.kind}, not a {kind}", f"`penstock {info.kind} {verb} {name}` is for it"
+        )
+    return info
 
 
 def info_row(info: Any) -> dict[str, Any]:

@@ -9,12 +9,14 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 import click
 
 from ...peers.errors import InvalidArgument, ProtocolError
+from ...peers.texts.json_text import parse_json
 from ...peers.units import datetime_of
 from ..common import output
 from ..common.flags import given
 from ..common.message_flags import schedule_flags
 from ..common.options import CommandGroup, Options, ReadCommand, complete_names, confirm, duration
-from ..jobs.submit import parse
+from ..common.other_words import earlier
+from ..common.told import told
 
 if TYPE_CHECKING:
     from ...client.types.info import ScheduleInfo
@@ -48,7 +50,7 @@ def schedule() -> None:
 )
 @schedule_flags
 @click.option("--no-overlap", is_flag=True, help="Create no job while the previous one is not finished.")
-@click.option("--replace", is_flag=True, help="Replace the schedule NAME if it exists.")
+@click.option("--replace", is_flag=True, help="Replace the schedule NAME if it exists and is another one.")
 @click.pass_obj
 def add(
     options: Options, /, name: str, body: str | None, arguments: str | None, no_overlap: bool, **values: Any
@@ -65,12 +67,15 @@ def add(
     """
     if body is not None and arguments is not None:
         raise InvalidArgument("both BODY and --args are given", "give one of them")
-    job: dict[str, Any] = {"args": parse(arguments or "{}", "--args")}
+    if values["cron"] is None and values["every"] is None:
+        raise InvalidArgument("neither --every nor --cron is given", "give --every 10m, or --cron '0 6 * * *'")
+    job: dict[str, Any] = {"args": parse_json(arguments or "{}", "--args")}
     if body is not None:
         job = {"body": body.encode(errors="surrogateescape")}
     with options.connect() as client:
         info = client.schedules.add(name, **job, overlap=not no_overlap, **given(values))
-        output.one(_row(info), options.json)
+        row = _row(info)
+        told(f"created the schedule {name}: {row['when']}, next at {row['next']}", row, options.json)
 
 
 @schedule.command(name="list", cls=ReadCommand)
@@ -98,13 +103,16 @@ def show(options: Options, name: str) -> None:
 @name_argument
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @click.pass_obj
-def remove(options: Options, name: str, yes: bool) -> None:
-    """Remove a schedule. Jobs that it has created stay."""
+def delete(options: Options, name: str, yes: bool) -> None:
+    """Delete a schedule. Jobs that it has created stay."""
     with options.connect() as client:
         info = client.schedules.get(name)
-        confirm(f"Remove the schedule {name}, {_when(info)}?", yes)
+        confirm(f"Delete the schedule {name}, {_when(info)}?", yes)
         client.schedules.remove(name)
         output.one({"removed": name}, options.json)
+
+
+schedule.add_command(earlier(delete, "remove"))
 
 
 @schedule.command()
@@ -113,7 +121,7 @@ def remove(options: Options, name: str, yes: bool) -> None:
 def pause(options: Options, name: str) -> None:
     """Pause a schedule. It creates no jobs until you resume it."""
     with options.connect() as client:
-        output.one(_row(client.schedules.pause(name)), options.json)
+        told(f"paused the schedule {name}", _row(client.schedules.pause(name)), options.json)
 
 
 @schedule.command()
@@ -125,7 +133,21 @@ def resume(options: Options, name: str) -> None:
     Its option --missed decides what happens to the times that have passed.
     """
     with options.connect() as client:
-        output.one(_row(client.schedules.resume(name)), options.json)
+        row = _row(client.schedules.resume(name))
+        told(f"resumed the schedule {name}: next at {row['next']}", row, options.json)
+
+
+@schedule.command()
+@name_argument
+@click.argument("owner", metavar="USER")
+@click.pass_obj
+def give(options: Options, name: str, owner: str) -> None:
+    """Let a schedule belong to another USER, as do the jobs that it creates. Only admins may.
+
+    It goes on if it has stopped because its owner was deleted or has lost the right to push.
+    """
+    with options.connect() as client:
+        told(f"the schedule {name} belongs to {owner}", _row(client.schedules.give(name, owner)), options.json)
 
 
 @schedule.command()

@@ -47,9 +47,12 @@ def simulate(
 ) -> int:
     """Look for mistakes in your tasks and consumers: FILE runs in a simulated world of faults.
 
-    FILE is a Python file whose functions are marked with @penstock.testing.process and @penstock.testing.invariant;
-    docs/correctness.md shows one. Each run has a seed, from which all faults follow. The first run after which an
-    invariant does not hold is told as a story, with as few faults as possible, and the exit code is 1.
+    FILE is a Python file whose functions have marks of penstock.testing: @setup runs first, and creates the queues;
+    @process is a program of its own, such as a consumer; @invariant asserts what must hold in the end. Each queue of a
+    @penstock.task gets workers by itself.
+
+    Each run has a seed, from which all faults follow. The first run after which an invariant does not hold is told as a
+    story, with as few faults as possible, and the exit code is 1.
 
     No daemon is needed, and none is reached. With --seed, breakpoint() works in your functions.
     """

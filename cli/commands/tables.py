@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import math
 import sys
 import time
@@ -10,12 +9,17 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ...peers.errors import NotFound
+from ...peers.errors import InvalidArgument, NotFound
 from ...peers.queue_options import TABLE
+from ...peers.texts.decoding import text_lines
+from ...peers.texts.json_text import parse_value
 from ..common import output
 from ..common.exit_codes import OK, SIGNALLED, stop_by_signal
 from ..common.flags import given, queue_flags
+from ..common.once import once_option
 from ..common.options import CommandGroup, Options, ReadCommand, complete_names, confirm, duration
+from ..common.other_words import earlier
+from ..common.told import told
 from ..files.rows import export_rows, import_rows
 from .events import NOT_ALL_CAME, receive
 from .queues import info_row
@@ -54,7 +58,8 @@ def create(options: Options, /, name: str, **values: Any) -> None:
       penstock table create carts --ttl 7d
     """
     with options.connect() as client:
-        output.one(info_row(client.create_table(name, **given(values)).describe()), options.json)
+        row = info_row(client.create_table(name, **given(values)).describe())
+        told(f"created the table {name}", row, options.json)
 
 
 @table.command(name="list", cls=ReadCommand)
@@ -85,19 +90,32 @@ def show(options: Options, table: str) -> None:
 def configure(options: Options, /, table: str, **values: Any) -> None:
     """Change options of a table. Options that are not given keep their value."""
     with options.connect() as client:
-        output.one(info_row(client.configure(table, **given(values))), options.json)
+        told(f"changed the table {table}", info_row(client.configure(table, **given(values))), options.json)
 
 
 @table.command()
 @table_argument
+@click.argument("key", required=False)
+@version_option
 @yes_option
 @click.pass_obj
-def delete(options: Options, table: str, yes: bool) -> None:
-    """Delete a table with all its rows."""
+def delete(options: Options, table: str, key: str | None, version: int | None, yes: bool) -> None:
+    """Delete a row, or without KEY the whole table.
+
+    It is no error if there is no such row.
+    """
+    if version is not None and key is None:
+        raise InvalidArgument("--version is given, and no KEY", "say which row")
     with options.connect() as client:
+        if key is not None:
+            output.one({"key": key, "version": client.table(table).delete(key, version)}, options.json)
+            return
         confirm(f"Delete the table {table} with {client.table(table).describe().rows} rows?", yes)
         client.delete(table)
         output.one({"deleted": table}, options.json)
+
+
+table.add_command(earlier(delete, "rm"))
 
 
 @table.command()
@@ -135,10 +153,13 @@ def get(options: Options, table: str, key: str) -> None:
 @click.argument("key")
 @click.argument("value")
 @version_option
+@click.option("--text", is_flag=True, help="VALUE is a text, whatever it looks like.")
 @click.option("--ttl", type=duration, help="Delete the row after this time.  [default: as the table says]")
 @click.pass_obj
-def put(options: Options, table: str, key: str, value: str, version: int | None, ttl: float | None) -> None:
+def put(options: Options, table: str, key: str, value: str, version: int | None, text: bool, ttl: float | None) -> None:
     """Write a row. VALUE is JSON, or a text if it is no JSON. Prints the new version.
+
+    What is nearly JSON, such as an object with a comma too many, is refused. With --text it is stored as a text.
 
     Exit code 7 if the row has another version than --version.
 
@@ -147,8 +168,9 @@ def put(options: Options, table: str, key: str, value: str, version: int | None,
       penstock table put stock pizza 10
       penstock table put users ana '{"city": "Berlin"}' --version 0
     """
+    content = value if text else parse_value(value, "VALUE", "to store it as a text, add --text")
     with options.connect() as client:
-        made = client.table(table).put(key, value_of(value), version, ttl=ttl)
+        made = client.table(table).put(key, content, version, ttl=ttl)
         output.one({"key": key, "version": made}, options.json)
 
 
@@ -170,17 +192,6 @@ def add(options: Options, table: str, key: str, amount: int, low: int | None, hi
     """
     with options.connect() as client:
         output.one({"key": key, "value": client.table(table).add(key, amount, low=low, high=high)}, options.json)
-
-
-@table.command()
-@table_argument
-@click.argument("key")
-@version_option
-@click.pass_obj
-def rm(options: Options, table: str, key: str, version: int | None) -> None:
-    """Delete a row, if there is one."""
-    with options.connect() as client:
-        output.one({"key": key, "version": client.table(table).delete(key, version)}, options.json)
 
 
 @table.command(cls=ReadCommand)
@@ -252,28 +263,22 @@ def export(options: Options, table: str) -> None:
 @table.command(name="import")
 @table_argument
 @click.option("--replace", is_flag=True, help="Delete all other rows afterwards.")
+@once_option
 @click.pass_obj
-def import_(options: Options, table: str, replace: bool) -> None:
+def import_(options: Options, table: str, replace: bool, once: str | None) -> None:
     """Write the rows that `table export` has printed, from stdin.
 
-    Each line is an object with `key` and `value`, and perhaps `expires` (seconds since 1970). If a line is wrong,
-    nothing is written, and neither if the input is cut off and --replace is set. The rows are written in several steps:
-    if the command fails on the way, repeat it.
+    Each line is an object with `key` and `value`, and perhaps `expires` (a time, such as 2030-01-31T08:00). If a line
+    is wrong, nothing is written, and neither if the input is cut off and --replace is set. The rows are written in
+    several steps: if the command fails on the way, repeat it.
 
     \b
     Example:
       penstock table export menu | penstock table import menu-copy --replace
     """
-    with options.connect() as client:
-        output.one({"name": table, **import_rows(client, table, sys.stdin, replace)}, options.json)
-
-
-def value_of(text: str) -> Any:
-    """A value that was typed: JSON, or a text if it is none."""
-    try:
-        return json.loads(text)
-    except ValueError:
-        return text
+    with options.connect() as client, output.counted(text_lines(sys.stdin.buffer), "lines") as lines:
+        counts = import_rows(client, table, lines, replace, once)
+    output.one({"name": table, **counts}, options.json)
 
 
 def _row(row: Row) -> dict[str, Any]:

@@ -13,8 +13,9 @@ from ..common import output
 from ..common.flags import given, queue_flags
 from ..common.options import CommandGroup, Options, ReadCommand, complete_names, confirm
 from ..common.positions import position, stop
+from ..common.told import told
 from .messages import message_row
-from .queues import info_row
+from .queues import EMPTIED, described, info_row
 
 if TYPE_CHECKING:
     from ...client.messages.replay import Start, Stop
@@ -41,7 +42,7 @@ def create(options: Options, /, name: str, **values: Any) -> None:
       penstock topic create prices --retention 7d
     """
     with options.connect() as client:
-        output.one(info_row(client.create_topic(name, **given(values))), options.json)
+        told(f"created the topic {name}", info_row(client.create_topic(name, **given(values))), options.json)
 
 
 @topic.command(name="list", cls=ReadCommand)
@@ -79,7 +80,7 @@ def show(options: Options, topic: str) -> None:
 def configure(options: Options, /, topic: str, **values: Any) -> None:
     """Change options of a topic. Options that are not given keep their value."""
     with options.connect() as client:
-        output.one(info_row(client.configure(topic, **given(values))), options.json)
+        told(f"changed the topic {topic}", info_row(client.configure(topic, **given(values))), options.json)
 
 
 @topic.command(cls=ReadCommand)
@@ -133,7 +134,7 @@ def trim(options: Options, topic: str, before: int, yes: bool) -> None:
       penstock topic trim prices --before 5000
     """
     with options.connect() as client:
-        info = client.describe(topic)
+        info = described(client, topic, TOPIC, EMPTIED[TOPIC])
         confirm(f"Delete the {max(0, before - info.first)} messages of {topic} before {before}?", yes)
         output.one({"name": topic, "trimmed": client.trim(topic, before=before)}, options.json)
 
@@ -145,7 +146,7 @@ def trim(options: Options, topic: str, before: int, yes: bool) -> None:
 def delete(options: Options, topic: str, yes: bool) -> None:
     """Delete a topic with its messages and groups."""
     with options.connect() as client:
-        info = client.describe(topic)
+        info = described(client, topic, TOPIC)
         confirm(f"Delete the topic {topic} with {info.next - info.first} messages and {len(info.groups)} groups?", yes)
         client.delete(topic)
         output.one({"deleted": topic}, options.json)

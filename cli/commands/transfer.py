@@ -1,21 +1,28 @@
-"""The commands `export` and `import`: everything in a cluster as lines of JSON. docs/export.md describes them."""
+"""The commands `export` and `import`: everything in a cluster as lines of JSON."""
 
 from __future__ import annotations
 
-import json
+import os
 import re
+import stat
 import sys
 from base64 import b64encode
+from codecs import BOM_UTF8
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from io import SEEK_END
 from pathlib import Path
-from typing import Any, BinaryIO, Final
+from typing import Any, BinaryIO, Final, TextIO
 
 import click
 import msgpack
 
 from ...peers import values
-from ...peers.errors import InvalidArgument
+from ...peers.durable_file import writing_durably
+from ...peers.errors import AlreadyExists, InvalidArgument, PenstockError, PermissionDenied
+from ...peers.texts.decoding import text_lines
 from ..common import output
+from ..common.exit_codes import Refused
 from ..common.options import Command, Options
 from ..files.rows import is_plain, row_fields
 from .daemon import config_option, configured, data_option
@@ -27,25 +34,59 @@ LAST_LINE_MAX: Final = 100  # bytes
 
 @click.command(cls=Command)
 @click.argument("folder", type=click.Path(path_type=Path), required=False)
+@click.option(
+    "--out",
+    metavar="FILE",
+    type=click.Path(path_type=Path, dir_okay=False),
+    help="Write it there, for you alone to read.",
+)
 @config_option
 @data_option
 @click.pass_obj
-def export(options: Options, folder: Path | None, config: str | None, data: str | None) -> None:
-    """Print everything in a backup, or in the data folder of a node, for `penstock import`.
+def export(options: Options, folder: Path | None, out: Path | None, config: str | None, data: str | None) -> None:
+    """Write everything in a backup, or in the data folder of a node, for `penstock import`.
 
     One JSON object per line: queues, topics and their groups, tables, jobs with their results and failures, schedules,
     users and roles. Passwords, tokens, leases and sessions are not in it. The daemon may run meanwhile: the export
     shows one moment.
 
+    It has the bodies of all messages. Without --out it is printed, and on most machines `> FILE` makes a file that all
+    users can read.
+
     \b
     Example:
-      penstock backup /backup/today && penstock export /backup/today > today.jsonl
+      penstock backup /backup/today && penstock export /backup/today --out today.jsonl
     """
     from ...broker.offline.export import read_all  # lmdb: not for --help
 
     _, settings = configured(config, data, ())
-    for record in read_all(folder or Path(settings.node.data), settings.storage.map_size_bytes):
-        output.print_line(json.dumps(as_json(record), ensure_ascii=False))
+    lines = (
+        output.json_text(as_json(record))
+        for record in read_all(folder or Path(settings.node.data), settings.storage.map_size_bytes)
+    )
+    if out is None:
+        if _is_open_to_others(sys.stdout):
+            output.note("Other users of this machine can read the file that gets this export: chmod 600, or use --out")
+        for line in lines:
+            output.print_line(line)
+        return
+    try:
+        with writing_durably(out) as file:
+            file.writelines(line.encode() + b"\n" for line in lines)
+    except OSError as fault:
+        raise Refused(
+            f"cannot write {out}: {fault.strerror}", "name a file in a folder that you may write to"
+        ) from fault
+    output.one({"exported_to": str(out)}, options.json)
+
+
+def _is_open_to_others(stdout: TextIO) -> bool:
+    """Whether this is a file that not only its owner can read."""
+    if not stdout.isatty():
+        with suppress(OSError):  # it may be no file at all
+            mode = os.fstat(stdout.fileno()).st_mode
+            return stat.S_ISREG(mode) and bool(mode & (stat.S_IRGRP | stat.S_IROTH))
+    return False
 
 
 @click.command(name="import", cls=Command)
@@ -64,9 +105,22 @@ def import_(options: Options, users: bool) -> None:
     from ..files.records import Importer
 
     count = _line_count(sys.stdin.buffer)
-    with options.connect() as client, output.progress() as bar:
-        counts = Importer(client, users).run(bar.track(sys.stdin, total=count, description="lines"))
+    with options.connect() as client, output.progress() as bar, _repeatable():
+        counts = Importer(client, users).run(bar.track(text_lines(sys.stdin.buffer), total=count, description="lines"))
     output.one(counts, options.json)
+
+
+@contextmanager
+def _repeatable() -> Iterator[None]:
+    """If a node refuses something or is gone, say that the import can be repeated."""
+    try:
+        yield
+    except (InvalidArgument, AlreadyExists, PermissionDenied):
+        raise  # their hints say what else to do
+    except PenstockError as error:
+        go_on = "repeat the import with the same file within a day: it goes on where it was"
+        error.hint = "; ".join(filter(None, (error.hint, go_on)))
+        raise
 
 
 def _line_count(file: BinaryIO) -> int | None:
@@ -75,7 +129,7 @@ def _line_count(file: BinaryIO) -> int | None:
     if not file.seekable():
         return None
     start = file.tell()
-    is_export = file.read(len(FIRST_LINE)) == FIRST_LINE
+    is_export = file.read(len(BOM_UTF8 + FIRST_LINE)).removeprefix(BOM_UTF8).startswith(FIRST_LINE)
     file.seek(max(start, file.seek(0, SEEK_END) - LAST_LINE_MAX))
     last = LAST_LINE.search(file.read())
     file.seek(start)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import sys
+from collections.abc import Sequence
 from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any
 
@@ -10,13 +12,15 @@ import click
 from ...peers.errors import InvalidArgument, NotFound
 from ...peers.users.addresses import ADDRESS_FILE, Address, Token
 from ..common import output
+from ..common.leaving import Belongings, hand_over
 from ..common.options import CommandGroup, Options, confirm, duration
-from ..common.passwords import ask_password, stdin_option
+from ..common.other_words import earlier
+from ..common.passwords import ask_password, change_own, needs_present, stdin_option
 from ..local.node_folder import node_token
 from .daemon import config_option, configured, data_folder, data_option
 
 if TYPE_CHECKING:
-    from ...client.types.users import TokenInfo
+    from ...client.types.users import RoleInfo, TokenInfo, UserInfo
 
 USER_COLUMNS = ("name", "roles", "disabled")
 ROLE_COLUMNS = ("name", "grants", "built_in")
@@ -36,9 +40,10 @@ def user() -> None:
 @user.command()
 @name_argument
 @click.option("--role", "roles", multiple=True, metavar="ROLE", help="Role of the user; may be repeated.")
+@click.option("--no-password", is_flag=True, help="The user is a service: it gets tokens only.")
 @stdin_option
 @click.pass_obj
-def add(options: Options, name: str, roles: tuple[str, ...], from_stdin: bool) -> None:
+def add(options: Options, name: str, roles: tuple[str, ...], no_password: bool, from_stdin: bool) -> None:
     """Add a user.
 
     You choose the first password, which the user can change with `penstock user password`. Built-in roles are admin,
@@ -46,16 +51,22 @@ def add(options: Options, name: str, roles: tuple[str, ...], from_stdin: bool) -
 
     If passwords are switched off, the user gets a token instead, which is printed and not shown again.
 
+    What runs without people, such as pools and CI, should have a user of its own: it goes on when somebody leaves.
+
     \b
-    Example:
+    Examples:
       penstock user add ana --role manager
+      penstock user add ci --role manager --no-password
     """
     with options.connect() as client:
+        if no_password:
+            output.one(_user_row(client.users.add(name, roles=roles)), options.json)
+            return
         if from_stdin or client.users.has_passwords():
             password = ask_password(f"Password for {name}", from_stdin, new=True)
-            output.one(output.jsonable(client.users.add(name, password, roles)), options.json)
+            output.one(_user_row(client.users.add(name, password, roles)), options.json)
             return
-        added = output.jsonable(client.users.add(name, roles=roles))
+        added = _user_row(client.users.add(name, roles=roles))
         output.one(added | {"token": client.users.add_token(FIRST_TOKEN, user=name)}, options.json)
         output.note(f"Passwords are switched off: {name} logs in with this token, penstock login -")
 
@@ -68,7 +79,7 @@ def list_users(options: Options) -> None:
     Columns: name, roles, disabled.
     """
     with options.connect() as client:
-        output.rows(map(output.jsonable, client.users.list()), USER_COLUMNS, options.json)
+        output.rows(map(_user_row, client.users.list()), USER_COLUMNS, options.json)
 
 
 @user.command()
@@ -80,7 +91,7 @@ def show(options: Options, name: str) -> None:
         found, roles = client.users.get(name), client.users.roles()
         grants = [grant for role in roles if role.name in found.roles for grant in role.grants]
         tokens = [token.name for token in client.users.tokens(name)]
-        output.one(output.jsonable(found) | {"grants": grants, "tokens": tokens}, options.json)
+        output.one(_user_row(found) | {"grants": grants, "tokens": tokens}, options.json)
 
 
 @user.command()
@@ -95,7 +106,7 @@ def roles(options: Options, name: str, roles: tuple[str, ...]) -> None:
       penstock user roles ana manager forecasters
     """
     with options.connect() as client:
-        output.one(output.jsonable(client.users.set_roles(name, roles)), options.json)
+        _changed(client.users.set_roles(name, roles), options)
 
 
 @user.command()
@@ -119,8 +130,8 @@ def password(options: Options, name: str | None, config: str | None, data: str |
       penstock user password admin --config /etc/penstock/daemon.toml
     """
     by_node = config is not None or data is not None
-    if name is None or (not by_node and _needs_present(options, name)):
-        name, tokens = _change_own(options, from_stdin)
+    if name is None or (not by_node and needs_present(options, name)):
+        name, tokens = change_own(options, from_stdin)
         output.note("Log in again with the new password: penstock login")
     else:
         with ExitStack() as closing:
@@ -129,7 +140,7 @@ def password(options: Options, name: str | None, config: str | None, data: str |
             tokens = client.users.set_password(name, new)
     output.one({"changed": name, "tokens": tokens}, options.json)
     if tokens:
-        output.note("These tokens remain valid; `penstock token revoke` ends them")
+        output.note("These tokens remain valid; `penstock token delete` ends them")
 
 
 @user.command()
@@ -149,26 +160,6 @@ def passwords(options: Options, state: str | None, yes: bool) -> None:
         if state is not None:
             client.users.allow_passwords(state == "on")
         output.one({"passwords": "on" if client.users.has_passwords() else "off"}, options.json)
-
-
-def _needs_present(options: Options, name: str) -> bool:
-    """Whether this is one's own name, and one is no admin: then a login is not enough to change the password."""
-    with options.connect() as client:
-        me = client.whoami()
-        return me.user == name and not ("admin" in me.grants and "admin" in (me.scope or me.grants))
-
-
-def _change_own(options: Options, from_stdin: bool) -> tuple[str, tuple[str, ...]]:
-    from ...client.login import change_password, resolve  # a slow import
-
-    credentials = resolve(list(options.endpoint) or None, options.user, None, None, 0)[1]
-    if credentials is None or not credentials.token.user:
-        raise InvalidArgument("you are not logged in as a user", "say whose password it is, or log in first")
-    name = credentials.token.user
-    present = ask_password(f"Present password of {name}", from_stdin)
-    new = ask_password("New password", from_stdin, new=True)
-    patience_ms = round(options.patience * 1000)
-    return name, change_password(credentials.token.address, name, present, new, patience_ms)
 
 
 def _as_node(options: Options, config: str | None, data: str | None) -> Any:
@@ -200,7 +191,7 @@ def logout(options: Options, name: str) -> None:
 def disable(options: Options, name: str) -> None:
     """Shut a user out at once: connections are cut, and their leases released."""
     with options.connect() as client:
-        output.one(output.jsonable(client.users.disable(name)), options.json)
+        _changed(client.users.disable(name), options)
 
 
 @user.command()
@@ -209,29 +200,81 @@ def disable(options: Options, name: str) -> None:
 def enable(options: Options, name: str) -> None:
     """Let a disabled user in again."""
     with options.connect() as client:
-        output.one(output.jsonable(client.users.enable(name)), options.json)
+        _changed(client.users.enable(name), options)
 
 
-@user.command(name="remove")
+@user.command(name="delete")
 @name_argument
+@click.option("--hand-over-to", "heir", metavar="USER", help="Who takes over the schedules, and gets new tokens.")
 @yes_option
 @click.pass_obj
-def remove_user(options: Options, name: str, yes: bool) -> None:
-    """Remove a user and revoke all logins and tokens. The jobs stay."""
+def delete_user(options: Options, name: str, heir: str | None, yes: bool) -> None:
+    """Delete a user and revoke all logins and tokens. The jobs stay.
+
+    Schedules, pools and programs that work as this user stop: they are listed before you are asked.
+
+    With --hand-over-to USER, the schedules go on as those of USER, who also gets a new token in place of each old one.
+    They are printed, and not shown again. The old ones work until you confirm: give your pools and programs the new
+    ones first, or answer no, and delete the user later. With --yes, the old ones end at once.
+
+    \b
+    Examples:
+      penstock user delete ana
+      penstock user delete admin --hand-over-to maria
+    """
     with options.connect() as client:
         client.users.get(name)
-        confirm(f"Remove the user {name} with all tokens?", yes)
+        own = Belongings.of(client, name)
+        if heir is not None:
+            tokens = hand_over(client, own, name, heir)
+            output.one(
+                {"from": name, "to": heir, "schedules": own.names().get("schedules", []), "tokens": tokens},
+                options.json,
+            )
+            own = own._replace(schedules=())
+        if not yes and (lines := [*own.lines()]):
+            output.note("\n  ".join([f"With {name} end:", *lines]))
+        if heir is not None and not yes and not sys.stdin.isatty():
+            output.note(
+                f"{name} is still there. When nothing needs the old tokens any more: penstock user delete {name}"
+            )
+            return
+        confirm(f"Delete the user {name} with all tokens?", yes)
         client.users.remove(name)
-        output.one({"removed": name}, options.json)
+        output.one({"removed": name, **own.names()}, options.json)
+
+
+user.add_command(earlier(delete_user, "remove"))
+
+
+def _user_row(info: UserInfo | RoleInfo) -> dict[str, Any]:
+    """Without what only the answer to a change has."""
+    row: dict[str, Any] = output.jsonable(info)
+    del row["stopped_schedules"]
+    return row
+
+
+def _changed(info: UserInfo | RoleInfo, options: Options) -> None:
+    """Print a user or a role after a change, and what it has stopped."""
+    output.one(_user_row(info), options.json)
+    _tell_stopped(info.stopped_schedules)
+
+
+def _tell_stopped(schedules: Sequence[str]) -> None:
+    if schedules:
+        output.note(
+            f"These schedules have stopped, since their owners may not push any more: {', '.join(schedules)}. They go "
+            "on when the owners may again, or with another owner: penstock schedule give NAME USER"
+        )
 
 
 @click.group(cls=CommandGroup)
 def role() -> None:
     """Define what users may do.
 
-    A role is a list of grants RIGHT:PATTERN. Rights are see, push (also one's own jobs), pull (also the history of all
-    jobs) and manage (create, configure, delete; jobs of others). PATTERN is the name of a queue or topic, PREFIX.* for
-    all that begin with it, or * for all.
+    A role is a list of grants RIGHT:PATTERN. Rights are see, read (all jobs and messages), push (also one's own jobs),
+    pull (also what read allows) and manage (create, configure, delete; jobs of others). PATTERN is the name of a queue
+    or topic, PREFIX.* for all that begin with it, or * for all.
     """
 
 
@@ -244,10 +287,10 @@ def set_role(options: Options, name: str, grants: tuple[str, ...]) -> None:
 
     \b
     Example:
-      penstock role set forecasters push:forecast 'manage:forecast-lab.*'
+      penstock role set forecasters push:forecast 'push:lab.*' 'pull:lab.*' 'manage:lab.*'
     """
     with options.connect() as client:
-        output.one(output.jsonable(client.users.set_role(name, grants)), options.json)
+        _changed(client.users.set_role(name, grants), options)
 
 
 @role.command(name="list")
@@ -258,20 +301,24 @@ def list_roles(options: Options) -> None:
     Columns: name, grants, built_in.
     """
     with options.connect() as client:
-        output.rows(map(output.jsonable, client.users.roles()), ROLE_COLUMNS, options.json)
+        output.rows(map(_user_row, client.users.roles()), ROLE_COLUMNS, options.json)
 
 
-@role.command(name="remove")
+@role.command(name="delete")
 @name_argument
 @yes_option
 @click.pass_obj
-def remove_role(options: Options, name: str, yes: bool) -> None:
-    """Remove a role. Users who have it lose it."""
+def delete_role(options: Options, name: str, yes: bool) -> None:
+    """Delete a role. Users who have it lose it."""
     with options.connect() as client:
         users = [user.name for user in client.users.list() if name in user.roles]
-        confirm(f"Remove the role {name}, which {len(users)} users have?", yes)
-        client.users.remove_role(name)
+        confirm(f"Delete the role {name}, which {len(users)} users have?", yes)
+        stopped = client.users.remove_role(name)
         output.one({"removed": name, "users": users}, options.json)
+        _tell_stopped(stopped)
+
+
+role.add_command(earlier(delete_role, "remove"))
 
 
 @click.group(cls=CommandGroup)
@@ -348,14 +395,14 @@ def list_tokens(options: Options, owner: str | None) -> None:
         output.rows(map(_token_row, client.users.tokens(owner)), TOKEN_COLUMNS, options.json)
 
 
-@token.command()
+@token.command(name="delete")
 @name_argument
 @owner_option
 @config_option
 @data_option
 @click.pass_obj
-def revoke(options: Options, name: str, owner: str | None, config: str | None, data: str | None) -> None:
-    """Make a token invalid at once, and those that were made with it.
+def delete_token(options: Options, name: str, owner: str | None, config: str | None, data: str | None) -> None:
+    """Delete a token. It is invalid at once, and so are those that were made with it.
 
     Their connections are cut, and what they have leased is released. With --config or --data, this uses the key of the
     node on this machine, as `penstock token add` does.
@@ -368,6 +415,9 @@ def revoke(options: Options, name: str, owner: str | None, config: str | None, d
             "Passwords are switched off, and no admin has a token any more that lasts for a week. Make one before your "
             "login ends: penstock token add NAME"
         )
+
+
+token.add_command(earlier(delete_token, "revoke"))
 
 
 def _token_row(info: TokenInfo) -> dict[str, Any]:

@@ -5,18 +5,21 @@ from __future__ import annotations
 import errno
 import re
 import secrets
+import signal
 import socket
 import ssl
+from functools import partial
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Final
+from urllib.parse import urlsplit
 
 import click
 
 from ...client.installation import install_hint
 from ...peers.durable_file import write_durably
 from ...peers.errors import InvalidArgument, Unauthenticated
-from ...peers.users.addresses import ADDRESS_PREFIX, Address
+from ...peers.texts.decoding import read_text
 from ..common import output
 from ..common.exit_codes import Refused
 from ..common.options import Command, Options, host_and_port
@@ -41,7 +44,7 @@ ORIGIN: Final = re.compile(r"https?://[^/\s]+")
 @click.option(
     "--behind-proxy",
     is_flag=True,
-    help="Other machines reach it only through a reverse proxy, which has TLS: so it may listen without.",
+    help="All requests come through a reverse proxy, which has TLS and says whose they are (X-Forwarded-For).",
 )
 @click.option(
     "--cors-origin", multiple=True, metavar="URL", help="A web site whose scripts may use the API with a token."
@@ -73,12 +76,14 @@ def web(
 
     If the daemon has no users, only who has the printed link gets in, and only from this machine. Otherwise users log
     in. This process has no rights of its own: each request is made with those of its sender.
+
+    After the certificate was renewed, send SIGHUP: connections go on, and new ones get the new certificate.
     """
     end_with_parent(parent_pid)
     try:
         import uvicorn
 
-        from ...broker.daemon.system import raise_file_limit
+        from ...peers.transport.open_files import raise_file_limit
         from ...web.app import new_app
         from ...web.connections import Connection
         from ...web.settings import LOCAL_NAMES, Settings
@@ -89,8 +94,10 @@ def web(
     endpoints, address = _broker(options)
     listener = _listener(listen, address is not None, tls_cert is not None or behind_proxy, beside_daemon)
     key = key_of(key_file) if address is None else ""
-    names = LOCAL_NAMES | {socket.gethostname().lower()} | {each.lower() for each in host}
-    app = new_app(Settings(endpoints, address, key, names, root_path, cors_origin, trace_url))
+    host = tuple(map(name_in, host))
+    names = LOCAL_NAMES | {socket.gethostname().lower(), *host}
+    look = partial(_address_now, options)
+    app = new_app(Settings(endpoints, address, key, names, root_path, cors_origin, trace_url, behind_proxy, look))
     config = uvicorn.Config(
         app,
         http=Connection,
@@ -98,7 +105,7 @@ def web(
         server_header=False,
         ssl_certfile=tls_cert,
         ssl_keyfile=tls_key,
-        forwarded_allow_ips="*" if behind_proxy else None,
+        proxy_headers=False,  # web/proxies.py reads them
         timeout_graceful_shutdown=2,
     )
     try:
@@ -115,7 +122,22 @@ def web(
     else:
         output.print_line(url)
     raise_file_limit()
+    if tls_cert is not None and (context := config.ssl) is not None and hasattr(signal, "SIGHUP"):
+        signal.signal(signal.SIGHUP, lambda *_: load_certificate(context, tls_cert, tls_key))
     uvicorn.Server(config).run(sockets=[listener])
+
+
+def load_certificate(context: ssl.SSLContext, cert: str, key: str | None) -> None:
+    """Let new connections have the certificate that is in the files now. If it cannot be used, the old one stays."""
+    try:
+        ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_cert_chain(
+            cert, key
+        )  # what refuses a key has taken the rest before
+        context.load_cert_chain(cert, key)
+    except OSError as fault:  # ssl.SSLError, too
+        output.note(f"The certificate stays as it was: {cert} cannot be used: {fault}")
+    else:
+        output.note(f"New connections get the certificate that is in {cert} now")
 
 
 def key_of(file: str | None) -> str:
@@ -125,10 +147,18 @@ def key_of(file: str | None) -> str:
     path = Path(file)
     if not path.exists():
         write_durably(path, secrets.token_urlsafe(16).encode())
-    key = path.read_text(errors="replace").strip()
+    key = read_text(path).strip()
     if not KEY.fullmatch(key):
         raise InvalidArgument(f"{file} has no key", "delete this file: the next start makes a key")
     return key
+
+
+def name_in(host: str) -> str:
+    """The name of a host, of which somebody may have copied the whole address. Raises InvalidArgument."""
+    try:
+        return urlsplit(host if "//" in host else f"//{host}").hostname or host
+    except ValueError as fault:
+        raise InvalidArgument(f"host is {host!r}", "give a name such as broker.example") from fault
 
 
 def _check(root_path: str, origins: tuple[str, ...], trace_url: str, tls_cert: str | None, tls_key: str | None) -> None:
@@ -147,9 +177,10 @@ def _broker(options: Options) -> tuple[tuple[str, ...], str | None]:
     """The endpoints of the broker, and its address if it has users."""
     from ...client.connection.credentials import mechanism_of
     from ...client.login import resolve  # slow imports
+    from ...client.whereabouts import address_in
 
-    if len(options.endpoint) == 1 and options.endpoint[0].startswith(ADDRESS_PREFIX):
-        return (), str(Address.parse(options.endpoint[0]))
+    if len(options.endpoint) == 1 and (address := address_in(options.endpoint[0])) is not None:
+        return (), str(address)
     endpoints, credentials = resolve([*options.endpoint] or None, options.user, None, None, 0)
     if credentials is not None:
         return (), str(credentials.token.address)
@@ -159,6 +190,10 @@ def _broker(options: Options) -> tuple[tuple[str, ...], str | None]:
             "give its address, which `penstock address` prints on that machine: penstock web --endpoint penstock1:...",
         )
     return tuple(endpoints), None
+
+
+def _address_now(options: Options) -> str | None:
+    return _broker(options)[1]
 
 
 def _listener(listen: str, has_users: bool, is_safe: bool, any_port: bool) -> socket.socket:

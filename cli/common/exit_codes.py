@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import json
-import os
 import signal
+import socket
 import threading
 from collections.abc import Callable
 from types import FrameType
@@ -64,8 +64,8 @@ def stop_by_signal(stop: Callable[[], None]) -> list[int]:
     the signal came, and that call may wait for ever. The interpreter writes to the wakeup descriptor at once.
     """
     received: list[int] = []
-    reader, writer = os.pipe()
-    os.set_blocking(writer, False)
+    reader, writer = socket.socketpair()  # Windows takes no pipe for that
+    writer.setblocking(False)
 
     def handle(number: int, frame: FrameType | None) -> None:
         received.append(number)
@@ -73,12 +73,13 @@ def stop_by_signal(stop: Callable[[], None]) -> list[int]:
             signal.signal(each, signal.default_int_handler)
 
     def stop_when_signalled() -> None:
-        os.read(reader, 1)
+        reader.recv(1)
+        reader.detach()  # it stays open: further signals are written, too
         stop()
 
     for each in (signal.SIGINT, signal.SIGTERM):
         signal.signal(each, handle)
-    signal.set_wakeup_fd(writer)
+    signal.set_wakeup_fd(writer.detach())
     threading.Thread(target=stop_when_signalled, name="penstock-signals", daemon=True).start()
     return received
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from datetime import timedelta
 from typing import Any, Final
 
 import click
@@ -10,8 +11,8 @@ import click
 from ...peers.errors import InvalidArgument
 from ...peers.kinds import Integer, Kind, Milliseconds, Nullable, OneOf
 from ...peers.queue_options import OPTIONS, Option
-from ...peers.units import duration_text
-from .options import duration
+from ...peers.units import duration_text, plain
+from .options import duration, with_example
 
 Decorated = Callable[..., Any]
 Decorator = Callable[[Decorated], Decorated]
@@ -26,11 +27,13 @@ def flag(name: str, kind: Kind, help: str, default: str = "") -> Decorator:
     if nullable := isinstance(kind, Nullable):
         kind = kind.kind
     words = f"{help[:-1]}, or none." if nullable and not isinstance(kind, OneOf) else help
+    if kind.example and not default[:1].isdigit():  # a default is an example, too
+        words = with_example(words, kind.example)
     words += f"  [default: {default}]" if default else ""
 
     def convert(text: str) -> Any:
-        if nullable and text == NONE:
-            return _limit(text)
+        if nullable and plain(text).lower() == NONE:
+            return NO_LIMIT
         if isinstance(kind, Milliseconds):
             duration(text)  # the error of `pack` would mention Python's timedelta
         value = int(text) if type(kind) is Integer and text.isdecimal() else text
@@ -80,4 +83,9 @@ def _default(option: Option) -> str:
 
 def given(values: dict[str, Any]) -> dict[str, Any]:
     """The options that were given, for the methods of `Client`."""
-    return {name: None if value is NO_LIMIT else value for name, value in values.items() if value not in (None, (), {})}
+    found = {
+        name: None if value is NO_LIMIT else value for name, value in values.items() if value not in (None, (), {})
+    }
+    if isinstance(found.get("due"), timedelta) and "delay" not in found:
+        found["delay"] = found.pop("due")
+    return found

@@ -8,18 +8,20 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
 from ...client import concerns
 from ...client.health import READY_S, problems_in
-from ...peers.errors import Closed, LimitReached, NotFound, PenstockError, Unauthenticated
+from ...peers.errors import Closed, LimitReached, NotFound, PenstockError, PermissionDenied, Unauthenticated
 from .options import Options
 
 if TYPE_CHECKING:
     from ...client import Client
 
 ASKED_MAX: Final = 50  # queues about which one check asks more
+NEWEST_MAX: Final = 100  # jobs of a full queue, to see who has submitted them
 
 OK, UNAVAILABLE = "200 OK", "503 Service Unavailable"
 
@@ -64,10 +66,16 @@ def _concerns(client: Client) -> Iterator[concerns.Concern]:
     status, pools = client.status(), client.pools()
     yield from concerns.of_cluster(client.cluster())
     yield from concerns.of_schedules(status["stopped_schedules"])
+    with suppress(PermissionDenied):  # only admins may know who is connected
+        yield from concerns.of_clients(client.users.clients())
     for place, it in enumerate(concerns.of_queues(client.overview().queues.values())):
         if place < ASKED_MAX:
             try:
-                it = concerns.explained(it, client.describe(it.name), pools, status["now_ms"])
+                info = client.describe(it.name)
+                it = concerns.explained(it, info, pools, status["now_ms"])
+                if concerns.is_full(info):
+                    with suppress(PermissionDenied):  # to look at jobs
+                        it = concerns.filled(it, client.search_jobs(it.name, limit=NEWEST_MAX).jobs)
             except NotFound:  # it was deleted meanwhile
                 continue
         yield it

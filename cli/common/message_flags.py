@@ -2,38 +2,27 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Iterator
 from datetime import datetime, timedelta
-from typing import Final
 
 import click
 
 from ...peers.message_options import PROPERTIES
 from ...peers.queue_options import BY_USER_NAME
+from ...peers.texts.moments import distance_of, next_moment
 from .flags import Decorated, Decorator, decorated, flag
-
-TIME: Final = re.compile(r"([01]?\d|2[0-3]):[0-5]\d(:[0-5]\d)?")
-SECONDS: Final = re.compile(r"\d{1,11}(\.\d+)?")
+from .options import named_by_click
 
 
-def due_time(value: str | datetime) -> datetime:
-    """A time from a text: 2030-01-31T08:00 (by default local time), 08:00 (the next one), or seconds since 1970."""
-    if isinstance(value, datetime):
+def due_time(value: str | datetime | timedelta) -> datetime | timedelta:
+    """A time from a text: 2030-01-31T08:00 (by default local time), 08:00 (the next one), or seconds since 1970. +15m
+    is a delay (`given`): so a command that is repeated asks for the same."""
+    if not isinstance(value, str):
         return value
-    try:
-        if SECONDS.fullmatch(value):
-            return datetime.fromtimestamp(float(value)).astimezone()
-        if TIME.fullmatch(value):
-            now = datetime.now()
-            hour, minute, second = (*map(int, value.split(":")), 0)[:3]
-            today = now.replace(hour=hour, minute=minute, second=second, microsecond=0)
-            return today if today > now else today + timedelta(days=1)
-        return datetime.fromisoformat(value)
-    except ValueError as error:
-        raise click.BadParameter(
-            f"{value!r} is not a time (give 2030-01-31T08:00, 08:00, or seconds since 1970)"
-        ) from error
+    if (distance := distance_of(value)) is not None:
+        return distance
+    with named_by_click():
+        return next_moment(value, datetime.now())
 
 
 def header_pair(value: str) -> tuple[str, str]:

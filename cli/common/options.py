@@ -11,14 +11,20 @@ import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
+from datetime import time
 from typing import TYPE_CHECKING, Any, Final
 
 import click
 
 from ...peers.errors import Closed, InvalidArgument, NoQuorum, NotFound, PenstockError, Timeout
-from ...peers.units import duration_ms, size_bytes
+from ...peers.kinds import Memory
+from ...peers.texts.endpoints import ANY_PORT, why_no_place
+from ...peers.texts.ssh_addresses import is_ssh
+from ...peers.units import duration_ms, plain, size_bytes
 from .exit_codes import PipeClosed
+from .other_words import understood
 from .output import note
+from .placed_arguments import check_order, placed
 
 if TYPE_CHECKING:
     from ...client import Client
@@ -28,30 +34,57 @@ PATIENCE_S: Final = 5.0  # default of --timeout if no daemon answers: somebody w
 NAME: Final = re.compile(r"(?<![\w.-])([a-z]\w*)( is | are | and |)")  # a parameter of the Python client in an error
 
 
-# Option types are functions, since click.ParamType is a generic class in some versions of click and not in others.
-def duration(value: str | float) -> float:
-    """Seconds, from a number or a text such as 500ms, 10s, 1h30m."""
+@contextmanager
+def named_by_click() -> Iterator[None]:
+    """An error in here is one of the option that click reads. click names the option."""
     try:
-        return duration_ms(value) / 1000
+        yield
     except InvalidArgument as error:
-        raise click.BadParameter(f"{value!r} is not a duration (give for example 500ms, 10s, 1h30m or 7d)") from error
+        raise click.BadParameter(str(error)) from error
+
+
+# Option types are functions, since click.ParamType is a generic class in some versions of click and not in others.
+def duration(value: str | float | time) -> float:
+    """Seconds, from a number or a text such as 500ms, 10s, 1h30m. 01:30:00 is a time in TOML."""
+    with named_by_click():
+        return duration_ms(value if isinstance(value, (int, float)) else str(value), "") / 1000
 
 
 def size(value: str | int) -> int:
     """Bytes, from a number or a text such as 64MiB."""
-    try:
-        return size_bytes(value)
-    except InvalidArgument as error:
-        raise click.BadParameter(f"{value!r} is not a size (give for example 1000, 64MiB or 1GB)") from error
+    with named_by_click():
+        return size_bytes(value, "")
+
+
+def memory(value: str | int) -> int:
+    """The same for the memory of processes."""
+    with named_by_click():
+        found: int = Memory(0).pack(str(value), "")
+        return found
+
+
+# For --help, by the name of the function that reads the value, or by what --help calls the value.
+EXAMPLES: Final = {
+    "duration": "10m", "size": "64MiB", "moment": "15m or 2030-01-31T10:00", "stop": "15m or 2030-01-31T10:00",
+    "position": "earliest, 42 or 15m", "ENDPOINT": "tcp://10.0.0.1:7470",
+}  # fmt: skip
+
+
+def with_example(help: str, example: str) -> str:
+    """The help of an option with an example of its value, unless it has one."""
+    text, default, rest = help.partition("  [default: ")
+    return help if "such as" in text else f"{text} Example: {example}.{default}{rest}"
 
 
 def host_and_port(text: str, example: str) -> tuple[str, int]:
     """Where to listen, from HOST:PORT. Raises InvalidArgument."""
-    host, _, port = text.rpartition(":")
-    host = host.strip("[]")
-    if not host or not port.isdecimal() or int(port) > 65535:
-        raise InvalidArgument(f"--listen is {text!r}", f"give HOST:PORT, such as {example}; port 0 is any free one")
-    return host, int(port)
+    scheme, _, place = plain(text).rpartition("://")
+    if why := f"leave out {scheme}://" if scheme else "it has no host" if place.isdecimal() else why_no_place(place):
+        raise InvalidArgument(
+            f"--listen is {text!r}: {why}", f"give HOST:PORT, such as {example}; port 0 is any free one"
+        )
+    host, _, port = place.rpartition(":")
+    return host.strip("[]"), 0 if port == ANY_PORT else int(port)
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,7 +118,7 @@ class Options:
 
         where = list(self.endpoints)
         with self.reaching(where):
-            return connect(where, user=self.user, retry_for=self.patience, read_only=read_only)
+            return connect([*self.endpoint] or None, user=self.user, retry_for=self.patience, read_only=read_only)
 
     @contextmanager
     def reaching(self, where: Sequence[str]) -> Iterator[None]:
@@ -102,8 +135,10 @@ class Options:
         except (Timeout, Closed) as error:
             raise Closed(
                 f"no daemon answers at {', '.join(where)} within {self.patience:g} s",
-                _unknown_host(where)
+                (error.hint if any(map(is_ssh, where)) else "")
+                or _unknown_host(where)
                 or _other_logins(where)
+                or _moved(where)
                 or "start one with `penstock serve` or `penstock up`, or give its address with --endpoint",
             ) from error
         finally:
@@ -187,12 +222,28 @@ def _other_logins(endpoints: Sequence[str]) -> str:
     )
 
 
+def _moved(endpoints: Sequence[str]) -> str:
+    """What to do if the nodes of a login do not answer; or ""."""
+    from ...client import contexts  # a slow import
+
+    if not any(token.address.nodes.keys() & {*endpoints} for token in contexts.load().tokens.values()):
+        return ""
+    return (
+        "is it running, and can this machine reach it? If the cluster has moved, `penstock address` prints its new "
+        "address there: penstock login ADDRESS"
+    )
+
+
 class Command(click.Command):
     """A command with the common options."""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         self.params += _common()
+        for option in self.params:
+            if isinstance(option, click.Option) and not option.show_default:
+                example = EXAMPLES.get(option.type.name) or EXAMPLES.get(option.metavar or "")
+                option.help = with_example(option.help or "", example) if example else option.help
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """The options of this command, then those that all commands have."""
@@ -202,6 +253,11 @@ class Command(click.Command):
             if records := [record for option in some if (record := option.get_help_record(ctx)) is not None]:
                 with formatter.section(title):
                     formatter.write_dl(records)
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        rest = super().parse_args(ctx, placed(self, ctx, args))
+        check_order(self, ctx)
+        return rest
 
     def invoke(self, ctx: click.Context) -> Any:
         ctx.obj = _take(ctx, ctx.obj or Options())
@@ -249,6 +305,11 @@ class CommandGroup(click.Group):
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         return list(self.commands)  # in the order of the source; click would sort them
+
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        return super().resolve_command(ctx, understood(self, ctx, args))
 
 
 class Root(CommandGroup):

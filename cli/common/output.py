@@ -1,6 +1,7 @@
 """The output of all commands: tables on a terminal, tab-separated lines in a pipe, JSON with --json.
 
-Only on a terminal, figures whose names end with a unit are written for people: `oldest_ms` 483219 as `oldest` "8 min".
+Only on a terminal, figures whose names end with a unit are written for people: `oldest_ms` 483219 as `oldest`
+"8.1 min".
 
 `rows` prints many things, `one` a single thing. Only data goes to stdout. `note` prints messages for people on stderr.
 
@@ -11,57 +12,69 @@ ends at a terminal. Only bodies (`print_body`) and what a program has written (`
 
 from __future__ import annotations
 
-import base64
-import dataclasses
+import codecs
+import io
 import json
-import math
+import os
 import sys
+import time
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
 from ...peers.errors import visible
+from ...peers.texts.plain_values import jsonable as jsonable  # `output.jsonable` for all commands
+from ...peers.texts.plain_values import text_of as text_of
 from ...peers.units import age_text, datetime_of, duration_text, moment_text, size_text
 
 if TYPE_CHECKING:
     from rich.progress import Progress
 
+T = TypeVar("T")
 Row = Mapping[str, Any]
 CELL_MAX: Final = 60  # characters; a longer cell is cut, unless the terminal is wide
+ESCAPES: Final = "penstock-escapes"
+CALLS_MAX: Final = 5_000  # within each other; a value may have 1,024 levels, and each takes several
 MS, BYTES = "_ms", "bytes"  # how the names of times and sizes end
+COUNT_S: Final = 1.0  # between two counts of what was read
+COUNT_EACH: Final = 100
+CLEAR_LINE: Final = "\r\x1b[K"
 FIRST_MOMENT_MS: Final = 10**12  # in 2001: what is less is a duration, and what is more a time since 1970
 
 
-def jsonable(value: Any) -> Any:
-    """`value` in types that JSON has: arrays as lists, bytes as text or base64, NaN and infinity as null."""
-    if dataclasses.is_dataclass(value) and not isinstance(value, type):
-        value = {item.name: getattr(value, item.name) for item in dataclasses.fields(value)}
-    elif isinstance(value, tuple) and hasattr(value, "_asdict"):  # a named tuple
-        value = value._asdict()
-    if isinstance(value, Mapping):
-        return {str(key): jsonable(item) for key, item in value.items()}
-    if isinstance(value, (bytes, bytearray, memoryview)):
-        return text_of(bytes(value))
-    if isinstance(value, float):
-        return value if math.isfinite(value) else None
-    if isinstance(value, (list, tuple, set, frozenset)):
-        return [jsonable(item) for item in value]
-    if hasattr(value, "tolist"):  # numpy: an array or a scalar
-        return jsonable(value.tolist())
-    return value if isinstance(value, (str, int, bool, type(None))) else str(value)
+def prepare() -> None:
+    """Make the standard streams fit for all that may be printed, and the stack for the deepest values.
+
+    Services and cron jobs may start a command with closed streams. Then the next files and sockets would get their
+    numbers, and their readers what we print.
+    """
+    for number, name in enumerate(("stdin", "stdout", "stderr")):
+        if getattr(sys, name) is None:
+            opened = os.open(os.devnull, os.O_RDWR)
+            setattr(sys, name, os.fdopen(opened, "w" if number else "r"))
+    codecs.register_error(ESCAPES, _escaped)
+    for stream in (sys.stdout, sys.stderr):
+        if isinstance(stream, io.TextIOWrapper):
+            stream.reconfigure(errors=ESCAPES)
+    sys.setrecursionlimit(max(sys.getrecursionlimit(), CALLS_MAX))
 
 
-def text_of(body: bytes) -> str:
-    """`body` as text, or as base64 if it is not UTF-8."""
-    try:
-        return body.decode()
-    except UnicodeDecodeError:
-        return base64.b64encode(body).decode()
+def _escaped(error: UnicodeError) -> tuple[str, int]:
+    """What an encoding such as Latin-1 does not have, as JSON writes it."""
+    if not isinstance(error, UnicodeEncodeError):
+        raise error
+    return json.dumps(error.object[error.start : error.end])[1:-1], error.end
 
 
 def print_json(value: Any) -> None:
-    print_line(json.dumps(jsonable(value), ensure_ascii=False))
+    print_line(json_text(jsonable(value)))
+
+
+def json_text(value: Any) -> str:
+    """JSON that a program can read whatever the encoding of stdout is."""
+    return json.dumps(value, ensure_ascii=codecs.lookup(sys.stdout.encoding or "utf-8").name != "utf-8")
 
 
 def time_of(ms: int | None) -> str | None:
@@ -179,6 +192,26 @@ def progress() -> Progress:
         console=console,
         disable=not console.is_terminal,
     )
+
+
+@contextmanager
+def counted(items: Iterable[T], name: str) -> Iterator[Iterator[T]]:
+    """The same items. If they take longer than a second, a terminal shows on stderr how many were read."""
+    due_s, is_shown = time.monotonic() + COUNT_S, False
+
+    def each() -> Iterator[T]:
+        nonlocal due_s, is_shown
+        for number, item in enumerate(items):
+            if not number % COUNT_EACH and (now_s := time.monotonic()) >= due_s:
+                due_s, is_shown = now_s + COUNT_S, True
+                click.echo(f"\r{number:,} {name}", nl=False, err=True)
+            yield item
+
+    try:
+        yield each() if sys.stderr.isatty() else iter(items)
+    finally:
+        if is_shown:
+            click.echo(CLEAR_LINE, nl=False, err=True)
 
 
 def _flat(item: Row, prefix: str = "") -> Iterator[tuple[str, Any]]:

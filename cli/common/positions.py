@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from datetime import datetime
-from time import time
 from typing import TYPE_CHECKING, Final
 
 import click
 
-from ...peers.errors import InvalidArgument
-from ...peers.units import duration_ms
+from ...peers.texts.moments import offset_or_moment, past_moment
+from ...peers.units import plain
+from .options import named_by_click
 
 if TYPE_CHECKING:
     from ...client.messages.replay import Start, Stop
@@ -19,30 +19,21 @@ WORDS: Final[dict[str, Start]] = {"earliest": "earliest", "latest": "latest"}
 
 def position(value: str) -> Start:
     """earliest, latest, an offset (42), a time (2026-11-22T10:00, by default local time), or an age (15m)."""
-    return WORDS[value] if value in WORDS else stop(value)
+    return WORDS.get(plain(value).lower()) or stop(value)
 
 
 def stop(value: str) -> Stop:
     """Like `position`, without `earliest` and `latest`."""
-    return int(value) if value.isdecimal() else moment(value)
+    with named_by_click():
+        return offset_or_moment(value, datetime.now())
 
 
-def moment(value: str) -> float | datetime:
+def moment(value: str | datetime) -> datetime:
     """A time: 2026-11-22T10:00 (by default local time), an age (15m), or seconds since 1970."""
-    try:
-        return float(value)
-    except ValueError:
-        pass
-    try:
-        return datetime.fromisoformat(value)
-    except ValueError:
-        pass
-    try:
-        return time() - duration_ms(value) / 1000
-    except InvalidArgument:
-        raise click.BadParameter(
-            f"{value!r} is not a position (give an offset, a time such as 2026-11-22T10:00, or an age such as 15m)"
-        ) from None
+    if isinstance(value, datetime):
+        return value
+    with named_by_click():
+        return past_moment(value, datetime.now())
 
 
 def start_at(start: str, at: str | None) -> Start:

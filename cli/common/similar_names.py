@@ -1,8 +1,9 @@
-"""What somebody probably meant who named a queue, topic or table that does not exist."""
+"""What somebody probably meant who named something that does not exist, such as a queue."""
 
 from __future__ import annotations
 
 import re
+import shlex
 from difflib import get_close_matches
 from typing import Final
 
@@ -12,8 +13,9 @@ from ...peers.access import DEAD_SUFFIX
 from ...peers.errors import NotFound, PenstockError
 from ...peers.headers import COMMAND, FUNCTION
 
-MISSING: Final = re.compile(r"there is no (queue or topic|table) '([^']+)'")  # as the daemon says it
+MISSING: Final = re.compile(r"there is no (queue or topic|table|schedule|user|role) '([^']+)'")  # as the daemon says it
 KINDS: Final = {"queue": ["queue"], "job": ["queue"], "topic": ["topic"], "group": ["topic"]}  # by group of commands
+CREATED: Final = ("queue", "topic", "table")  # what a name is enough for
 SIMILAR: Final = 0.7  # of 1; `wrok` and `work` have 0.75
 
 
@@ -24,7 +26,7 @@ def corrected(error: NotFound, context: click.Context) -> NotFound:
         return error
     noun, name = found.groups()
     group = context.command_path.split()[1]
-    kinds = ["table"] if noun == "table" else KINDS.get(group, ["queue", "topic"])
+    kinds = KINDS.get(group, ["queue", "topic"]) if noun == "queue or topic" else [noun]
     message = f"there is no {' or '.join(kinds)} {name!r}"
     hint = f"see {' and '.join(f'`penstock {kind} list`' for kind in kinds)}"
     try:
@@ -33,19 +35,34 @@ def corrected(error: NotFound, context: click.Context) -> NotFound:
         return error
     if name.removesuffix(DEAD_SUFFIX) in names:  # it has no dead letters yet
         return NotFound(message, hint)
+    if right := _in_order(context, name, names):
+        return NotFound(message, f"did you mean `{right}`?")
     if similar := get_close_matches(name, names, 1, SIMILAR):
         return NotFound(f"{message}; did you mean {similar[0]!r}?", hint)
     if group == "job":  # one that is created by hand would have no pool
         hint = f"start its pool, which creates it: `{_pool_of(name)}`; or {hint}"
-    else:
+    elif kinds[0] in CREATED:
         hint = f"{hint}; `penstock {kinds[0]} create {name}` creates it"
     return NotFound(message, hint)
 
 
+def _in_order(context: click.Context, name: str, names: list[str]) -> str:
+    """The command with its first two arguments the other way round, if that names something that exists; or ""."""
+    arguments = [each.name or "" for each in context.command.params if isinstance(each, click.Argument)]
+    values = [value for each in arguments if isinstance(value := context.params.get(each), str)]
+    if len(values) < 2 or values[0] != name or values[1] not in names:
+        return ""
+    return shlex.join([*context.command_path.split(), values[1], name, *values[2:]])
+
+
 def _names(context: click.Context, kinds: list[str]) -> list[str]:
     with context.obj.connect(read_only=context.obj.local) as client:
-        if kinds == ["table"]:
-            return [table.name for table in client.list_tables()]
+        lists = {
+            "table": client.list_tables, "schedule": client.schedules.list,
+            "user": client.users.list, "role": client.users.roles,
+        }  # fmt: skip
+        if (listed := lists.get(kinds[0])) is not None:
+            return [each.name for each in listed()]
         return [counts.name for counts in client.overview().queues.values() if counts.kind in kinds]
 
 

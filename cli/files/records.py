@@ -106,7 +106,7 @@ class Importer:
             raise InvalidArgument(
                 f"the input begins with {shown(first.strip())}", "give what `penstock export` of this version prints"
             )
-        self._id = sha256(f"{self._users}{first}".encode()).hexdigest()[:16]
+        self._id = sha256(f"{self._users}{first.rstrip()}\n".encode()).hexdigest()[:16]
         if self._is_made("end"):
             raise AlreadyExists("this file was imported already: nothing was imported", "import into an empty cluster")
         rest = _until_end(lines)
@@ -212,7 +212,7 @@ def _parsed(line: str) -> Record:
     """The object in a line; {}: there is none."""
     try:
         record = json.loads(line)
-    except ValueError:
+    except (ValueError, RecursionError):
         return {}
     return record if isinstance(record, dict) else {}
 

@@ -13,12 +13,17 @@ import json
 import time
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterable, Iterator
+from datetime import datetime
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
+from zlib import crc32
 
 from ...peers import values
-from ...peers.errors import InvalidArgument, PenstockError, shown
-from ...peers.limits import CHANGES_MAX
+from ...peers.errors import InvalidArgument, PenstockError, PermissionDenied, shown
+from ...peers.limits import CHANGES_MAX, DELAY_MAX_MS, VALUE_MAX
 from ...peers.operations import KEY
+from ...peers.texts.json_text import parse_json
+from ...peers.texts.moments import next_moment
+from ...peers.units import moment_ms
 from ..common import output
 
 if TYPE_CHECKING:
@@ -28,6 +33,8 @@ END = "end"
 NAMES = {"key", "value", "packed", "expires"}
 FileRow: TypeAlias = tuple[Any, float | None, int]  # value, seconds until it expires, and length of its line
 T = TypeVar("T")
+EXAMPLE = 'give lines such as {"key": "pizza", "value": 10}'
+VALUE_LEVELS = 1024  # of lists and maps, which msgpack packs
 BATCH_BYTES = 4 << 20  # of the lines that one request writes
 
 
@@ -43,7 +50,7 @@ def export_rows(table: Table) -> None:
             else:
                 rows[change.key] = change.row
     for key in sorted(rows):
-        output.print_line(json.dumps(row_fields(key, rows[key].value, rows[key].expires), ensure_ascii=False))
+        output.print_line(output.json_text(row_fields(key, rows[key].value, rows[key].expires)))
     output.print_line(json.dumps({END: len(rows)}))
 
 
@@ -69,15 +76,22 @@ def is_plain(value: Any) -> bool:
     return False
 
 
-def import_rows(client: Client, name: str, lines: Iterable[str], replace: bool) -> dict[str, int]:
-    """Write these rows. `replace`: delete all others. Returns how many were written and deleted."""
+def import_rows(
+    client: Client, name: str, lines: Iterable[str], replace: bool, once: str | None = None
+) -> dict[str, int]:
+    """Write these rows. `replace`: delete all others. `once`: the id of this import. Returns how many were written and
+    deleted, and with `once`, how many had been written before."""
+    value_max = _value_max(client, name)
     rows: dict[str, FileRow] = {}
     end: int | None = None
     for number, line in enumerate(lines, 1):
-        if (count := _count_in(line)) is not None:
-            end = count
-        elif line.strip():
-            key, value, ttl = _parsed(line, number)
+        if not line.strip():
+            continue
+        row = parse_json(line, f"line {number}", EXAMPLE, VALUE_LEVELS + 1)
+        if isinstance(row, dict) and row.keys() == {END} and type(row[END]) is int:
+            end = row[END]
+        else:
+            key, value, ttl = _row_of(row, number, value_max)
             rows[key] = value, ttl, len(line)
     if end is None and replace:
         raise InvalidArgument(
@@ -88,7 +102,8 @@ def import_rows(client: Client, name: str, lines: Iterable[str], replace: bool) 
         raise InvalidArgument(
             f"the input has {len(rows)} rows, and its end says {end}: nothing was changed", "repeat the export"
         )
-    counts = {"written": write_rows(client, name, rows)}
+    written, before = write_rows(client, name, rows, once)
+    counts = {"written": written} | ({} if once is None else {"written_before": before})
     if replace:
         others = [row.key for row in client.table(name).scan() if row.key not in rows]
         for first in range(0, len(others), CHANGES_MAX):
@@ -99,48 +114,77 @@ def import_rows(client: Client, name: str, lines: Iterable[str], replace: bool) 
     return counts
 
 
-def write_rows(client: Client, name: str, rows: dict[str, FileRow]) -> int:
-    """Write the rows that have not expired. Returns how many."""
-    written = 0
+def write_rows(client: Client, name: str, rows: dict[str, FileRow], once: str | None = None) -> tuple[int, int]:
+    """Write the rows that have not expired, in several steps. Returns how many were written now, and how many by an
+    earlier import with the same id. If a step is refused, the error says how many are written, and `stored` has this
+    number."""
+    written = before = 0
     for batch in parts(rows, lambda key: rows[key][2], CHANGES_MAX):
-        with client.transaction() as transaction:
-            for key in batch:
-                value, ttl, _ = rows[key]
-                if ttl is None or ttl > 0:
+        live = [key for key in batch if (ttl := rows[key][1]) is None or ttl > 0]
+        try:
+            with client.transaction(None if once is None else f"{once}/{_checksum(name, rows, batch)}") as transaction:
+                for key in live:
+                    value, ttl, _ = rows[key]
                     transaction.put(name, key, value, ttl=ttl)
-                    written += 1
-    return written
+        except PenstockError as error:
+            error.stored = written + before
+            again = f"{error.stored} of {len(rows)} rows are written: repeat the import when the cause is gone"
+            error.hint = "; ".join(filter(None, (error.hint, again if error.stored else "")))
+            raise
+        if transaction.repeated:
+            before += len(live)
+        else:
+            written += len(live)
+    return written, before
 
 
-def _count_in(line: str) -> int | None:
-    """The number of rows that the last line of an export tells. None: it is another line."""
+def _checksum(name: str, rows: dict[str, FileRow], keys: list[str]) -> str:
+    """Of what is written to this table, so that other rows are written although the id was used before."""
+    return f"{crc32(values.pack([name, *([key, rows[key][0]] for key in keys)])):08x}"
+
+
+def _value_max(client: Client, name: str) -> int:
+    """The most bytes of a value that the table takes, as far as the user may know that."""
     try:
-        match json.loads(line):
-            case {"end": int(count), **others} if not others:
-                return count
-    except ValueError:
-        pass  # `_parsed` says what is wrong
-    return None
+        return client.table(name).describe().max_value
+    except PermissionDenied:  # some may only write
+        return VALUE_MAX
 
 
-def _parsed(line: str, number: int) -> tuple[str, Any, float | None]:
-    """The key, the value, and the seconds until the row expires. Raises InvalidArgument."""
+def _row_of(row: Any, number: int, value_max: int) -> tuple[str, Any, float | None]:
+    """The key, the value, and the seconds until the row expires. Raises InvalidArgument for all that could be refused
+    later, when other rows are written."""
     try:
-        return parse_row(json.loads(line))
-    except (ValueError, KeyError, TypeError, AttributeError, PenstockError):
-        pass  # the error below says what is right
-    raise InvalidArgument(
-        f"line {number} is no row: {shown(line.strip())}", 'give lines such as {"key": "pizza", "value": 10}'
-    )
+        key, value, ttl = parse_row(row)
+        size = len(values.pack(value))
+    except InvalidArgument as fault:
+        raise InvalidArgument(f"line {number}: {fault.message}", fault.hint) from fault
+    except (ValueError, KeyError, TypeError, AttributeError, PenstockError) as fault:
+        raise InvalidArgument(f"line {number} is no row: {shown(row)}", EXAMPLE) from fault
+    if size > value_max:
+        raise InvalidArgument(
+            f"line {number}: the value has {size} bytes, and the table takes at most {value_max}",
+            "raise its --max-value, or write larger data to a file",
+        )
+    return key, value, ttl
 
 
 def parse_row(row: Any) -> tuple[str, Any, float | None]:
-    """The reverse of `row_fields`, with the seconds until the row expires. Raises ValueError and others."""
+    """The reverse of `row_fields`, with the seconds until the row expires. Raises InvalidArgument for a wrong time, and
+    ValueError and others for what is no row."""
     value = values.unpack(b64decode(row["packed"], validate=True)) if "packed" in row else row["value"]
-    expires = row.get("expires")
     if not KEY.fits(row["key"]) or not row.keys() <= NAMES:
         raise ValueError(row)
-    return row["key"], value, None if expires is None else expires - time.time()
+    expires = row.get("expires")
+    return row["key"], value, None if expires is None else _seconds_until(expires)
+
+
+def _seconds_until(expires: Any) -> float:
+    moment = next_moment(expires, datetime.now(), "expires") if isinstance(expires, str) else expires
+    left_s = moment_ms(moment, "expires") / 1000 - time.time()
+    if left_s * 1000 > DELAY_MAX_MS:
+        raise InvalidArgument(f"expires is {shown(expires)}, which is too late", "leave it out: then the row stays")
+    return left_s
 
 
 def parts(items: Iterable[T], size_of: Callable[[T], int], count_max: int) -> Iterator[list[T]]:

@@ -6,13 +6,14 @@ from typing import Any
 
 import click
 
+from ...peers.texts.json_text import parse_json
 from ..common import output
 from ..common.exit_codes import FAILED, OK
 from ..common.flags import given
 from ..common.message_flags import message_flags
 from ..common.options import Command, Options, complete_names
 from .idle import queued, told_if_idle
-from .submit import arguments_for, parse, pool_flags, task_of, task_options
+from .submit import arguments_for, pool_flags, task_of, task_options
 
 queue_argument = click.argument("queue", shell_complete=complete_names("queue"))
 
@@ -44,7 +45,7 @@ def call(
     Example:
       penstock job call forecast '{"assets": [0, 1, 2]}' --timeout 10s
     """
-    value, chosen = parse(arguments, "ARGUMENTS"), given(values)
+    value, chosen = parse_json(arguments, "ARGUMENTS"), given(values)
     known = task_of(queue, tasks, task)
     name = task
     if known is not None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
@@ -23,7 +24,7 @@ def told_if_idle(client: Client, waiting: Callable[[], Iterable[Job]], options: 
     not ended. With --json, say nothing: programs read the error there."""
     from ...client.jobs.idle import PATIENCE_S, why_not_taken
 
-    stopping = threading.Event()
+    stopping, log = threading.Event(), logging.getLogger("penstock.idle")
 
     def look() -> None:
         pause_s, reasons = PATIENCE_S, dict[str, None]()
@@ -38,10 +39,12 @@ def told_if_idle(client: Client, waiting: Callable[[], Iterable[Job]], options: 
 
     if not options.json:
         threading.Thread(target=look, name="penstock-idle-jobs", daemon=True).start()
+    log.disabled = True  # the client would say the same
     try:
         yield
     finally:
         stopping.set()
+        log.disabled = False
 
 
 def queued(client: Client, queue: str, own: bool = False) -> Iterable[Job]:

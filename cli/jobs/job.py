@@ -19,18 +19,17 @@ from ..common.options import CommandGroup, Options, ReadCommand, duration
 from ..common.similar_names import corrected
 from .call import call, drain
 from .idle import told_if_idle
+from .ids import id_argument, id_or_queue, ids_argument
 from .results import COLUMNS as OUTCOME_COLUMNS
-from .results import outcome_of, wait_for
+from .results import row_of, wait_for
 from .run import run
-from .search import dead_of_queue, ids_or_queue, list_jobs, searched_queue
+from .search import dead_of_queue, ids_or_queue, list_jobs, searched_queue, times_of
 from .show import show_job, show_log
 from .submit import submit
+from .table import save_table
 
 if TYPE_CHECKING:
     from ...client import JobArray
-
-id_argument = click.argument("id")
-ids_argument = click.argument("ids", nargs=-1, required=True, metavar="ID...")
 
 
 @click.group(cls=CommandGroup)
@@ -97,7 +96,7 @@ def wait(options: Options, ids: tuple[str, ...]) -> int:
         wait_for(client, arrays, " ".join(ids), options)
         code = OK
         for array in arrays:
-            row, done = outcome_of(array[0]) if len(array) == 1 else _outcome_of_all(array)
+            row, done = row_of(next(array.iter_outcomes())) if len(array) == 1 else _outcome_of_all(array)
             code = code if done else FAILED
             row.pop("result", None)  # `job result` prints it
             output.rows([row], OUTCOME_COLUMNS, options.json)
@@ -111,34 +110,48 @@ job.add_command(drain)
 @id_argument
 @click.option("--wait", default="0", type=duration, help="Wait this long for the job to end.  [default: do not wait]")
 @click.option("--latest", is_flag=True, help="Take the latest retry in the place of a dead job that was retried.")
+@click.option("--csv", metavar="FILE", help="Save a table of the jobs for a spreadsheet; - for stdout.")
 @click.pass_obj
-def result(options: Options, id: str, wait: float, latest: bool) -> int:
+def result(options: Options, id: str, wait: float, latest: bool, csv: str | None) -> int:
     """Print the result of a job as JSON.
 
     For several jobs, print one result per line: null for a job without a result, and its error on stderr. Exit code 1
     if a job failed, 6 if a job has not ended yet.
+
+    With --csv, there is a row for each job: its status, error, run time in seconds and host, its arguments, and its
+    result. Jobs that failed or have not ended are in it, too.
+
+    \b
+    Examples:
+      penstock job result render/17
+      penstock job result study/0-9999 --csv study.csv
     """
     with options.connect() as client:
         jobs = client.job_array(id).latest() if latest else client.job_array(id)
+        if csv is not None:
+            if wait:
+                jobs.wait(timeout=wait)
+            return save_table(client, jobs, csv)
         try:
             with told_if_idle(client, lambda: jobs[-1:], options):
                 if len(jobs) == 1:
                     output.print_json(jobs[0].result(timeout=wait))
                     return OK
-                outcomes = jobs.outcomes(timeout=wait)
+                jobs.wait(timeout=wait)
         except Timeout as late:
+            if wait:
+                raise  # it says why
             raise Timeout(
                 late.message, "wait longer, such as --wait 10m; `penstock job explain` shows why it does not run"
             ) from late
-        for outcome in outcomes:
+        code = OK
+        for outcome in jobs.iter_outcomes():
             output.print_json(outcome.value)
-        errors = [error for outcome in outcomes if (error := outcome.error) is not None]
-        for error in errors:
-            if options.json:
-                print_error(error, as_json=True)
-            else:
-                output.note(f"error: {error.message}")
-    return exit_code(errors[0]) if errors else OK
+            error = outcome.error
+            if error is not None:
+                code = code or exit_code(error)
+                print_error(error, as_json=True) if options.json else output.note(f"error: {error.message}")
+    return code
 
 
 @job.command()
@@ -159,7 +172,7 @@ def cancel(options: Options, /, ids: tuple[str, ...], is_all: bool, **wanted: An
     with options.connect() as client:
         if queue is not None:
             found = client.jobs(queue, status="unfinished", **wanted)
-            output.one({"queue": queue, "cancelled": found.cancel()}, options.json)
+            output.one({"queue": queue, "cancelled": found.cancel(), **times_of(wanted)}, options.json)
             return OK
 
         def cancel_one(id: str) -> dict[str, Any]:
@@ -202,7 +215,8 @@ def retry(
                 again = client.retry_dead(queue, limit=limit, fresh=fresh)
             else:
                 again = client.jobs(queue, status="dead", **wanted).retry(fresh=fresh)
-            output.one({"queue": queue, "retried": len(again), "retried_as": again.id or None}, options.json)
+            row = {"queue": queue, "retried": len(again), "retried_as": again.id or None}
+            output.one(row | times_of(wanted), options.json)
             return OK
 
         def retry_one(id: str) -> dict[str, Any]:
@@ -234,15 +248,14 @@ def forget(options: Options, /, ids: tuple[str, ...], is_all: bool, **wanted: An
     queue = searched_queue(ids, is_all, wanted)
     with options.connect() as client:
         if queue is not None:
-            output.one(
-                {"queue": queue, "forgotten": client.jobs(queue, status="ended", **wanted).forget()}, options.json
-            )
+            found = client.jobs(queue, status="ended", **wanted)
+            output.one({"queue": queue, "forgotten": found.forget(), **times_of(wanted)}, options.json)
             return OK
         return _each(options, ids, lambda id: {"id": id, "forgotten": client.job_array(id).forget()})
 
 
 @job.command()
-@click.argument("id", metavar="ID|QUEUE")
+@click.argument("id", nargs=-1, required=True, callback=id_or_queue, metavar="ID|QUEUE")
 @click.pass_obj
 def explain(options: Options, id: str) -> None:
     """Explain why a job does not run, or for a queue, why its oldest job that waits does not.

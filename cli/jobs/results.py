@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator, Sequence
-from itertools import islice
 from typing import TYPE_CHECKING, Any
 
-from ...peers.errors import JobCancelled, JobFailed, PenstockError
+from ...peers.errors import NotFound, PenstockError
 from ..common import output
 from ..common.exit_codes import FAILED, OK
 from ..common.options import Options
@@ -14,7 +14,8 @@ from .idle import told_if_idle
 from .waiting import shown
 
 if TYPE_CHECKING:
-    from ...client import Client, Job, JobArray
+    from ...client import Client, Job, JobArray, JobOutcome
+    from ...client.jobs.array_reading import ArrayWait
 
 COLUMNS = ("id", "status", "error")
 
@@ -24,8 +25,8 @@ def print_results(client: Client, jobs: JobArray, options: Options) -> int:
     not successful."""
     wait_for_submitted(client, jobs, options)
     code = OK
-    for job in jobs:
-        row, done = outcome_of(job)
+    for outcome in jobs.iter_outcomes():
+        row, done = row_of(outcome)
         code = code if done else FAILED
         if options.json:
             output.print_json(row)
@@ -36,31 +37,42 @@ def print_results(client: Client, jobs: JobArray, options: Options) -> int:
     return code
 
 
-def outcome_of(job: Job) -> tuple[dict[str, Any], bool]:
-    """The id, status, and result or error of an ended job, and whether it was successful."""
-    try:
-        return {"id": job.id, "status": "done", "result": job.result(timeout=0)}, True
-    except (JobFailed, JobCancelled) as error:
-        return {"id": job.id, "status": job.wait(timeout=0), "error": error.message}, False
+def row_of(outcome: JobOutcome) -> tuple[dict[str, Any], bool]:
+    """The id, status, and result or error of an ended job, and whether it was successful. Raises NotFound if it ended
+    without an outcome."""
+    match error := outcome.error:
+        case None:
+            return {"id": outcome.id, "status": outcome.status, "result": outcome.value}, True
+        case NotFound():
+            raise error
+        case _:
+            return {"id": outcome.id, "status": outcome.status, "error": error.message}, False
 
 
 def wait_for(client: Client, arrays: Sequence[JobArray], name: str, options: Options) -> None:
     """Wait until the jobs have ended. On a terminal, show how many have, and the ranks at work. Raises Timeout.
     `name`: what the jobs are called there."""
-    jobs = arrays[0] if len(arrays) == 1 else [job for array in arrays for job in array]
-    ended: set[tuple[str, int]] = set()
+    from ...client.connection.steps import Deadline  # a slow import
+
+    deadline = Deadline(options.timeout)
+    waits = [(array, array._waiting(deadline)) for array in arrays]
 
     def left() -> Iterator[Job]:
-        """The last job of each array that has not ended."""
-        for array in arrays:
-            yield from islice((job for job in reversed(array) if (job.queue, job.offset) not in ended), 1)
+        """A job of each array that has not ended."""
+        return (client.job(f"{array.queue}/{wait.waits_for}") for array, wait in waits if not wait.over)
 
-    with shown(client, jobs, name) as waiting, told_if_idle(client, left, options):
-        for job in client.as_completed(jobs, timeout=options.timeout):
-            known = job.outcome or job.info
-            assert known is not None, job
-            waiting.ended(known.status)
-            ended.add((job.queue, job.offset))
+    with shown(client, arrays, name) as waiting, told_if_idle(client, left, options):
+
+        def look(wait: ArrayWait) -> None:
+            client._run(wait.more())
+            waiting.ended = sum((each.counts for _, each in waits), Counter())
+
+        for _, wait in waits:  # at first, only count what has ended
+            if not wait.over:
+                look(wait)
+        for _, wait in waits:
+            while not wait.over:
+                look(wait)
 
 
 def wait_for_submitted(client: Client, jobs: JobArray, options: Options) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -12,8 +13,10 @@ from ...peers.headers import COMMAND
 from ..common import output
 from ..common.exit_codes import OK, SIGNALLED, exit_code, print_error
 from ..common.options import Command, Options, complete_names
+from .packed_jobs import PackedJobs
 from .results import wait_for_submitted
-from .submit import INDEX, job_flags, options_for, print_ids
+from .submit import INDEX, job_flags, options_for
+from .submitted import NUMBER, print_ids, stored_jobs
 
 if TYPE_CHECKING:
     from ...client import JobArray
@@ -52,7 +55,7 @@ def run(
     queue: str,
     cwd: str | None,
     env: tuple[tuple[str, str], ...],
-    array: list[int] | None,
+    array: Sequence[int] | None,
     wait: bool,
     **values: Any,
 ) -> int:
@@ -69,21 +72,18 @@ def run(
       penstock job run -- ./simulate --x 3
       penstock job run --array 1-500 --time-limit 2h -- ./simulate --x {index}
     """
-    calls = [
-        command_job(
-            [word if number is None else word.replace(INDEX, str(number)) for word in command],
-            cwd,
-            dict(env) if number is None else {INDEX_VARIABLE: str(number), **dict(env)},
-            final=values["max_failures"] is None,
-        )
-        for number in ([None] if array is None else array)
-    ]
-    chosen = options_for(len(calls), **values)
-    with options.connect() as client:
-        jobs = client.submit_many(queue, calls, task=COMMAND, **chosen)
-        if wait:
-            wait_for_submitted(client, jobs, options)
-            return _print_outputs(jobs, options)
+    with PackedJobs() as packed:
+        for number in [None] if array is None else array:
+            words = [word if number is None else word.replace(INDEX, str(number)) for word in command]
+            variables = dict(env) if number is None else {INDEX_VARIABLE: str(number), **dict(env)}
+            packed.add(command_job(words, cwd, variables, final=values["max_failures"] is None))
+        chosen = {"create": queue == COMMANDS_QUEUE, **options_for(len(packed), **values)}
+        with options.connect() as client:
+            with stored_jobs(options, values["once"], array, NUMBER):
+                jobs = client._run(client._submit_packed(queue, packed, COMMAND, chosen))
+            if wait:
+                wait_for_submitted(client, jobs, options)
+                return _print_outputs(jobs, options)
     print_ids([jobs.id], options)
     return OK
 
@@ -91,7 +91,7 @@ def run(
 def _print_outputs(jobs: JobArray, options: Options) -> int:
     """Print what each command of these ended jobs printed. Returns the first exit code that is not 0."""
     codes = []
-    for outcome in jobs.outcomes():
+    for outcome in jobs.iter_outcomes():
         error = outcome.error
         result = outcome.value
         if isinstance(error, CommandFailed):

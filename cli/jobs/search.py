@@ -3,19 +3,23 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from functools import wraps
+from heapq import merge, nlargest
 from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from ...peers.errors import InvalidArgument
+from ...peers.errors import InvalidArgument, NotFound, PermissionDenied
 from ...peers.job_status import SEARCHED, JobStatus
 from ...peers.limits import ITEMS_MAX
-from ...peers.units import duration_text
+from ...peers.queue_options import QUEUE
+from ...peers.units import duration_text, moment_ms
 from ..common import output
 from ..common.flags import Decorated, decorated
 from ..common.options import Options, ReadCommand, complete_names
 from ..common.positions import moment
+from .ids import ids_of
 
 if TYPE_CHECKING:
     from ...client import Client, JobRow
@@ -23,6 +27,9 @@ if TYPE_CHECKING:
 COLUMNS: Final = (
     "id", "status", "task", "submitted", "waited", "ran", "attempt", "submitter", "retried_as", "progress", "reason",
 )  # fmt: skip
+
+QUEUES_MAX: Final = 500  # in which one command searches: each takes a request, and the daemon loads it from disk
+PAGE: Final = 8  # jobs of the first page of each of several queues
 
 
 def filter_options(function: Decorated) -> Decorated:
@@ -59,11 +66,11 @@ def dead_of_queue(function: Decorated) -> Decorated:
     return run
 
 
-def _named(ctx: click.Context, param: click.Parameter, ids: tuple[str, ...]) -> tuple[str, ...]:
+def _named(ctx: click.Context, param: click.Parameter, words: tuple[str, ...]) -> tuple[str, ...]:
     """The ids, unless an option names the queue."""
-    if not ids and not ctx.params.get("queue"):
+    if not words and not ctx.params.get("queue"):
         raise click.MissingParameter(ctx=ctx, param=param)
-    return ids
+    return ids_of(ctx, param, words)
 
 
 def searched_queue(ids: Sequence[str], is_all: bool, wanted: Mapping[str, Any]) -> str | None:
@@ -85,15 +92,20 @@ def searched_queue(ids: Sequence[str], is_all: bool, wanted: Mapping[str, Any]) 
     return queues[0]
 
 
+def times_of(wanted: Mapping[str, Any]) -> dict[str, int]:
+    """What the times of a search were taken for, to show with what was done."""
+    return {f"{name}_ms": moment_ms(wanted[name], name) for name in ("since", "until") if wanted.get(name) is not None}
+
+
 @click.command(name="list", cls=ReadCommand)
-@click.argument("queue", shell_complete=complete_names("queue"))
+@click.argument("queue", required=False, shell_complete=complete_names("queue"))
 @click.option("--status", type=click.Choice([*SEARCHED]), help="Only jobs with this status.")
 @filter_options
 @click.option("--oldest", is_flag=True, help="Begin with the oldest job.  [default: with the newest one]")
 @click.option("--limit", default=100, show_default=True, type=click.IntRange(min=1), help="List at most this many.")
 @click.pass_obj
-def list_jobs(options: Options, /, queue: str, oldest: bool, limit: int, **wanted: Any) -> None:
-    """List the jobs of a queue, the newest first.
+def list_jobs(options: Options, /, queue: str | None, oldest: bool, limit: int, **wanted: Any) -> None:
+    """List the jobs of a queue, or of all queues, the newest first.
 
     Columns: id, status, task, submitted (when), waited (until a consumer had it), ran, attempt, submitter, retried_as
     (the new job, if a dead one was submitted again), progress, reason (the latest error, or why the job ended).
@@ -104,13 +116,18 @@ def list_jobs(options: Options, /, queue: str, oldest: bool, limit: int, **wante
 
     \b
     Examples:
+      penstock job list --since 1h
       penstock job list render --status dead --since 1h
       penstock job list render --task frame --text harbour
     """
     found = 0
     with options.reading() as client:
         wanted["arguments"] = options.json
-        rows = _rows(client, queue, oldest, limit + 1, wanted)  # one more shows whether there are others
+        most = limit + 1  # one more shows whether there are others
+        if queue is None:
+            rows = _rows_of_all(client, oldest, most, wanted)
+        else:
+            rows = _rows(client, queue, oldest, most, wanted, most)
 
         def counted() -> Iterator[dict[str, Any]]:
             nonlocal found
@@ -124,14 +141,33 @@ def list_jobs(options: Options, /, queue: str, oldest: bool, limit: int, **wante
         output.note(f"there are more jobs than these {limit}: list them with --limit, such as --limit {10 * limit}")
 
 
-def _rows(client: Client, queue: str, oldest: bool, limit: int, wanted: dict[str, Any]) -> Iterator[JobRow]:
+def _rows(
+    client: Client, queue: str, oldest: bool, limit: int, wanted: dict[str, Any], page_size: int
+) -> Iterator[JobRow]:
+    """`page_size`: of the first page. Each one has twice as many jobs as the one before."""
     after = None
     while limit:
-        page = client.search_jobs(queue, newest=not oldest, limit=min(limit, ITEMS_MAX), after=after, **wanted)
+        page_size = min(page_size, limit, ITEMS_MAX)
+        page = client.search_jobs(queue, newest=not oldest, limit=page_size, after=after, **wanted)
         yield from page.jobs
         limit, after = limit - len(page.jobs), page.next
+        page_size *= 2
         if after is None:
             return
+
+
+def _rows_of_all(client: Client, oldest: bool, limit: int, wanted: dict[str, Any]) -> Iterator[JobRow]:
+    """The jobs of all queues whose jobs the caller may see, in the order in which they were submitted."""
+    used = [each for each in client.overview().queues.values() if each.kind == QUEUE and each.published]
+    if len(used) > QUEUES_MAX:
+        output.note(f"there are {len(used)} queues; these are the jobs of the {QUEUES_MAX} with the most work")
+        used = nlargest(QUEUES_MAX, used, key=lambda each: (each.published - each.settled, each.published))
+
+    def rows_of(queue: str) -> Iterator[JobRow]:
+        with suppress(NotFound, PermissionDenied):  # it was deleted just now, or only its figures may be seen
+            yield from _rows(client, queue, oldest, limit, wanted, PAGE)
+
+    return merge(*(rows_of(each.name) for each in used), key=lambda row: row.submitted_at or 0.0, reverse=not oldest)
 
 
 def _fields(row: JobRow) -> dict[str, Any]:

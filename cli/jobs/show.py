@@ -61,9 +61,11 @@ def show_log(job: Job, count: int | None, follow: bool, options: Options) -> Non
         if not follow or details.status not in UNFINISHED:
             return
         if deadline is not None and monotonic() >= deadline:
+            from ...client.jobs.idle import why_late
+
             raise Timeout(
                 f"job {job.id} is {details.status} and did not end within {options.timeout:g} s",
-                f"wait longer; `penstock job explain {job.id}` shows why it does not run",
+                job._run(why_late(job.queue, job.offset)),
             )
         with suppress(Timeout):
             job.wait(timeout=POLL_S)

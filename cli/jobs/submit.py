@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import re
 import sys
+from array import array as Numbers  # commands have an option of its name
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
@@ -15,15 +16,19 @@ import click
 
 from ...peers.errors import InvalidArgument
 from ...peers.job_needs import NEED_OPTIONS
+from ...peers.texts.decoding import text_lines
+from ...peers.texts.json_text import parse_json
 from ..common import output
 from ..common.exit_codes import OK
 from ..common.flags import Decorated, Decorator, decorated, flag, given
 from ..common.message_flags import message_flags
+from ..common.once import once_option
 from ..common.options import Command, Options, complete_names, duration
+from .packed_jobs import PackedJobs
 from .results import print_results
+from .submitted import LINE, NUMBER, ids_in, print_ids, stored_jobs
 
 if TYPE_CHECKING:
-    from ...client import Client, JobArray
     from ...compute.tasks.task import Task
 
 FORECAST: Final = "penstock.compute.forecast"
@@ -31,6 +36,7 @@ FORECAST_QUEUE: Final = "forecast"  # of all tasks in that module, whose import 
 INDEX: Final = "{index}"
 PART: Final = re.compile(r"(\d{1,18})(?:-(\d{1,18})(?::(\d{1,18}))?)?")
 ARRAY_MAX: Final = 10_000_000
+EACH_LINE: Final = "each line is one JSON value: `jq -c .` writes it so, and `jq -c '.[]'` the items of a list"
 NEEDS_HELP: Final = {
     "ranks": "MPI ranks that a collective job needs.",
     "cores": "Cores that it needs for each rank.",
@@ -39,18 +45,21 @@ NEEDS_HELP: Final = {
 }
 
 
-def indices(text: str) -> list[int]:
-    """The numbers of --array: 1-500, 0-100:10 (every tenth), or 1,5,7-9."""
+def indices(text: str) -> Sequence[int]:
+    """The numbers of --array: 1-500, 0-100:10 (every tenth), or 1,5,7-9. Each is there once."""
     found: list[int] = []
-    for part in text.split(","):
+    parts = text.split(",")
+    for part in parts:
         match = PART.fullmatch(part.strip())
         if match is None or int(match[2] or match[1]) < int(match[1]) or match[3] == "0":
             raise click.BadParameter(f"{text!r} is not a range (give for example 1-500, 0-100:10 or 1,5,7-9)")
         numbers = range(int(match[1]), int(match[2] or match[1]) + 1, int(match[3] or 1))
         if len(found) + len(numbers) > ARRAY_MAX:
             raise click.BadParameter(f"{text!r} is more than {ARRAY_MAX} jobs")
+        if len(parts) == 1:
+            return numbers
         found += numbers
-    return found
+    return list(dict.fromkeys(found))
 
 
 def task_options(function: Callable[..., Any]) -> Callable[..., Any]:
@@ -80,10 +89,12 @@ def job_flags(function: Decorated) -> Decorated:
         ),
         message_flags,
         pool_flags,
+        once_option,
         click.option(
             "--if-exists",
-            type=click.Choice(["error", "return"]),
-            help="If a job with the same --id exists: fail, or return that job.  [default: error]",
+            type=click.Choice(["error", "return", "join"]),
+            help="If a job with the same --id exists: fail, return that job, or return it only if it has not ended.  "
+            "[default: error]",
         ),
     ]
     return decorated(function, flags)
@@ -101,7 +112,7 @@ def submit(
     /,
     queue: str,
     arguments: str | None,
-    array: list[int] | None,
+    array: Sequence[int] | None,
     tasks: str | None,
     task: str | None,
     wait: bool,
@@ -113,6 +124,8 @@ def submit(
     number. The number replaces "{index}" in ARGUMENTS, or is added under the key `index`. The printed id, such as
     work/0-499, stands for all jobs of the array.
 
+    If the queue is full before all jobs are in, the command prints the ids of those that are, and an error.
+
     With --wait, the command prints the results instead, in the order of submission. Exit code 1 if a job failed.
 
     \b
@@ -120,27 +133,28 @@ def submit(
       penstock job submit forecast '{"assets": [0, 1, 2]}' --wait
       penstock job submit work '{"seed": "{index}"}' --array 1-500
     """
-    if array is not None:
-        many = _array(parse("{}" if arguments is None else arguments, "ARGUMENTS"), array)
-    else:
-        many = list(_values(arguments))
-    chosen = options_for(len(many), **values)
     known = task_of(queue, tasks, task)
-    send = _unchecked(queue, task, many, chosen) if known is None else _checked(known, many, chosen)
-    with options.connect() as client:
-        jobs = send(client)
-        if wait:
-            return print_results(client, jobs, options)
-    print_ids([jobs.id] if array is not None else [item.id for item in jobs], options)
-    return OK
-
-
-def print_ids(ids: Iterable[str], options: Options) -> None:
-    for id in ids:
-        if options.json:
-            output.print_json({"id": id})
+    lines = Numbers("Q")
+    with PackedJobs() as packed:
+        if array is not None:
+            _pack(_array(parse_json("{}" if arguments is None else arguments, "ARGUMENTS"), array), known, packed)
+        elif arguments == "-":
+            with output.counted(text_lines(sys.stdin.buffer), "lines") as texts:
+                _pack(_values(texts, lines), known, packed, lines)
+        elif arguments is not None:
+            _pack([parse_json(arguments, "ARGUMENTS")], known, packed)
         else:
-            output.print_line(id)
+            raise InvalidArgument("ARGUMENTS is missing", "give a JSON value, or - to read the lines of stdin")
+        chosen = options_for(len(packed), **values)
+        if known is not None:
+            task, chosen = known.options(**chosen).submit_many(_Asked(), [])
+        with options.connect() as client:
+            with stored_jobs(options, values["once"], array or lines, LINE if lines else NUMBER):
+                jobs = client._run(client._submit_packed(queue, packed, task, chosen))
+            if wait:
+                return print_results(client, jobs, options)
+    print_ids([jobs.id] if array is not None else ids_in(jobs.id), options)
+    return OK
 
 
 def options_for(count: int, after_each: str | None, **values: Any) -> dict[str, Any]:
@@ -159,26 +173,39 @@ def _one_each(id: str, count: int) -> list[str]:
     """The ids of `count` jobs. Raises InvalidArgument if `id` stands for more or fewer."""
     from ...client.types.job_ids import parse_array_id
 
-    queue, spans = parse_array_id(id)
+    _, spans = parse_array_id(id)
     named = sum(length for _, length in spans)
     if named != count:
         raise InvalidArgument(
             f"--after-each {id} stands for {named} jobs, but {count} are submitted", "give one for each"
         )
-    return [f"{queue}/{offset}" for first, length in spans for offset in range(first, first + length)]
+    return [*ids_in(id)]
 
 
-Send = Callable[["Client"], "JobArray"]
+def _pack(many: Iterable[Any], task: Task[..., Any] | None, packed: PackedJobs, lines: Sequence[int] = ()) -> None:
+    """Check and keep the arguments of these jobs. `lines`: in which line of stdin each of them was. Raises
+    InvalidArgument."""
+    for args in many:
+        try:
+            if task is not None:
+                task.check(arguments_for(task, args))
+            packed.add(args)
+        except InvalidArgument as error:
+            if not lines:
+                raise
+            raise InvalidArgument(f"line {lines[-1]}: {error.message}", error.hint) from error
 
 
-def _unchecked(queue: str, task: str | None, values: Sequence[Any], chosen: dict[str, Any]) -> Send:
-    return lambda client: client.submit_many(queue, values, task=task, **chosen)
+class _Asked:
+    """Stands for the client when a task submits jobs, and tells what it would ask of it: their task and options."""
 
+    def submit(self, queue: str, args: Any, **options: Any) -> None:
+        raise NotImplementedError
 
-def _checked(task: Task[..., Any], values: Sequence[Any], chosen: dict[str, Any]) -> Send:
-    for value in values:
-        task.check(arguments_for(task, value))
-    return lambda client: task.options(**chosen).submit_many(client, values)
+    def submit_many(
+        self, queue: str, many_args: Iterable[Any], *, task: str | None = None, gather: Any = None, **options: Any
+    ) -> tuple[str | None, dict[str, Any]]:
+        return task, options
 
 
 def arguments_for(task: Task[..., Any], value: Any) -> dict[str, Any]:
@@ -216,35 +243,24 @@ def task_of(queue: str, module: str | None, name: str | None) -> Task[..., Any] 
     return tasks[name]
 
 
-def _values(arguments: str | None) -> Iterator[Any]:
-    if arguments is None:
-        raise InvalidArgument("ARGUMENTS is missing", "give a JSON value, or - to read the lines of stdin")
-    if arguments != "-":
-        yield parse(arguments, "ARGUMENTS")
-        return
-    for number, line in enumerate(sys.stdin, 1):
-        if line.strip():
-            yield parse(line, f"line {number}")
+def _values(texts: Iterable[str], lines: Numbers[int]) -> Iterator[Any]:
+    """The arguments in each line that is not empty. `lines` gets their numbers."""
+    for number, text in enumerate(texts, 1):
+        if text.strip():
+            lines.append(number)
+            yield parse_json(text, f"line {number}", EACH_LINE)
 
 
-def parse(text: str, what: str) -> Any:
-    """A JSON value. `what` names the text in the error. Raises InvalidArgument."""
-    try:
-        return json.loads(text)
-    except ValueError as error:
-        raise InvalidArgument(f"{what} is not JSON: {error}", """write for example '{"assets": [0, 1]}'""") from error
-
-
-def _array(template: Any, numbers: Sequence[int]) -> list[Any]:
+def _array(template: Any, numbers: Iterable[int]) -> Iterator[Any]:
     """The arguments of each job of an array."""
     if INDEX in json.dumps(template, ensure_ascii=False):
-        return [_filled(template, number) for number in numbers]
+        return (_filled(template, number) for number in numbers)
     if not isinstance(template, dict):
         raise InvalidArgument(
             f"ARGUMENTS is {json.dumps(template)}, which has no place for the index",
             'write "{index}" where it belongs, or give a JSON object, which gets it as "index"',
         )
-    return [{**template, "index": number} for number in numbers]
+    return ({**template, "index": number} for number in numbers)
 
 
 def _filled(value: Any, number: int) -> Any:

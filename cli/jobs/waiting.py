@@ -17,7 +17,7 @@ from ...peers.units import age_text, count_text
 if TYPE_CHECKING:
     from rich.text import Text
 
-    from ...client import Client, Job
+    from ...client import Client, JobArray
     from ..live.running import Running
 
 RUNNING_MAX: Final = 10  # jobs that are shown: with more, the first line could leave the screen
@@ -30,22 +30,19 @@ SURE_S, SURE_JOBS, SURE_PART = 5.0, 20, 0.1
 
 
 class Waiting:
-    """The jobs that somebody waits for. `running`: some of them."""
+    """The jobs that somebody waits for. `ended`: how many have ended with which status; `running`: some of them."""
 
     def __init__(self, name: str, total: int, now_s: float) -> None:
+        self.ended: Counter[str] = Counter()
         self.running: Sequence[Running] = ()
         self._name = name if len(name) <= NAME_MAX else "jobs"
         self._total, self._began_s = total, now_s
-        self._ended: Counter[str] = Counter()  # by status
         self._start: tuple[float, float] | None = None  # when the estimate begins, and what was done then
-
-    def ended(self, status: str) -> None:
-        self._ended[status] += 1
 
     @property
     def done(self) -> float:
         """In jobs; a job that runs counts with its progress."""
-        return self._ended.total() + sum(job.progress or 0.0 for job in self.running)
+        return self.ended.total() + sum(job.progress or 0.0 for job in self.running)
 
     def left_s(self, now_s: float) -> float | None:
         """How long the rest will take, if the jobs go on as they did. None: too little is known."""
@@ -62,12 +59,12 @@ class Waiting:
         from ..live.lines import DIM, bar, words
         from ..live.running import running_lines
 
-        ended = self._ended.total()
+        ended = self.ended.total()
         running = 0 if ended == self._total else len(self.running)  # nobody has looked since the last one ended
         queued = max(0, self._total - ended - running)
         left_s = self.left_s(now_s) if queued or running else None
         others = [(f"{count_text(count)} {status}", "green" if status == JobStatus.DONE else "red")
-                  for status, count in sorted(self._ended.items())]  # fmt: skip
+                  for status, count in sorted(self.ended.items())]  # fmt: skip
         others += [(f"{running} running", "cyan")] if running else []
         others += [(f"{count_text(queued)} queued", DIM)] if queued else []
         took = age_text(now_s - self._began_s) + ("" if left_s is None else f", about {age_text(left_s)} left")
@@ -78,27 +75,33 @@ class Waiting:
 
 
 @contextmanager
-def shown(client: Client, jobs: Sequence[Job], name: str) -> Iterator[Waiting]:
-    """While the context lasts, stderr shows the jobs, if it is a terminal. Tell the result when a job has ended."""
-    waiting = Waiting(name, len(jobs), time.time())
+def shown(client: Client, arrays: Sequence[JobArray], name: str) -> Iterator[Waiting]:
+    """While the context lasts, stderr shows the jobs, if it is a terminal. Tell the result how many have ended."""
+    waiting = Waiting(name, sum(map(len, arrays)), time.time())
     if not sys.stderr.isatty():
         yield waiting
         return
     from rich.console import Console, Group
     from rich.live import Live
 
+    from ...client.types.job_ids import parse_array_id, parse_id
     from ..live.running import running_jobs
 
     console, stopping = Console(stderr=True), threading.Event()
     first: dict[str, int] = {}
-    for job in jobs:
-        first[job.queue] = min(job.offset, first.get(job.queue, job.offset))
-    mine = {job.id for job in jobs}
+    mine: dict[str, list[range]] = {}
+    for queue, spans in [parse_array_id(array.id) for array in arrays if array]:
+        mine.setdefault(queue, []).extend(range(start, start + count) for start, count in spans)
+        first[queue] = min(each.start for each in mine[queue])
+
+    def is_mine(job: Running) -> bool:
+        queue, offset = parse_id(job.id)
+        return any(offset in some for some in mine[queue])
 
     def look() -> None:
         while not stopping.is_set():
             with suppress(PenstockError):  # whoever waits for the jobs gets the same error
-                waiting.running = [job for job in running_jobs(client, first) if job.id in mine]
+                waiting.running = [*filter(is_mine, running_jobs(client, first))]
             stopping.wait(LOOK_S)
 
     def picture() -> Group:

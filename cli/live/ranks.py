@@ -53,7 +53,7 @@ COLUMNS: Final[Sequence[Column[Rank]]] = (
     Column("JOB", 14, _job, _dim_if_idle, most=20, left=True),
     Column("TASK", 10, lambda rank: rank.worker.task, most=14, vanishes=3, left=True),
     Column("PROGRESS", PROGRESS, lambda rank: progress(rank.worker.progress), lambda rank: "green", left=True),
-    Column("FOR", 6, _age),
+    Column("FOR", 7, _age),
     Column("CPU", 5, _cpu, _dim_if_idle, vanishes=2),
     Column("MEMORY", 8, _memory, _dim_if_idle, vanishes=4),
     Column("", 1, lambda rank: rank.worker.text, most=200, vanishes=1, left=True),

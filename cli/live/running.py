@@ -45,7 +45,7 @@ def running_lines(jobs: Iterable[Running], width: int, now_s: float) -> list[Tex
     columns: Sequence[Column[Running]] = (
         Column("  JOB", 14, lambda job: f"  {job.id}", most=24, left=True),
         Column("PROGRESS", PROGRESS, lambda job: progress(job.progress), lambda job: "green", left=True),
-        Column("FOR", 6, age),
+        Column("FOR", 7, age),
         Column("WHERE", 10, lambda job: job.where, lambda job: DIM, most=24, vanishes=2, left=True),
         Column("", 16, lambda job: job.text, most=200, vanishes=1, left=True),
     )

@@ -11,6 +11,7 @@ from rich.text import Text
 
 from ...client.concerns import LATE_S, LOW_ROOM
 from ...client.overview import matcher
+from ...peers.queue_options import QUEUE
 from ...peers.units import age_text, count_text, rate_text, size_text
 from . import ranks
 from .figures import CLIENTS, JOBS, NODES, POOLS, QUEUES, TABS, History, Sample
@@ -78,7 +79,7 @@ def _title(sample: Sample, width: int) -> Text:
             if status["storage"]["full"] or not room
             else (f"room {size_text(room)}", "bold red" if room < LOW_ROOM else ""),
             f"up {age_text(status['uptime_ms'] / 1000)}",
-            f"{len(sample.queues):,} queues",
+            f"{sum(row.kind == QUEUE for row in sample.queues.values()):,} queues",
             f"{status['sessions']:,} sessions",
         ],
         width,
@@ -176,7 +177,7 @@ def queue_columns(history: History) -> Sequence[Column[QueueCounts]]:
         Column("DEAD", 6, lambda row: count_text(row.dead), lambda row: "bold red" if row.dead else DIM),
         Column("IN/s", 5, lambda row: rate_text(row.published_rate), _dim_zero("published_rate"), vanishes=3),
         Column("OUT/s", 5, lambda row: rate_text(row.settled_rate), _dim_zero("settled_rate"), vanishes=2),
-        Column("OLDEST", 6, lambda row: _age(row.oldest_s),
+        Column("OLDEST", 7, lambda row: _age(row.oldest_s),
                lambda row: "yellow" if (row.oldest_s or 0) > LATE_S else ""),
         Column(f"OUT, last {age_text(SPARK * history.interval_s)}", SPARK, rates, lambda row: "green", vanishes=5),
     )  # fmt: skip
@@ -225,7 +226,7 @@ def node_columns(cluster: ClusterInfo) -> Sequence[Column[MemberInfo]]:
         Column("NODE", 4, lambda member: str(member.node)),
         Column("ROLE", 8, role, lambda member: styles.get(role(member), ""), left=True),
         Column("ADDRESS", 16, lambda member: member.endpoint or "-", most=40, left=True),
-        Column("HEARD", 6, lambda member: _age(None if member.heard_ms is None else member.heard_ms / 1000)),
+        Column("HEARD", 7, lambda member: _age(None if member.heard_ms is None else member.heard_ms / 1000)),
         Column("BEHIND", 13, lambda member: "-" if member.lag is None else f"{count_text(member.lag)} entries",
                vanishes=2),
         Column("ROOM", 8, lambda member: "-" if member.room_bytes is None else size_text(member.room_bytes)),
@@ -252,7 +253,7 @@ def client_columns(now_s: float) -> Sequence[Column[ClientInfo]]:
         Column("NAME", 16, lambda each: each.name, most=60, left=True),
         Column("USER", 8, lambda each: each.user or "-", most=16, vanishes=3, left=True),
         Column("ADDRESS", 16, lambda each: each.address or "-", most=30, vanishes=1, left=True),
-        Column("SINCE", 6, lambda each: age_text(max(0.0, now_s - each.since_ms / 1000))),
+        Column("SINCE", 7, lambda each: age_text(max(0.0, now_s - each.since_ms / 1000))),
         Column("LEASED", 7, lambda each: count_text(each.leased)),
         Column("WAITING", 7, lambda each: count_text(each.waiting)),
     )

@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 import threading
 import time
+from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any, Final
 
 import click
@@ -65,7 +66,8 @@ def top(options: Options, interval: float, sort: str, pattern: str, tab: str, on
 def _has_screen() -> bool:
     from rich.console import Console
 
-    return sys.stdout.isatty() and not Console().is_dumb_terminal
+    has_keys = find_spec("termios") is not None  # not on Windows
+    return has_keys and sys.stdout.isatty() and not Console().is_dumb_terminal
 
 
 # -- without a screen --------------------------------------------------------------------------------------------------

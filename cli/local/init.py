@@ -16,7 +16,7 @@ from ..common import output
 from ..common.options import Command, Options
 from .node_folder import EXAMPLE, KEY_FILE, address_at, cluster_configuration, configuration, key_in, write
 from .present_nodes import ask
-from .systemd import write_unit
+from .systemd import UNIT_FILE, write_unit
 
 if TYPE_CHECKING:
     from ...broker.config import Config
@@ -55,7 +55,8 @@ def init(
     daemon there. Columns: node, host, folder, client (where clients of this host connect), public_key.
 
     With --join, DIR is for one more node of an existing cluster, and the command that adds it is printed. The running
-    cluster is asked for its present nodes. If it cannot be asked, the new node knows only those in FILE.
+    cluster is asked for its present nodes. If it cannot be asked, the new node starts with those in FILE, and
+    learns the others from them.
 
     With --systemd, each folder gets a file penstock.service. It runs the daemon as the user `penstock`, and lets it do
     only what it needs. For --nodes and --join, it expects the folder as /etc/penstock on its host.
@@ -81,9 +82,14 @@ def init(
 
 def _write_units(directory: Path, is_copied: bool) -> None:
     folders = [path.parent for path in sorted(directory.glob(f"node-*/{EXAMPLE}"))] or [directory]
+    place = PLACE if is_copied else directory.absolute()
     for folder in folders:
-        unit = write_unit(folder, PLACE if is_copied else directory.absolute())
-        output.note(f"wrote {unit}; docs/operations.md says how to install it")
+        output.note(f"wrote {write_unit(folder, place)}")
+    owned, unit = shlex.quote(str(place)), shlex.quote(str(place / UNIT_FILE))
+    output.note(
+        f"To start it, run as root on its host: useradd --system penstock; chown -R penstock: {owned}; "
+        f"install -m 644 {unit} /etc/systemd/system/; systemctl enable --now penstock"
+    )
 
 
 def _init_node(options: Options, directory: Path, node: int, force: bool) -> None:
@@ -97,7 +103,7 @@ def _init_node(options: Options, directory: Path, node: int, force: bool) -> Non
 
 
 def _init_cluster(options: Options, directory: Path, hosts: Sequence[str], force: bool) -> None:
-    from ...broker.config import load
+    from ...broker.config_file import load
 
     folders = {node: directory / f"node-{node}" for node in range(1, len(hosts) + 1)}
     _check_free(folders.values(), force)
@@ -114,13 +120,17 @@ def _init_cluster(options: Options, directory: Path, hosts: Sequence[str], force
     output.rows(rows, COLUMNS, options.json)
     output.note("Copy each folder to its host, and run in it: penstock serve")
     if load(folders[1] / EXAMPLE).has_users:
-        output.note("Then `penstock address` in one of them says where to log in; docs/security.md explains it")
+        output.note(
+            "Then `penstock address` in one of them says where to log in, as the user admin. The password is in "
+            "admin.login in the data folder of the node that became primary first"
+        )
     if len(hosts) == 2:
         output.note("The loss of either of two nodes stops both: use three")
 
 
 def _init_joining(options: Options, directory: Path, node: int | None, joined: Path, host: str, force: bool) -> None:
-    from ...broker.config import Config, load
+    from ...broker.config import Config
+    from ...broker.config_file import load
 
     config = load(joined)
     cluster = config.cluster
@@ -139,7 +149,7 @@ def _init_joining(options: Options, directory: Path, node: int | None, joined: P
     except PenstockError as fault:
         output.note(
             f"the cluster was not asked for its present nodes: {fault}. So the new node knows only those in {joined}, "
-            "and can join only if the primary is one of them"
+            "and can join only if one of them still belongs to the cluster"
         )
     if new in peers:
         raise InvalidArgument(f"the cluster has a node {new} already", "leave out --node, or give a new id")

@@ -2,7 +2,14 @@
 
 from __future__ import annotations
 
+import random
 import socket
+from typing import Final
+
+from ...peers.errors import AlreadyExists, LimitReached
+
+LASTING: Final = range(16384, 32768)  # Linux gives these ports only to programs that ask for one of them
+TRIES: Final = 100
 
 
 class ReservedPorts:
@@ -17,10 +24,30 @@ class ReservedPorts:
 
     def endpoint(self) -> str:
         """Reserve one more address."""
+        return self._reserve(0)
+
+    def lasting_endpoint(self) -> str:
+        """Reserve one more address that can be had again after a restart of this program. Raises LimitReached."""
+        for port in random.sample(LASTING, TRIES):
+            try:
+                return self._reserve(port)
+            except OSError:
+                continue
+        raise LimitReached(f"{TRIES} ports from {LASTING.start} on are all in use", "stop some programs")
+
+    def reserve(self, endpoint: str) -> None:
+        """Reserve this address. Raises AlreadyExists if another process listens there."""
+        try:
+            self._reserve(int(endpoint.rpartition(":")[2]))
+        except OSError as fault:
+            raise AlreadyExists(f"another program listens at {endpoint}", "stop it") from fault
+
+    def _reserve(self, port: int) -> str:
+        """0: the system chooses one that is free."""
         holder = socket.socket()
         self._sockets.append(holder)
         holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        holder.bind(("127.0.0.1", 0))
+        holder.bind(("127.0.0.1", port))
         return f"tcp://127.0.0.1:{holder.getsockname()[1]}"
 
     def close(self) -> None:

@@ -1,7 +1,7 @@
-"""Asks a running cluster for its nodes, so that a new one finds them all, whatever its daemon.toml was made from.
+"""Asks a running cluster for its nodes and for a free id, so that a new node can be made with the help of any
+daemon.toml, however old that is.
 
-A node accepts only the keys that it knows. If the primary joined later than the `daemon.toml` of the new node was
-written, neither could connect to the other.
+A node learns the others from those that it knows already. So it needs one at least that is still there.
 """
 
 from __future__ import annotations

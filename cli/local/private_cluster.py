@@ -5,13 +5,15 @@ from __future__ import annotations
 import shutil
 import tempfile
 import time
+import tomllib
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack
+from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from ...peers import commands as cmd
-from ...peers.errors import PenstockError, Timeout
+from ...peers.errors import AlreadyExists, PenstockError, Timeout
 from .node_folder import KEY_FILE, node_token, peer_tables
 from .ports import ReservedPorts
 from .private_daemon import CONNECT_S, POLL_S, START_S, PrivateDaemon
@@ -29,8 +31,9 @@ class PrivateCluster(Started):
     """A context manager: `size` running daemons with a primary. Nodes are numbered from 1.
 
     `settings` is added to the daemon.toml of each node, without [node] and [cluster]. Without a `folder`, the cluster
-    uses a temporary one, which is removed at the end. `curve`: the nodes have keys, as in every cluster that
-    `penstock init` makes.
+    uses a temporary one, which is removed at the end. If the folder has had a cluster before, that one goes on, with
+    as many nodes as it had; AlreadyExists is raised if it still runs. `curve`: the nodes have keys, as in every cluster
+    that `penstock init` makes.
     """
 
     def __init__(self, size: int = 3, settings: str = "", folder: Path | None = None, curve: bool = True) -> None:
@@ -40,7 +43,7 @@ class PrivateCluster(Started):
         self._curve = curve
         self.keys: dict[int, str] = {}  # public keys, by node
         self._ports = ReservedPorts()
-        self._founders = {node: self._new_address(node) for node in range(1, size + 1)}
+        self._founders = self._earlier() or {node: self._new_address(node) for node in range(1, size + 1)}
         for node in self._founders:
             self._make_folder(node)
         self.nodes = {node: self._daemon(node, self._founders) for node in self._founders}
@@ -132,8 +135,25 @@ class PrivateCluster(Started):
             for daemon in self.nodes.values():
                 stack.callback(daemon.close)
 
+    def _earlier(self) -> dict[int, Address]:
+        """The nodes that this folder had before. They keep their addresses, which the cluster knows."""
+        file = self._folder(1) / "daemon.toml"
+        if not file.exists():
+            return {}
+        peers = tomllib.loads(file.read_text(encoding="utf-8")).get("cluster", {}).get("peer", ())
+        found = {peer["id"]: (peer["client"], peer["listen"], peer["publish"]) for peer in peers}
+        try:
+            for endpoint in chain.from_iterable(found.values()):
+                self._ports.reserve(endpoint)
+        except AlreadyExists as error:
+            self._ports.close()
+            hint = "if a program works with this data already, stop it, or take another folder"
+            raise AlreadyExists(f"{error.message}, where {self.folder} has a node", hint) from error
+        return found
+
     def _new_address(self, node: int) -> Address:
-        return self._ports.endpoint(), self._ports.endpoint(), self._ports.endpoint()
+        reserve = self._ports.endpoint if self._own else self._ports.lasting_endpoint
+        return reserve(), reserve(), reserve()
 
     def _daemon(self, node: int, peers: dict[int, Address], join: bool = False) -> PrivateDaemon:
         text = configuration(node, peers, join, self.keys) + self._settings
@@ -145,9 +165,10 @@ class PrivateCluster(Started):
     def _make_folder(self, node: int) -> None:
         self._folder(node).mkdir(parents=True, exist_ok=True)
         if self._curve:
-            from ...peers.transport.curve import make_keys
+            from ...peers.transport.curve import make_keys, read_keys
 
-            self.keys[node] = make_keys(self._folder(node) / KEY_FILE).public
+            file = self._folder(node) / KEY_FILE
+            self.keys[node] = (read_keys if file.exists() else make_keys)(file).public
 
 
 def configuration(node: int, peers: dict[int, Address], join: bool = False, keys: Mapping[int, str] = NO_KEYS) -> str:

@@ -73,7 +73,9 @@ class PrivateDaemon(Started):
         self.folder.mkdir(parents=True, exist_ok=True)
         (self.data / ENDPOINT_FILE).unlink(missing_ok=True)
         config = self.folder / "daemon.toml"
-        config.write_text(self._settings, encoding="utf-8")
+        # A loss of power soon after a write can leave an empty file, so it is only written if it has to be.
+        if not config.exists() or config.read_text(encoding="utf-8") != self._settings:
+            config.write_text(self._settings, encoding="utf-8")
         with self.log.open("ab") as log:
             arguments = ["serve", "--config", str(config), "--data", str(self.data), "--listen", self.listen]
             self._process = spawn(arguments, log, self.program)

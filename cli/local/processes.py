@@ -20,8 +20,7 @@ from typing import IO, Any, Final, Self
 
 import click
 
-from ...compute.process.startup import die_with_parent
-from ..common.options import size
+from ..common.options import memory
 
 # -P: otherwise a file in the current folder, such as random.py, would replace a module of Python.
 PENSTOCK: Final = (sys.executable, "-P", "-m", "penstock.cli")
@@ -30,13 +29,20 @@ STOP_S: Final = 15.0  # time after SIGTERM for a daemon to write a checkpoint, o
 parent_option = click.option("--parent-pid", type=int, hidden=True, help="End when this parent ends.")
 memory_option = click.option(
     "--memory",
-    type=size,
+    type=memory,
+    metavar="SIZE",
     help="Memory that all jobs may use together, such as 64GiB.  [default: what Slurm or a cgroup permits, or all]",
 )
 gpus_option = click.option(
     "--gpus",
     type=click.IntRange(min=0),
     help="How many GPUs jobs may use.  [default: those that the environment names]",
+)
+
+jobs_per_process_option = click.option(
+    "--jobs-per-process",
+    type=click.IntRange(min=1),
+    help="Replace a worker process after so many jobs, if tasks leak memory.  [default: never]",
 )
 
 
@@ -81,6 +87,8 @@ def spawn(
 def end_with_parent(parent_pid: int | None) -> None:
     """Called by the child: let the kernel kill this process when the thread that started it ends."""
     if parent_pid is not None:
+        from ...compute.process.startup import die_with_parent  # only for Linux
+
         die_with_parent(parent_pid)
 
 

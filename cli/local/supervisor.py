@@ -3,7 +3,8 @@
 `supervise` starts the daemon and waits until it listens. Then it starts one pool for each task module and checks all
 processes four times a second:
 
-- A pool that has ended is started again, after a pause that grows with each failure (`BACKOFF_S`).
+- A pool that has ended is started again, after a pause that grows with each failure (`BACKOFF_S`). One that was stopped
+  has not failed: `penstock pool stop` is how users have it load their changed tasks.
 - If the daemon ends, everything ends, with the exit code of the daemon. systemd or the user restarts it.
 - At SIGTERM or SIGINT the pools are stopped first, since they need the daemon to release their jobs. A second signal
   ends them at once.
@@ -27,10 +28,10 @@ from types import FrameType
 from typing import Final
 
 from ...broker.config import Pool
+from ...broker.storage.late_files import LateFiles
 from ...compute.pool.launcher import MPI_IS_OPTIONAL
 from ...compute.pool.registry import pool_status
 from ...compute.process.process_table import how_it_ended
-from ...peers.durable_file import write_durably
 from ..common.exit_codes import SIGNALLED, Refused
 from ..common.options import DEFAULT_ENDPOINT
 from .node_folder import ENDPOINT_FILE, has_daemon, node_token
@@ -41,6 +42,7 @@ log = logging.getLogger("penstock")
 
 BACKOFF_S: Final = (0.5, 1.0, 2.0, 5.0, 10.0, 30.0)  # pause before the next start, by number of failures
 STEADY_S: Final = 60.0  # after a run of this length, earlier failures no longer count
+BRIEF_S: Final = 5.0  # a pool that ends by itself so soon, as at the end of an allocation, would do so again at once
 POLL_S: Final = 0.25
 STOP_POLL_S: Final = 0.05
 TOKEN_FILE: Final = "pools.token"  # in the data folder
@@ -70,13 +72,17 @@ class _PoolProcess:
                 self.process = spawn(self.arguments, variables={MPI_IS_OPTIONAL: "1"})
                 self.started_s = now_s
         elif self.process.poll() is not None:
-            if now_s - self.started_s > STEADY_S:
+            lived_s, is_stopped = now_s - self.started_s, self.process.returncode == 0
+            if lived_s > (BRIEF_S if is_stopped else STEADY_S):
                 self.failures = 0
             pause_s = BACKOFF_S[min(self.failures, len(BACKOFF_S) - 1)]
             self.failures += 1
-            how = how_it_ended(self.process.returncode)
-            how += f", {self.failures} times in a row: its jobs wait, and it has printed why" * (self.failures > 1)
-            log.warning("the pool of %s %s; restart in %g s", self.tasks, how, pause_s)
+            if is_stopped:
+                log.info("the pool of %s was stopped; restart in %g s", self.tasks, pause_s)
+            else:
+                how = how_it_ended(self.process.returncode)
+                how += f", {self.failures} times in a row: its jobs wait, and it has printed why" * (self.failures > 1)
+                log.warning("the pool of %s %s; restart in %g s", self.tasks, how, pause_s)
             self.process, self.due_s = None, now_s + pause_s
 
 
@@ -85,16 +91,16 @@ def supervise(
     data: Path,
     pools: Sequence[Pool],
     others: Sequence[str] = (),
-    ready: Callable[[str], None] | None = None,
+    ready: Callable[[str, Sequence[str]], None] | None = None,
     key_file: Path | None = None,
     has_users: bool = False,
 ) -> int:
     """Run `penstock SERVE...` and `pools` until SIGTERM, SIGINT or the end of the daemon. Returns its exit code.
 
     `others`: endpoints of the other nodes of the cluster, for the pools to use after a fail-over. `ready` is called
-    once with the endpoint of the daemon, when all pools are ready for jobs. SIGHUP is passed on to the daemon, which
-    reloads its configuration; with `ready`, which is for people at a terminal, it ends everything: the terminal was
-    closed.
+    once with the endpoint of the daemon and the queues of the pools, when all of these are ready for jobs. SIGHUP is
+    passed on to the daemon, which reloads its configuration; with `ready`, which is for people at a terminal, it ends
+    everything: the terminal was closed.
     `key_file`: the secret key of the node, which the pools use if the daemon has users. `has_users`: it will have some,
     so the pools wait until then.
     """
@@ -128,14 +134,15 @@ def supervise(
             for pool in pools
             for tasks in pool.tasks or ("",)
         ]
-        has_key = False
+        has_key, files = False, LateFiles(data)
         while not stopping and daemon.poll() is None:
             if key_file is not None and not has_key:
-                has_key = _give_token(data, key_file)
+                files.look()
+                has_key = _give_token(data, key_file, files)
             for each in pool_processes if has_key or not has_users else ():
                 each.restart_if_ended(time.monotonic())
-            if ready is not None and _all_ready(pool_processes):
-                ready(endpoint)
+            if ready is not None and (queues := _queues_of_all(pool_processes)) is not None:
+                ready(endpoint, queues)
                 ready = None
             time.sleep(POLL_S)
         if not stopping:
@@ -161,20 +168,27 @@ def refuse_second(data: Path, tasks: Sequence[str]) -> None:
     raise Refused(f"Penstock already runs here, {where}", f"to run more tasks: `{pool}`")
 
 
-def _give_token(data: Path, key_file: Path) -> bool:
-    """Let the pools that start from now on connect with the key of the node. False: the cluster has no users yet."""
+def _give_token(data: Path, key_file: Path, files: LateFiles) -> bool:
+    """Let the pools that start from now on connect with the key of the node. False: the cluster has no users yet, or
+    the disk is full."""
     token = node_token(data, key_file)
     if token is None:
         return False
-    write_durably(data / TOKEN_FILE, str(token).encode())
+    if not files.write(TOKEN_FILE, str(token)):
+        return False
     os.environ.pop("PENSTOCK_TOKEN", None)
     os.environ["PENSTOCK_TOKEN_FILE"] = str((data / TOKEN_FILE).absolute())
     return True
 
 
-def _all_ready(pool_processes: Sequence[_PoolProcess]) -> bool:
-    ready = {state.pid for state in pool_status() if state.phase == "ready"}
-    return all(each.process is not None and each.process.pid in ready for each in pool_processes)
+def _queues_of_all(pool_processes: Sequence[_PoolProcess]) -> list[str] | None:
+    """The queues whose jobs the pools run. They are fewer than planned if MPI does not work. None: a pool is not ready
+    yet."""
+    ready = {state.pid: state.queues for state in pool_status() if state.phase == "ready"}
+    pids = [each.process.pid for each in pool_processes if each.process is not None]
+    if len(pids) < len(pool_processes) or not ready.keys() >= {*pids}:
+        return None
+    return [queue for pid in pids for queue in ready[pid]]
 
 
 def _stop_all(processes: Sequence[subprocess.Popen[bytes]], now: threading.Event) -> None:
@@ -200,6 +214,7 @@ def _start_arguments(pool: Pool, tasks: str, endpoints: Sequence[str]) -> list[s
     arguments += [word for endpoint in endpoints for word in ("--endpoint", endpoint)]
     arguments += [f"--queue={queue}" for queue in pool.queue] + ["--no-mpi"] * (pool.mpi == "none")
     given = {"memory": pool.memory_bytes, "gpus": pool.gpus, "hosts": pool.hosts or None}
+    given["jobs-per-process"] = pool.jobs_per_process
     arguments += [f"--{name}={value}" for name, value in given.items() if value is not None]
     launcher = pool.launcher or LAUNCHERS[pool.mpi]
     if launcher:

@@ -11,6 +11,8 @@ from typing import Final
 from .node_folder import EXAMPLE, write
 
 UNIT_FILE: Final = "penstock.service"
+DATA: Final = "/var/lib/penstock"  # StateDirectory in the unit
+EXAMPLE_DATA: Final = 'data = "./penstock-data"'
 HOMES: Final = ("/home", "/root", "/run/user")
 # Nothing here keeps a daemon from what it needs: its folders, the network, /dev/shm (which pools use for MPI), and
 # memory that is writable and executable (which compilers such as numba use in tasks).
@@ -23,7 +25,7 @@ Wants=network-online.target
 [Service]
 Type=notify
 NotifyAccess=all
-ExecStart={program} serve --config {config} --data /var/lib/penstock
+ExecStart={program} serve --config {config} --data {data}
 ExecReload=/bin/kill -HUP $MAINPID
 # A start that reads a long log can take minutes.
 TimeoutStartSec=infinity
@@ -40,7 +42,8 @@ OOMPolicy=continue
 User=penstock
 Group=penstock
 UMask=0077
-# The data. Clients of this machine can use a socket in the other folder: listen = "ipc:///run/penstock/socket".
+# The data. The other folder is for a socket: listen = "ipc:///run/penstock/socket". If the daemon has users
+# (auth = true), all accounts of this machine may connect to it, with a key; otherwise only that of the daemon.
 StateDirectory=penstock
 StateDirectoryMode=0700
 RuntimeDirectory=penstock
@@ -80,7 +83,8 @@ WantedBy=multi-user.target
 
 
 def write_unit(folder: Path, place: Path) -> Path:
-    """Write the unit of the node in `folder`. `place`: where that folder is when the daemon runs."""
+    """Write the unit of the node in `folder`, and into its configuration where the data is then. `place`: where that
+    folder is when the daemon runs."""
     program = Path(os.path.abspath(sys.executable)).with_name("penstock")  # not resolved: that would leave the venv
     in_home = any(path.is_relative_to(home) for path in (program, place) for home in HOMES)
     unit = folder / UNIT_FILE
@@ -88,7 +92,10 @@ def write_unit(folder: Path, place: Path) -> Path:
         unit,
         UNIT.format(
             program=shlex.quote(str(program)), config=shlex.quote(str(place / EXAMPLE)),
-            home="read-only" if in_home else "yes",
+            home="read-only" if in_home else "yes", data=DATA,
         ),
     )  # fmt: skip
+    # So the commands that work on the data find it by --config, as those for backups and for a forgotten password.
+    config = folder / EXAMPLE
+    write(config, config.read_text(encoding="utf-8").replace(EXAMPLE_DATA, f'data = "{DATA}"', 1))
     return unit

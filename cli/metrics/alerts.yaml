@@ -5,8 +5,9 @@
 groups:
   - name: penstock
     rules:
+      # The primary itself may be no target yet, if it has just replaced another node: all that have a vote know it.
       - alert: PenstockNoPrimary
-        expr: max by (job) (penstock_primary or 0 * penstock_up) == 0
+        expr: max by (job) ((penstock_primary_known unless penstock_voter == 0) or 0 * penstock_up) == 0
         for: 30s
         labels: {severity: critical}
         annotations:
@@ -87,6 +88,14 @@ groups:
           summary: "{{ $labels.queue }} has been paused for 15 min, and messages wait"
           description: "If somebody has forgotten it: penstock queue resume {{ $labels.queue }}"
 
+      - alert: PenstockQueueFull
+        expr: max by (job, queue) (penstock_queue_full_ratio) > 0.95
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.queue }} is full to {{ $value | humanizePercentage }}: it refuses messages, or soon will"
+          description: "Consume or purge some, or raise its limits: penstock queue configure {{ $labels.queue }} --help"
+
       - alert: PenstockDeadJobs
         expr: max by (job) (increase(penstock_job_settled_total{outcome="dead"}[10m])) > 0
         labels: {severity: warning}
@@ -150,4 +159,4 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The daemon of {{ $labels.instance }} has met a bug of its own"
-          description: "Its log has the traceback. Please report it; docs/operations.md says what it means for the data."
+          description: "Its log has the traceback. Please report it; docs/operations/trouble.md says what it means for the data."

@@ -83,6 +83,8 @@ def _add_node(values: Families, node: Labels, status: Mapping[str, Any]) -> None
 def _add_cluster(values: Families, node: Labels, cluster: ClusterInfo) -> None:
     """What the node knows about the other nodes. Only the primary knows how far they are."""
     values.add("primary_known", cluster.primary is not None, "Whether the daemon knows a primary.", node)
+    has_vote = any(member.voter for member in cluster.members if member.node == cluster.node)
+    values.add("voter", has_vote, "Whether the daemon has a vote. One that was removed has none.", node)
     for member in cluster.members:
         labels = {**node, "member": str(member.node)}
         values.add("member_connected", member.connected, "Whether the member is connected.", labels)

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 from ...client.connection import operations
 from ...client.types.histogram import Histogram
+from ...client.types.queues import QueueInfo
 from ...peers.access import DEAD_SUFFIX
 from ...peers.job_status import ENDED
 from ...peers.queue_options import TOPIC
@@ -108,7 +109,9 @@ def _add_queue(values: Families, node: Labels, info: Info, counts: QueueCounts |
         values.add(f"{kind}_consumers", info.consumers, help, labels)
         if kind != TOPIC:
             add_jobs(values, "queue", labels, info.wait_seconds, info.run_seconds, info.outcomes)
-    if kind != TOPIC:
+    if isinstance(info, QueueInfo):
+        help = "How much of its limits the queue has used, from 0 to 1. Only queues that refuse messages then have it."
+        values.add("queue_full_ratio", info.fullness, help, labels)
         _add_backlog(values, "queue", labels, info.groups[0], STATES if counts else STATES + EVER)
 
 

@@ -15,9 +15,8 @@ import weakref
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypeVar
 
-import zmq
-
 from ...peers.errors import Closed, InvalidArgument, PenstockError
+from ...peers.transport.shared_context import ContextShare
 from ..session.request import OneWayRequest, Request
 from ..session.session import READY
 from .base_connection import BaseConnection
@@ -49,7 +48,7 @@ class AsyncConnection(BaseConnection):
         self._timer_ms = 0  # when that is
         self._io_loop.before_close = self._unwatch
         # If nobody closes the client, the garbage collector would wait for ever for the sockets of the context.
-        weakref.finalize(self, _release, self._io_loop.context, self._polled).atexit = False
+        weakref.finalize(self, _release, self._io_loop.context_share, self._polled).atexit = False
         self._turn_soon()
 
     # -- for producers, consumers and the client ----------------------------------------------------------------------
@@ -249,9 +248,10 @@ class AsyncConnection(BaseConnection):
         socket = self._io_loop.socket
         if socket is not None and socket not in self._polled:
             self._polled.append(socket)
-            messages, events = socket.fds
+            messages, *events = socket.fds
             self._loop.add_reader(messages, self._turn)
-            self._loop.add_reader(events, self._turn, socket)
+            for fd in events:
+                self._loop.add_reader(fd, self._turn, socket)
 
     def _unwatch(self, socket: NodeSocket) -> None:
         """It is about to be closed: a loop that polls a closed descriptor would take the next one of its number for
@@ -276,15 +276,15 @@ class AsyncConnection(BaseConnection):
         self._io_loop.end()
 
 
-def _release(context: zmq.Context[zmq.Socket[bytes]], sockets: list[NodeSocket]) -> None:
+def _release(context_share: ContextShare, sockets: list[NodeSocket]) -> None:
     """Free the sockets of a client that nobody closed."""
-    if not context.closed:
+    if context_share.is_used:
         warnings.warn(
             "an AsyncClient was not closed: leave its `async with`, or close it", ResourceWarning, stacklevel=2
         )
         for socket in sockets:
             socket.close()
-        context.term()
+        context_share.end()
 
 
 def _set_done(future: asyncio.Future[None]) -> None:

@@ -7,7 +7,6 @@ written once, as `steps`; the two connections differ in how they wait.
 from __future__ import annotations
 
 import logging
-import os
 import random
 import threading
 import time
@@ -18,10 +17,13 @@ from typing import TYPE_CHECKING, Any, Literal, Self
 
 from ...peers.errors import Closed, InvalidArgument, PenstockError
 from ...peers.transport.curve import raw
+from ...peers.transport.machine import network_id
+from ...peers.transport.open_files import check_free_files
 from ..session.request import Request
 from ..session.session import Session, State
 from ..types.info import Staleness
 from .credentials import Credentials
+from .forks import after_fork_in_child
 from .io_loop import IoLoop
 from .steps import Steps, Wait
 
@@ -30,7 +32,9 @@ if TYPE_CHECKING:
 
 CALL_SLACK_MS = 30_000  # how much longer than `retry_for` a request waits at a daemon that accepts it but never answers
 BYE_S = 2.0
+FILES = 20  # of the first client of a process; each further one needs less than half
 SILENT_S = 2.0  # so long `reach` waits without a word
+ASKING_MS = 2_000  # whoever waits for less than this does not wait for a person either, as the completion of a shell
 PATIENT_MS = 10_000  # whoever waits for less than this learns soon enough that no daemon is there
 NS_PER_MS = 1_000_000
 
@@ -55,13 +59,14 @@ class BaseConnection(ABC):
         self.staleness: Staleness | None = None  # of the latest local read
         self.seen = 0  # the latest log entry that the client knows from its tables: no later read may show less
         known = None if credentials is None else credentials.token.address
-        self.session = Session(endpoints, hello, retry_for_ms, random.Random(), self.now_ms(), known)
+        self.session = Session(endpoints, hello, retry_for_ms, random.Random(), self.now_ms(), known, network_id())
         self.credentials = credentials
         self.tracing: Tracing | None = None  # None: it is off
         self._endpoints, self._hello = list(endpoints), dict(hello)
         self.name: str = self._hello.get("client", "")
         self._local: Self | None = None
         self._io_loop = IoLoop(self.session, credentials)
+        self._io_loop.ssh_logins.may_ask = retry_for_ms >= ASKING_MS
         self.timers, self.on_session_lost = self._io_loop.timers, self._io_loop.on_session_lost
         _connections.add(self)
 
@@ -101,12 +106,14 @@ class BaseConnection(ABC):
     def reach(self) -> Steps[None]:
         """Wait for the first node that serves this client. If that takes long, say so once: otherwise a program that
         starts before its daemon looks like one that hangs."""
+        yield from self._io_loop.ssh_logins.reached(self._endpoints)
         request = Request("ping", {})
         self.limit(request)
         self.tell(request)
         if self.retry_for_ms >= PATIENT_MS and not (yield Wait(lambda: request.done, SILENT_S)):
             log.warning("%s yet: waits up to %g s", self.session.missing, self.retry_for_ms / 1000)
         yield Wait(lambda: request.done)
+        request.error = self._io_loop.ssh_logins.explained(request.error)
         self._read(request)
 
     def check(self) -> None:
@@ -140,12 +147,14 @@ class BaseConnection(ABC):
             self.seen = max(self.seen, entry)
 
     def local(self) -> Self:
-        """A read-only connection: the first node that is reached answers from its own copy. Not with the lock held."""
+        """A read-only connection: the first node that is reached answers from its own copy. Not with the lock held.
+        Raises LimitReached if this process has no descriptors for it."""
         self.check()
         if self.session.read_only:
             return self
         with self.lock:
             if self._local is None:
+                check_free_files(FILES)
                 hello = {**self._hello, "read_only": True}
                 self._local = type(self)(self._endpoints, hello, self.retry_for_ms, self.credentials)
             return self._local
@@ -177,7 +186,9 @@ class BaseConnection(ABC):
         """Fail unanswered requests with Closed, and disconnect; only the first call does. Not with the lock held."""
 
     def forked(self) -> None:
-        """This process is the child of a fork: the sockets and the background thread belong to the parent."""
+        """This process is the child of a fork: the sockets and the background thread belong to the parent. That may
+        have held the lock, and nobody would give it back."""
+        self.lock._at_fork_reinit()  # type: ignore[attr-defined]  # of the standard library, whose locks do so, too
         self.dead = Closed("this client was made in the parent process", "connect again after the fork")
 
 
@@ -189,4 +200,4 @@ def _after_fork_in_child() -> None:
         connection.forked()
 
 
-os.register_at_fork(after_in_child=_after_fork_in_child)
+after_fork_in_child(_after_fork_in_child)

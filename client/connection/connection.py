@@ -17,7 +17,6 @@ from __future__ import annotations
 
 import logging
 import math
-import select
 import threading
 from collections.abc import Callable, Mapping, Sequence
 from time import monotonic_ns
@@ -28,6 +27,7 @@ from ..session.request import OneWayRequest, Request
 from ..session.session import READY
 from .base_connection import NS_PER_MS, BaseConnection
 from .credentials import Credentials
+from .polling import Poll, new_poll, new_wakeup, watch
 from .socket import NodeSocket
 from .steps import AllOf, Step, Steps, Wait
 from .wakeup import Wakeup
@@ -62,8 +62,8 @@ class Connection(BaseConnection):
         self._led = False  # another thread has led since the background thread looked last
         self._io_sleeps = False
         self._io_looks_ms = 0  # when the background thread looks whether it has to lead
-        self._wake_app, self._wake_io = Wakeup(), Wakeup()
-        self._polls: dict[Wakeup, select.poll] = {}  # for the present socket: making one costs as much as using it
+        self._wake_app, self._wake_io = new_wakeup(), new_wakeup()
+        self._polls: dict[Wakeup, Poll] = {}  # for the present socket: making one costs as much as using it
         self._io = threading.Thread(target=self._run_io_thread, name="penstock-io", daemon=True)
         self._io_ident: int | None = None
         self._io.start()
@@ -275,9 +275,9 @@ class Connection(BaseConnection):
             self._followers -= 1
         return True
 
-    def _new_poll(self, wakeup: Wakeup) -> select.poll:
-        poll = self._polls[wakeup] = select.poll()
-        poll.register(wakeup.fd, select.POLLIN)
+    def _new_poll(self, wakeup: Wakeup) -> Poll:
+        poll = self._polls[wakeup] = new_poll()
+        watch(poll, wakeup.fd)
         if self._io_loop.socket is not None:
             self._io_loop.socket.watch(poll)
         return poll
@@ -289,7 +289,7 @@ class Connection(BaseConnection):
             if fd == wakeup.fd:
                 wakeup.clear()
                 woken = True
-            elif socket is not None and fd == socket.fds[1]:
+            elif socket is not None and fd in socket.fds[1:]:
                 self._io_loop.read_events(socket, self.now_ms())
         return woken
 

@@ -3,22 +3,23 @@
 from __future__ import annotations
 
 import contextlib
-import socket
+import shlex
 import time
 from collections import Counter
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 
 from ...peers.errors import Unauthenticated
+from ...peers.texts.ssh_addresses import is_ssh
 from ...peers.transport.curve import KeyPair, pair_of
 from ...peers.users.addresses import Address, Token
+from .plain_socket import plain_socket
+from .ssh_link import GREETING_BYTES
 
-PROBE_S = 0.5
 BROKEN_MAX = 3  # a few may be those of a process that was stopped
 # ZMTP 3.1 (RFC 37) begins with a signature, the version, and the mechanism. A node that is told another mechanism than
 # its own says no more. So this is where the client stops.
 GREETING = b"\xff" + bytes(8) + b"\x7f\x03\x01"
-MECHANISM_END = 32
 
 
 @dataclass(frozen=True)
@@ -54,15 +55,20 @@ class Credentials:
         return Unauthenticated(f"{endpoint} refused {self.name}", self.remedy)
 
 
-def mismatch(endpoint: str, credentials: Credentials | None) -> Unauthenticated | None:
+def mismatch(endpoint: str, credentials: Credentials | None, greeting: bytes | None = None) -> Unauthenticated | None:
     """Why the handshake failed, if another key or none would help. libzmq does not tell, so ask the node which security
-    it wants. This blocks for half a second at most; an honest node answers at once."""
-    mechanism = mechanism_of(endpoint)
+    it wants. This blocks for half a second at most; an honest node answers at once. `greeting`: what it has said
+    already."""
+    mechanism = mechanism_of(endpoint) if greeting is None else _mechanism_in(greeting)
     if credentials is None and mechanism == "CURVE":
+        how = (
+            f"penstock login {shlex.quote(endpoint)} --user NAME"
+            if is_ssh(endpoint)
+            else "penstock login ADDRESS --user NAME (`penstock address` shows the address on that machine)"
+        )
         return Unauthenticated(
             f"the node at {endpoint} takes encrypted connections only",
-            "log in: penstock login ADDRESS --user NAME (`penstock address` shows the address on that machine), "
-            "or give a token: PENSTOCK_TOKEN_FILE",
+            f"log in: {how}, or give a token: PENSTOCK_TOKEN_FILE",
         )
     if credentials is not None and mechanism == "NULL":
         return Unauthenticated(f"the node at {endpoint} has no users", "connect without a token")
@@ -80,25 +86,13 @@ def mismatch(endpoint: str, credentials: Credentials | None) -> Unauthenticated 
 
 def mechanism_of(endpoint: str) -> str:
     """The security mechanism of a node; "": it does not answer."""
-    with contextlib.suppress(OSError), _connected(endpoint) as node:
+    answer = b""
+    with contextlib.suppress(OSError), plain_socket(endpoint) as node:
         node.sendall(GREETING)
-        answer = b""
-        while len(answer) < MECHANISM_END and (part := node.recv(MECHANISM_END - len(answer))):
+        while len(answer) < GREETING_BYTES and (part := node.recv(GREETING_BYTES - len(answer))):
             answer += part
-        return answer[len(GREETING) :].rstrip(b"\0").decode("ascii", "replace")
-    return ""
+    return _mechanism_in(answer)
 
 
-def _connected(endpoint: str) -> socket.socket:
-    scheme, _, place = endpoint.partition("://")
-    if scheme == "tcp":
-        host, _, port = place.rpartition(":")
-        return socket.create_connection((host.strip("[]"), int(port)), PROBE_S)
-    node = socket.socket(socket.AF_UNIX)
-    node.settimeout(PROBE_S)
-    try:
-        node.connect(place)
-    except BaseException:
-        node.close()
-        raise
-    return node
+def _mechanism_in(greeting: bytes) -> str:
+    return greeting[len(GREETING) : GREETING_BYTES].rstrip(b"\0").decode("ascii", "replace")

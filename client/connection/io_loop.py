@@ -12,14 +12,17 @@ from typing import Protocol
 
 import zmq
 
-from ...peers.errors import ProtocolError
+from ...peers.errors import LimitReached, ProtocolError
+from ...peers.transport.open_files import check_free_files
+from ...peers.transport.shared_context import ContextShare
 from ..session.request import Request
 from ..session.session import READY, Session
 from .credentials import Credentials
 from .socket import NodeSocket
+from .ssh_link import SshLogins
 
 POLL_MAX_MS = 5_000  # the longest time between two looks at the timers
-THREADS = 3  # of libzmq. Each looks up names of hosts by itself, which can take many seconds if a host is down
+FILES = 10  # for a connection, and for the search for its address
 
 log = logging.getLogger("penstock")
 
@@ -45,8 +48,8 @@ class IoLoop:
         self.is_running = False  # a turn is in progress, which also sends the requests that are added meanwhile
         self._session = session
         self._credentials = credentials
-        self.context: zmq.Context[zmq.Socket[bytes]] = zmq.Context(THREADS)
-        self._threads: dict[str, int] = {}  # by endpoint: which thread of libzmq connects to it
+        self.context_share = ContextShare()
+        self.ssh_logins = SshLogins()
         self._link = 0  # the number of the present connection; the session counts them
         self._epoch = 0
 
@@ -118,7 +121,8 @@ class IoLoop:
 
     def end(self) -> None:
         """Called after the last turn of a closed session."""
-        self.context.term()
+        self.ssh_logins.close()
+        self.context_share.end()
 
     def _receive(self, socket: NodeSocket, now_ms: int) -> None:
         session, link = self._session, self._link
@@ -158,9 +162,12 @@ class IoLoop:
                 self.socket = None
             if session.endpoint is not None:
                 try:
+                    check_free_files(FILES)
                     key = session.known_nodes.keys.get(session.endpoint, "")
-                    thread = self._threads.setdefault(session.endpoint, len(self._threads) % THREADS)
-                    self.socket = NodeSocket(self.context, session.endpoint, self._credentials, key, thread)
+                    context = self.context_share.context
+                    self.socket = NodeSocket(context, session.endpoint, self._credentials, key, self.ssh_logins)
+                except LimitReached as fault:
+                    session.rejected(fault, now_ms)
                 except zmq.ZMQError as fault:
                     session.disconnected(now_ms, f"{session.endpoint}: {fault}")
             if self.socket is not None:

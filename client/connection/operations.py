@@ -6,9 +6,9 @@ An operation whose reply needs no conversion has no function here: the method us
 from __future__ import annotations
 
 import contextlib
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from itertools import chain, islice
+from itertools import islice
 from typing import Any
 
 from ...peers import wire
@@ -212,14 +212,6 @@ def demand(queues: Iterable[str]) -> Steps[list[KindDemand]]:
     return found
 
 
-def count_statuses(queue: str, spans: Iterable[Span]) -> Steps[dict[str, int]]:
-    counts: Counter[str] = Counter()
-    for offsets in _slices(spans, STATUSES_MAX):
-        answer = yield _request("job_status", queue=queue, offsets=offsets)
-        counts.update(job["status"] for job in answer.body["jobs"])
-    return dict(counts)
-
-
 def find_jobs(queue: str, ids: Sequence[str]) -> Steps[list[int | None]]:
     """The offsets of the jobs for which these ids are taken; None: the id is free."""
     offsets: list[int | None] = []
@@ -324,19 +316,13 @@ def explain(queue: str, offset: int) -> Steps[list[Reason]]:
     return [Reason(str(each["code"]), str(each["text"])) for each in body["reasons"]]
 
 
-def _slices(spans: Iterable[Span], size: int) -> Iterator[list[int]]:
-    offsets = chain.from_iterable(range(first, first + count) for first, count in spans)
-    while some := list(islice(offsets, size)):
-        yield some
-
-
 # -- pools -------------------------------------------------------------------------------------------------------------
 
 
 def report_pool(info: PoolInfo, revision: int) -> Steps[None]:
     """`revision`: of the protocol, as the node knows it."""
     args = info._asdict()
-    del args["user"]  # the node knows it
+    del args["user"], args["client"]  # the node knows them
     if revision < HOSTS_REVISION:
         del args["hosts"]
     yield Request("pool_report", args)
@@ -361,9 +347,9 @@ def add_schedule(args: Mapping[str, Any], payload: bytes) -> Steps[ScheduleInfo]
     return ScheduleInfo.from_body(answer.body)
 
 
-def change_schedule(op: str, name: str) -> Steps[ScheduleInfo]:
-    """An operation that returns the info of the changed schedule: pause, resume."""
-    answer = yield _request(op, name=name)
+def change_schedule(op: str, name: str, **args: Any) -> Steps[ScheduleInfo]:
+    """An operation that returns the info of the changed schedule: pause, resume, give."""
+    answer = yield _request(op, name=name, **args)
     return ScheduleInfo.from_body(answer.body)
 
 
@@ -414,8 +400,10 @@ def cluster() -> Steps[ClusterInfo]:
     return ClusterInfo.from_body((yield _request("cluster")).body)
 
 
-def transfer(to: int) -> Steps[None]:
+def transfer(to: int) -> Steps[int | None]:
+    """Returns which node is the primary then. The old one answers nobody until it knows whether `to` takes over."""
     yield _request("cluster_transfer", to=to)
+    return (yield from cluster()).primary
 
 
 def snapshot() -> Steps[SnapshotInfo]:

@@ -9,15 +9,19 @@ from __future__ import annotations
 import errno
 import itertools
 import os
-import select
 from typing import Any
 
 import zmq
 from zmq.utils.monitor import parse_monitor_message
 
 from ...peers.errors import LimitReached, Unauthenticated
+from ...peers.texts.endpoints import Endpoint, parse
+from ...peers.texts.ssh_addresses import is_ssh
 from ...peers.transport.curve import NO_ROOM
+from ...peers.transport.host_search import HostSearch
 from .credentials import Credentials, mismatch
+from .polling import Poll, watch
+from .ssh_link import SshLink, SshLogins
 
 EVENTS = (
     zmq.EVENT_HANDSHAKE_SUCCEEDED
@@ -34,7 +38,10 @@ REASONS: dict[int, str] = {
     zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL: "the other side speaks no ZeroMQ",
     zmq.EVENT_HANDSHAKE_FAILED_AUTH: "the handshake was refused",
 }
-CLOSE_SOME = "close some, or ask who runs the daemon: its log names the limit, such as [limits] user_connections"
+CLOSE_SOME = (
+    "close some, or ask who runs the daemon: its log names the limit, such as [limits] user_connections; after many "
+    "wrong passwords from your address, wait a few seconds"
+)
 FAILED_HANDSHAKES = (zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL, zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL)
 OPTIONS = {
     zmq.LINGER: 0,
@@ -67,20 +74,20 @@ class NodeSocket:
         endpoint: str,
         credentials: Credentials | None = None,
         node_key: str = "",
-        thread: int = 0,
+        ssh_logins: SshLogins | None = None,
     ) -> None:
-        """Start to connect. `node_key`: the public key of the node, if there are `credentials`. `thread`: the number of
-        the thread of libzmq that does it. Raises zmq.ZMQError for an invalid endpoint."""
+        """Start to connect. `node_key`: the public key of the node, if there are `credentials`. `ssh_logins`: those of
+        this client. Raises zmq.ZMQError for an invalid endpoint."""
         self.endpoint = endpoint
         self.refusal: Unauthenticated | LimitReached | None = None  # why the node takes no connection from this client
         self._credentials = credentials
         self._socket = context.socket(zmq.DEALER)
         self._monitor = context.socket(zmq.PAIR)
+        self._search: HostSearch | SshLink | None = None  # for what libzmq can connect to
+        self._is_found = False
         try:
             for option, value in OPTIONS.items():
                 self._socket.set(option, value)
-            self._socket.set(zmq.IPV6, int("[" in endpoint))
-            self._socket.set(zmq.AFFINITY, 1 << thread)
             if credentials is not None:
                 self._socket.set(zmq.CURVE_PUBLICKEY, credentials.keys.public.encode())
                 self._socket.set(zmq.CURVE_SECRETKEY, credentials.keys.secret.encode())
@@ -89,11 +96,25 @@ class NodeSocket:
             self._socket.monitor(address, EVENTS)
             self._monitor.set(zmq.LINGER, 0)
             self._monitor.connect(address)
-            self._socket.connect(endpoint)
+            if is_ssh(endpoint):
+                self._search = (ssh_logins or SshLogins()).link_to(endpoint)
+            elif (place := parse(endpoint)).is_name:
+                self._search = HostSearch.of(endpoint)
+            else:
+                self._connect(place)
         except BaseException:
             self.close()
             raise
-        self.fds: tuple[int, int] = (self._get(self._socket, zmq.FD), self._get(self._monitor, zmq.FD))
+        # The first one is for messages, the others are for events.
+        self.fds: tuple[int, ...] = (self._get(self._socket, zmq.FD), self._get(self._monitor, zmq.FD))
+        if self._search is not None:
+            self.fds += (self._search.fd,)
+
+    def _connect(self, place: Endpoint) -> None:
+        if isinstance(self._search, SshLink):
+            self._socket.set(zmq.SOCKS_PROXY, self._search.proxy.encode())
+        self._socket.set(zmq.IPV6, int(":" in place.host))
+        self._socket.connect(str(place))
 
     def send(self, frames: list[bytes]) -> None:
         """Send one message. Raises zmq.Again if the connection is lost."""
@@ -120,7 +141,13 @@ class NodeSocket:
 
         Call it once for each new socket: the file descriptor becomes readable only after a call that found nothing.
         """
-        monitor = self._monitor
+        search, monitor = self._search, self._monitor
+        if search is not None and not self._is_found and search.is_done:
+            search.take()
+            self._is_found = True
+            if search.found is None:
+                return search.why
+            self._connect(search.found)
         if not self._get(monitor, zmq.EVENTS) & POLL_IN:
             return None
         event: Any = parse_monitor_message(monitor.recv_multipart(NOBLOCK))
@@ -131,22 +158,25 @@ class NodeSocket:
         elif kind == zmq.EVENT_HANDSHAKE_FAILED_AUTH and self._credentials is not None:
             self.refusal = self._credentials.refused(self.endpoint)
         elif kind in FAILED_HANDSHAKES and int(event["value"]) != errno.ETIMEDOUT:
-            self.refusal = mismatch(self.endpoint, self._credentials)
+            greeting = search.greeting if isinstance(search, SshLink) else None
+            self.refusal = mismatch(self.endpoint, self._credentials, greeting)
         elif kind == zmq.EVENT_HANDSHAKE_SUCCEEDED and self._credentials is not None:
             self._credentials.broken.pop(self.endpoint, None)
-        return REASONS.get(kind, "")
+        why = REASONS.get(kind, "")
+        return search.why or why if isinstance(search, SshLink) and why else why
 
     @staticmethod
     def _get(socket: zmq.Socket[bytes], option: int) -> int:
         return socket.get(option)  # type: ignore[return-value]  # these options are integers
 
-    def watch(self, poll: select.poll) -> None:
+    def watch(self, poll: Poll) -> None:
         """`poll` returns when `receive` or `event` may have something."""
-        for fd in self.fds:
-            poll.register(fd, select.POLLIN)
+        watch(poll, *self.fds)
 
     def close(self) -> None:
         """Close at once and drop what is queued in zmq."""
+        if self._search is not None:
+            self._search.close()
         if not self._socket.closed:
             self._socket.disable_monitor()
         self._socket.close(0)

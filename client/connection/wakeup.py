@@ -5,25 +5,31 @@ from __future__ import annotations
 import contextlib
 import os
 import select
+import sys
 import weakref
+
+ONE = (1).to_bytes(8, sys.byteorder)  # as `eventfd` wants it
 
 
 class Wakeup:
     """`set` makes `fd` readable. Any thread may call it, and a signal handler, too."""
 
     def __init__(self) -> None:
-        self.fd, self._writer = os.pipe()
-        os.set_blocking(self.fd, False)
-        os.set_blocking(self._writer, False)
+        if hasattr(os, "eventfd"):  # Linux only
+            self.fd = self._writer = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+        else:
+            self.fd, self._writer = os.pipe()
+            os.set_blocking(self.fd, False)
+            os.set_blocking(self._writer, False)
         self._poll = select.poll()
         self._poll.register(self.fd, select.POLLIN)
-        # Not at the end of the program: the system closes the pipe then, and threads may still poll it.
-        weakref.finalize(self, _close, self.fd, self._writer).atexit = False
+        # Not at the end of the program: the system closes it then, and threads may still poll it.
+        weakref.finalize(self, _close, {self.fd, self._writer}).atexit = False
 
     def set(self) -> None:
-        # The pipe is full: `fd` is readable already.
+        # If there is no room for more, `fd` is readable already.
         with contextlib.suppress(BlockingIOError):
-            os.write(self._writer, b"!")
+            os.write(self._writer, ONE)
 
     def clear(self) -> None:
         """Make `fd` unreadable until `set` is called again."""
@@ -36,6 +42,6 @@ class Wakeup:
             self.clear()
 
 
-def _close(reader: int, writer: int) -> None:
-    os.close(reader)
-    os.close(writer)
+def _close(descriptors: set[int]) -> None:
+    for each in descriptors:
+        os.close(each)

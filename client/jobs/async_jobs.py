@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator
 from typing import Generic
 
 from ...peers.units import Duration
@@ -9,6 +10,7 @@ from ..connection.async_methods import AsyncMethods, awaited, like
 from ..connection.steps import once_each
 from .job import BaseJob, Job, T
 from .job_array import BaseJobArray, JobArray
+from .outcomes import JobOutcome
 from .schedules import BaseSchedules, Schedules
 
 
@@ -41,13 +43,24 @@ class AsyncJobArray(AsyncMethods, BaseJobArray[AsyncJob]):
     awaited."""
 
     JOB = AsyncJob
+    KNOWN_MAX = 1_000
 
     statuses = awaited(JobArray.statuses)
+    ranges = awaited(JobArray.ranges)
     wait = awaited(JobArray.wait)
     outcomes = awaited(JobArray.outcomes)
     results = awaited(JobArray.results)
     cancel = awaited(JobArray.cancel)
     forget = awaited(JobArray.forget)
+
+    @like(JobArray.iter_outcomes)
+    async def iter_outcomes(
+        self, timeout: Duration | None = None, *, ordered: bool = True
+    ) -> AsyncIterator[JobOutcome]:
+        reading = self._in_order(timeout) if ordered else self._reading(timeout)
+        while not reading.over:
+            for outcome in await self._run(reading.more()):
+                yield outcome
 
     @like(JobArray.retry)
     async def retry(self, *, fresh: bool = False) -> AsyncJobArray:
@@ -69,4 +82,5 @@ class AsyncSchedules(AsyncMethods, BaseSchedules[AsyncJob]):
     remove = awaited(Schedules.remove)
     pause = awaited(Schedules.pause)
     resume = awaited(Schedules.resume)
+    give = awaited(Schedules.give)
     run = awaited(Schedules.run, AsyncJob)

@@ -13,16 +13,19 @@ from functools import partial
 from typing import Any
 
 from ...peers import values
-from ...peers.errors import InvalidArgument, Timeout
+from ...peers.errors import InvalidArgument, PenstockError, Timeout
 from ...peers.job_status import UNFINISHED
 from ...peers.limits import DELAY_MAX_MS
 from ...peers.units import Duration
+from ..connection.background import Background
 from ..connection.base_connection import BaseConnection
 from ..connection.steps import Deadline, Steps, within
 from ..connection.traced_steps import Pack, traced
 from ..session.request import OneWayRequest, Request
 from ..types.headers import with_own
 from ..types.message_options import pack_batch
+from . import idle
+from .idle import why_late
 from .outcomes import PARK_MS, JobOutcome
 from .submit import WORK, work_header
 
@@ -41,11 +44,12 @@ def call(
     """Submit the job, wait, and return its result. `keep`: the job goes on when the timeout ends or the caller is
     cancelled."""
     deadline = Deadline(timeout)
-    steps = partial(_call, queue, args, task, deadline, keep, options)
+    steps = partial(_call, connection, queue, args, task, deadline, keep, options)
     return within(deadline, traced(connection, "call", queue, steps))
 
 
 def _call(
+    connection: BaseConnection,
     queue: str,
     args: Any,
     task: str | None,
@@ -67,19 +71,24 @@ def _call(
         properties["ttl_ms"] = max(1, deadline.wait_ms(DELAY_MAX_MS))
     header = with_own(work_header(options, task), properties)
     payload = pack([values.pack(args)], None if header is None else [header])
-    wait_ms = deadline.wait_ms(PARK_MS)
+    wait_ms = deadline.wait_ms(round(idle.PATIENCE_S * 1000))  # only then it is known which job one could look for
     asked = {"queue": queue, "wait_ms": wait_ms, **properties}
     abandon = None if keep else lambda answer: _abandon({"queue": queue, "offset": answer.body["offset"]})
     request = yield Request("call", asked, payload, wait_ms=wait_ms, orphaned=abandon)
     offset = int(request.body["offset"])
     place = {"queue": queue, "offset": offset}
     abandon = None if keep else lambda _: _abandon(place)
+    if request.body["status"] in UNFINISHED and not deadline.over:
+        Background(connection, idle.look(queue, offset))
     while (status := request.body["status"]) in UNFINISHED or (bounded and request.body.get("reason") == TTL_OVER):
         if deadline.over or status not in UNFINISHED:
+            hint = "wait longer"
+            with contextlib.suppress(PenstockError):
+                hint = (yield from why_late(queue, offset)) if status in UNFINISHED else hint
             if not keep:
                 yield from _give_up(place)
+                hint += "; the job will not go on: use a longer timeout, or keep it"
             late = f"within {deadline.timeout_s:g} s"
-            hint = "wait longer" if keep else "it will not go on; use a longer timeout, or keep the job"
             raise Timeout(f"job {queue}/{offset} is {status} and did not end {late}", hint)
         wait_ms = deadline.wait_ms(PARK_MS)
         request = yield Request("job_result", {**place, "wait_ms": wait_ms}, wait_ms=wait_ms, orphaned=abandon)

@@ -17,18 +17,19 @@ from ...peers.errors import NotFound, Timeout
 from ...peers.job_status import UNFINISHED, JobStatus
 from ...peers.limits import STATUSES_MAX
 from ...peers.units import Duration
-from ..connection.steps import AllOf, Deadline, Steps, within
+from ..connection.steps import Deadline, Steps, within
 from ..session.request import Request
 from ..types.checks import several
-from ..types.info import JobInfo
+from ..types.info import ACKED, JobInfo
 from ..types.job_ids import Span
 from ..types.queues import unfinished
+from .idle import Patience, explained
 from .job import BaseJob
 from .outcomes import JobOutcome
 
 WAIT_MS = 1_000  # for new outcomes, before the client looks for jobs that ended without one
 OUTCOMES_MAX = 5_000  # outcomes in one reply
-REQUESTS_MAX = 100  # requests for one outcome each that are under way at once
+REQUESTS_MAX = 100  # requests about parts of an array that are under way at once
 
 J = TypeVar("J", bound=BaseJob)
 
@@ -53,67 +54,88 @@ class OutcomeStream:
 
 
 class Completions(Generic[J]):
-    """Gives jobs as they end. `over`: all of them have ended."""
+    """Gives jobs as they end. `over`: all of them have ended. Any thread may add more meanwhile."""
 
     def __init__(self, jobs: Iterable[J], timeout: Duration | None) -> None:
         self._deadline = Deadline(timeout)
+        self._coming = deque(several(jobs, "jobs", "jobs"))  # nobody has looked at these yet
+        self._new: dict[str, list[J]] = {}  # by queue: those of which it is not known whether they have ended before
         self._waiting: dict[str, dict[int, list[J]]] = {}
-        for job in several(jobs, "jobs", "jobs"):
-            self._waiting.setdefault(job.queue, {}).setdefault(job.offset, []).append(job)
         self._streams: dict[str, OutcomeStream] = {}
-        self._round = deque(self._waiting)  # the queues that this round has not read yet
+        self._round: deque[str] | None = None  # the queues that this round has not read yet; None: there was none
+        self._patience = Patience()
 
     @property
     def over(self) -> bool:
-        return not self._waiting
+        return not (self._waiting or self._coming)
 
-    def more(self) -> Steps[list[J]]:
-        """The jobs that have ended next, often none. Raises Timeout, and NotFound for a job that never existed."""
-        return within(self._deadline, self._more())
+    def add(self, jobs: Iterable[J]) -> None:
+        self._coming.extend(several(jobs, "jobs", "jobs"))
 
-    def _more(self) -> Steps[list[J]]:
+    def more(self, wait_ms: int = WAIT_MS) -> Steps[list[J]]:
+        """The jobs that have ended next, often none: it waits for `wait_ms` at most. Raises Timeout, and NotFound for a
+        job that never existed."""
+        while self._coming:
+            job = self._coming.popleft()
+            self._waiting.setdefault(job.queue, {}).setdefault(job.offset, []).append(job)
+            self._new.setdefault(job.queue, []).append(job)
+        queue, waiting = next(iter(self._waiting.items()))
+        return explained(self._deadline, queue, next(iter(waiting)), within(self._deadline, self._more(wait_ms)))
+
+    def all(self) -> Steps[None]:
+        """Wait until all have ended. Raises as `more` does."""
+        while not self.over:
+            yield from self.more()
+
+    def _more(self, wait_ms: int) -> Steps[list[J]]:
         if not self._round:
-            if self._deadline.over:
+            if self._deadline.over and self._round is not None:
                 left = sum(map(len, self._waiting.values()))
                 late = f"within {self._deadline.timeout_s:g} s" if self._deadline.timeout_s else "yet"
                 first = next(f"{queue}/{offset}" for queue, waiting in self._waiting.items() for offset in waiting)
-                raise Timeout(
-                    f"{f'job {first}' if left == 1 else f'{left} jobs'} did not end {late}",
-                    f"wait longer; `penstock job explain {first}` shows why it does not run",
-                )
+                which = f"job {first}" if left == 1 else f"{left} jobs, such as {first},"
+                raise Timeout(f"{which} did not end {late}", "wait longer")
             self._round = deque(self._waiting)
         queue = self._round[0]
         waiting = self._waiting[queue]
-        ended = yield from self._read(queue, waiting) if queue in self._streams else self._open(queue, waiting)
+        if queue in self._new:
+            ended = yield from self._begin(queue, waiting)
+        else:
+            ended = yield from self._read(queue, waiting, wait_ms)
         self._round.popleft()
         if not waiting:
             del self._waiting[queue]
         return ended
 
-    def _open(self, queue: str, waiting: dict[int, list[J]]) -> Steps[list[J]]:
-        cursor = min(job.cursor for same in waiting.values() for job in same)
+    def _begin(self, queue: str, waiting: dict[int, list[J]]) -> Steps[list[J]]:
+        """Find those of the new jobs that have ended before the position from which on their outcomes will be read."""
+        new, stream = self._new[queue], self._streams.get(queue)
+        if stream is None:
+            # Where jobs were submitted elsewhere, their outcomes may be anywhere: begin at the present end.
+            cursor = min(job.cursor for job in new) or int((yield Request("status", {})).body["applied"])
+            stream = OutcomeStream(queue, cursor)
         ended: list[J] = []
-        if cursor == 0:
-            # These jobs were submitted elsewhere, and their outcomes may be anywhere in the queue. Start the stream at
-            # the present end, and ask once for the status of those that have ended before.
-            cursor = int((yield Request("status", {})).body["applied"])
-            for info in (yield from statuses(queue, waiting)):
-                must_exist(queue, info)
-                if info.status not in UNFINISHED:
-                    for job in waiting.pop(info.offset):
-                        job.info = info
-                        ended.append(job)
-        self._streams[queue] = OutcomeStream(queue, cursor)
+        for info in (yield from statuses(queue, {job.offset: None for job in new if job.cursor < stream.cursor})):
+            must_exist(queue, info)
+            if info.status not in UNFINISHED:
+                for job in waiting.pop(info.offset):
+                    job.info = info
+                    ended.append(job)
+        self._streams[queue] = stream
+        del self._new[queue]
         return ended
 
-    def _read(self, queue: str, waiting: dict[int, list[J]]) -> Steps[list[J]]:
-        wait_ms = self._deadline.wait_ms(WAIT_MS // len(self._waiting))
-        outcomes = yield from self._streams[queue].read(wait_ms)
+    def _read(self, queue: str, waiting: dict[int, list[J]], wait_ms: int) -> Steps[list[J]]:
+        outcomes = yield from self._streams[queue].read(self._deadline.wait_ms(wait_ms // len(self._waiting)))
         ended: list[J] = []
         for outcome in outcomes or (yield from ended_without_outcome(queue, waiting)):
             for job in waiting.pop(outcome.offset, ()):
                 job.ended(outcome)
                 ended.append(job)
+        if ended:
+            self._patience.renew()
+        elif self._patience.over:
+            yield from self._patience.look(queue, max(waiting))
         return ended
 
 
@@ -122,7 +144,7 @@ def ended_without_outcome(queue: str, waiting: Iterable[int]) -> Steps[list[JobO
     found = []
     for info in (yield from statuses(queue, waiting)):
         must_exist(queue, info)
-        if info.status == JobStatus.EXPIRED:
+        if info.status == JobStatus.EXPIRED or info.reason == ACKED:
             found.append(JobOutcome(queue, info.offset, info.status, None, info.reason))
     return found
 
@@ -158,7 +180,7 @@ def drain(queue: str, timeout: Duration | None) -> Steps[list[JobOutcome]]:
 
 
 def _drain(queue: str, deadline: Deadline) -> Steps[list[JobOutcome]]:
-    stream = OutcomeStream(queue)
+    stream, patience = OutcomeStream(queue), Patience()
     found: dict[int, JobOutcome] = {}
     while True:
         # Count the unfinished jobs before reading outcomes: if the count is 0, the stream has all outcomes already, and
@@ -169,22 +191,12 @@ def _drain(queue: str, deadline: Deadline) -> Steps[list[JobOutcome]]:
         while outcomes := (yield from stream.read(wait_ms)):
             found.update((outcome.offset, outcome) for outcome in outcomes)
             wait_ms = 0
+            patience.renew()
         if not waiting:
             return [found[offset] for offset in sorted(found)]
+        if patience.over:
+            yield from patience.look(queue)
         if deadline.over:
             raise Timeout(
                 f"{waiting} jobs of {queue!r} are not done within {deadline.timeout_s:g} s", "is a pool running?"
             )
-
-
-def collect(jobs: Iterable[J]) -> Steps[list[JobOutcome]]:
-    """The outcomes of jobs that have ended."""
-    each = list(jobs)
-    missing = [job for job in each if job.outcome is None]
-    for start in range(0, len(missing), REQUESTS_MAX):
-        some = missing[start : start + REQUESTS_MAX]
-        requests = [Request("job_result", {"queue": job.queue, "offset": job.offset}) for job in some]
-        yield AllOf(requests)
-        for job, request in zip(some, requests, strict=True):
-            job.ended(JobOutcome.from_answer(job.queue, job.offset, request))
-    return [outcome for job in each if (outcome := job.outcome) is not None]

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 import pickle
+import sys
 import threading
 from collections.abc import Iterable
 from concurrent.futures import Future, InvalidStateError
@@ -89,12 +90,18 @@ class JobFuture(Future[Any]):
             self.set_running_or_notify_cancel()
 
 
-def withdraw(futures: Iterable[JobFuture]) -> None:
-    """Cancel those calls of one queue that no pool has begun, if the daemon can be reached."""
+def _ctrl_c_has_ended_this() -> bool:
+    """Whether the program only waits for its calls any more, and the user has ended it. Ctrl-C would have reached
+    processes of its own, too."""
+    return not threading.main_thread().is_alive() and isinstance(getattr(sys, "last_value", None), KeyboardInterrupt)
+
+
+def withdraw(futures: Iterable[JobFuture], running: bool = False) -> None:
+    """Cancel those calls of one queue that no pool has begun, or all, if the daemon can be reached."""
     waiting = [future for future in futures if not future.done()]
     if waiting:
         with suppress(PenstockError):
-            waiting[0]._reader.withdraw(waiting)
+            waiting[0]._reader.withdraw(waiting, running)
 
 
 class FutureReader:
@@ -143,6 +150,15 @@ class FutureReader:
         with self._changed:
             self._changed.wait_for(lambda: not self._reading)
 
+    def forked(self, fault: Exception) -> None:
+        """This process is the child of a fork: it has no thread that finishes the futures, and nobody gives back what
+        was locked at that moment."""
+        self._changed, self._reading = threading.Condition(), False
+        for future in [*self._waiting.values(), *self._sent]:
+            future._condition = threading.Condition()
+            future.fail(fault)
+        self._waiting, self._sent = {}, []
+
     def _is_durable(self, future: JobFuture) -> bool:
         with suppress(PenstockError):
             future._receipt.wait()
@@ -153,6 +169,8 @@ class FutureReader:
         stream: OutcomeStream | None = None
         while self._is_needed():
             try:
+                if _ctrl_c_has_ended_this():
+                    self.withdraw_all(running=True)
                 first = self._admit()
                 if stream is None and first is not None:
                     stream = OutcomeStream(self.queue, first)

@@ -25,6 +25,7 @@ from ..connection.sync_methods import SyncMethods
 from ..session.request import OneWayRequest, Request
 from ..types.info import JobInfo, Reason
 from ..types.job_details import JobDetails
+from .idle import explained, told
 from .outcomes import PARK_MS, JobOutcome
 
 if TYPE_CHECKING:
@@ -40,7 +41,7 @@ else:
 class BaseJob:
     """The handle of a job, and the steps of each request about it."""
 
-    __slots__ = ("_connection", "_outcome", "cursor", "info", "offset", "queue")
+    __slots__ = ("__weakref__", "_connection", "_outcome", "cursor", "has_ended", "info", "offset", "queue")
 
     def __init__(self, connection: BaseConnection, queue: str, offset: int, cursor: int = 0) -> None:
         self._connection: Any = connection
@@ -48,6 +49,7 @@ class BaseJob:
         self.offset = offset
         self.cursor = cursor  # `as_completed` reads outcomes from here on; 0: the position is not known
         self.info: JobInfo | None = None
+        self.has_ended = False  # its array has seen that
         self._outcome: JobOutcome | None = None
 
     @property
@@ -60,8 +62,13 @@ class BaseJob:
 
     @property
     def outcome(self) -> JobOutcome | None:
-        """How the job ended, if this handle knows it already. Sends no request."""
+        """How the job ended, if somebody has waited for it by this handle or by its array."""
+        if self._outcome is None and self.has_ended:
+            self._read_outcome()
         return self._outcome
+
+    def _read_outcome(self) -> None:
+        """An AsyncJob cannot: its array tells it."""
 
     # -- steps -----------------------------------------------------------------------------------------------------
 
@@ -94,7 +101,10 @@ class BaseJob:
 
     def _end(self, timeout: Duration | None) -> Steps[JobOutcome]:
         deadline = Deadline(timeout)
-        return (yield from within(deadline, self._ended(deadline)))
+        steps = within(deadline, self._ended(deadline))
+        if self._outcome is None and deadline.timeout_s != 0:
+            steps = told(self._connection, self.queue, self.offset, explained(deadline, self.queue, self.offset, steps))
+        return (yield from steps)
 
     def _ended(self, deadline: Deadline) -> Steps[JobOutcome]:
         while self._outcome is None:
@@ -123,11 +133,14 @@ class Job(SyncMethods, BaseJob, Generic[T]):
 
     __slots__ = ()
 
+    def _read_outcome(self) -> None:
+        self._run(self._end(0))
+
     def status(self, *, consistency: Consistency = "primary") -> str:
         """ "queued", "delayed", "waiting" (for other jobs), "leased" (a consumer has it), "running" (it
         has reported that it began), "failed" (waits for its next attempt), "done", "dead", "cancelled", "expired" (its
-        ttl is over, or its outcome is no longer kept) or "unknown" (it never existed). `consistency`: with "local" the
-        nearest node answers from its own copy, primary or not."""
+        ttl is over, or nobody knows any more how it ended) or "unknown" (it never existed). `consistency`: with "local"
+        the nearest node answers from its own copy, primary or not."""
         return self._run(self._status(), consistency)
 
     def wait(self, timeout: Duration | None = None) -> str:

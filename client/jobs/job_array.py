@@ -1,27 +1,32 @@
 """A job array: several jobs of one queue that are handled as one.
 
 An array stores spans, (first offset, number of jobs), and not its jobs: one of a million jobs is as small as one of
-ten. It creates the handle of a job when the application asks for it. Requests about the whole array name spans, too.
+ten. It creates the handle of a job when the application asks for it, and keeps none of them. Requests about the whole
+array name spans, too.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Self, TypeVar, overload
+from weakref import WeakValueDictionary
 
-from ...peers.errors import NotFound, PenstockError
+from ...peers.errors import PenstockError
 from ...peers.job_status import JobStatus
+from ...peers.limits import RETRY_MAX
 from ...peers.units import Duration
 from ..connection import operations
 from ..connection.base_connection import BaseConnection
-from ..connection.steps import Steps
+from ..connection.steps import Deadline, Steps
 from ..connection.sync_methods import SyncMethods
 from ..types.info import JobInfo
 from ..types.job_ids import Span, array_id, parse_id, spans_of
-from .completions import Completions, check_spans_exist, collect, must_exist, statuses
+from .array_reading import ArrayReading, ArrayWait, InOrder, JobRange, ranges_of
+from .completions import statuses
 from .job import BaseJob, Job
+from .job_table import JobTable
 from .outcomes import JobOutcome
 
 J = TypeVar("J", bound=BaseJob)
@@ -31,6 +36,7 @@ class BaseJobArray(Sequence[J]):
     """The offsets of the jobs, and the steps of each request about all of them."""
 
     JOB: type[J]  # the class of the elements
+    KNOWN_MAX = 0  # jobs: an array that has no more keeps their outcomes for its handles, if these cannot read them
 
     def __init__(self, connection: BaseConnection, queue: str, spans: Iterable[Span], cursor: int = 0) -> None:
         self.queue = queue
@@ -44,8 +50,11 @@ class BaseJobArray(Sequence[J]):
             elif count:
                 self._spans.append((first, count))
         self._offsets = _Offsets(self._spans)
-        self._jobs: dict[int, J] = {}  # by place; kept, since a handle stores the outcome of its job
+        # By place. A handle stores the outcome of its job, so the array must not keep it.
+        self._jobs: WeakValueDictionary[int, J] = WeakValueDictionary()
         self._infos: Mapping[int, JobInfo] = {}  # by offset: what a list has told of the jobs
+        self._has_ended = False  # somebody has waited for all of them
+        self._known: dict[int, JobOutcome] = {}  # by offset
 
     @property
     def id(self) -> str:
@@ -94,25 +103,72 @@ class BaseJobArray(Sequence[J]):
 
     # -- steps -----------------------------------------------------------------------------------------------------
 
+    def _ranges(self) -> Steps[list[JobRange]]:
+        return ranges_of(self.queue, self._spans)
+
     def _check_exist(self) -> Steps[None]:
-        return check_spans_exist(self.queue, self._spans)
+        yield from self._ranges()
+
+    def _listed_ranges(self) -> Steps[list[tuple[int, int, str]]]:
+        found: list[tuple[int, int, str]] = []
+        for first, count, status, _ in (yield from self._ranges()):
+            if found and found[-1][2] == status and found[-1][0] + found[-1][1] == first:
+                found[-1] = (found[-1][0], found[-1][1] + count, status)
+            else:
+                found.append((first, count, status))
+        return found
 
     def _statuses(self) -> Steps[dict[str, int]]:
-        yield from self._check_exist()
-        counts = yield from operations.count_statuses(self.queue, self._spans)
-        if missing := counts.get(JobStatus.UNKNOWN):
-            raise NotFound(f"{missing} of the jobs {self.id} do not exist", "look at the list of jobs")
-        return counts
+        counts: Counter[str] = Counter()
+        for each in (yield from self._ranges()):
+            counts[each.status] += each.count
+        return dict(counts)
 
-    def _outcomes(self, timeout: Duration | None) -> Steps[list[JobOutcome]]:
-        yield from self._check_exist()
-        completions = Completions(self, timeout)
-        while not completions.over:
-            yield from completions.more()
-        return (yield from collect(self))
+    def _waiting(self, deadline: Deadline) -> ArrayWait:
+        """Counts the jobs that have ended, without their results."""
+        return ArrayWait(self.queue, self._spans, deadline)
+
+    def _reading(self, timeout: Duration | None) -> ArrayReading:
+        """Reads the outcomes as the jobs end."""
+        return ArrayReading(self.queue, self._spans, Deadline(timeout), self._cursor)
+
+    def _in_order(self, timeout: Duration | None) -> InOrder:
+        """Reads the outcomes in order."""
+        is_repeated = len(self._spans) > 1 and sum(count for _, count in _distinct(self._spans)) < len(self)
+        return InOrder(self._reading(timeout), self._all_offsets(), is_repeated)
+
+    def _table(self) -> JobTable:
+        """Reads a row for each job."""
+        return JobTable(self.queue, self._spans)
 
     def _wait(self, timeout: Duration | None) -> Steps[dict[str, int]]:
-        return dict(Counter(outcome.status for outcome in (yield from self._outcomes(timeout))))
+        counts = yield from self._until_ended(timeout)
+        if len(self) <= self.KNOWN_MAX:
+            yield from self._read()
+        return counts
+
+    def _until_ended(self, timeout: Duration | None) -> Steps[dict[str, int]]:
+        waiting = self._waiting(Deadline(timeout))
+        yield from waiting.all()
+        self._has_ended = True
+        for job in [*self._jobs.values()]:
+            job.has_ended = True
+        return dict(waiting.counts)
+
+    def _outcomes(self, timeout: Duration | None) -> Steps[list[JobOutcome]]:
+        yield from self._until_ended(timeout)
+        found = yield from self._read()
+        return [found[offset] for offset in self._all_offsets()]
+
+    def _read(self) -> Steps[dict[int, JobOutcome]]:
+        reading, found = self._reading(None), dict[int, JobOutcome]()
+        while not reading.over:
+            found |= {outcome.offset: outcome for outcome in (yield from reading.more())}
+        for job in [*self._jobs.values()]:
+            job.ended(found[job.offset])
+        if len(self) <= self.KNOWN_MAX:
+            self._known = found
+        return found
 
     def _results(self, timeout: Duration | None) -> Steps[list[Any]]:
         outcomes = yield from self._outcomes(timeout)
@@ -122,34 +178,43 @@ class BaseJobArray(Sequence[J]):
         return [outcome.value for outcome in outcomes]
 
     def _cancel(self) -> Steps[int]:
-        yield from self._check_exist()  # first: with a wrong id, no job must be cancelled
+        yield from self._ranges()  # first: with a wrong id, no job must be cancelled
         return (yield from operations.cancel_jobs(self.queue, self._spans))
 
     def _forget(self) -> Steps[int]:
-        yield from self._check_exist()
+        yield from self._ranges()
         return (yield from operations.forget_jobs(self.queue, self._spans))
 
     def _retry(self, fresh: bool) -> Steps[Self]:
-        retries = yield from self._retries()
-        # The daemon passes over jobs that were retried already. So whole spans are sent, and not each dead job.
-        spans = [*self._spans, *spans_of(sorted(retries.values()))]
+        dead = yield from self._dead()
+        retries = yield from self._retries(dead)
+        # The daemon passes over jobs that were retried already, and over those that are not dead.
+        offsets = sorted({*dead.values(), *retries.values()})
+        spans = _around(_distinct([*self._spans, *spans_of(sorted(retries.values()))]), offsets)
         return type(self)(self._connection, self.queue, (yield from operations.retry_jobs(self.queue, spans, fresh)))
 
     def _latest(self) -> Steps[Self]:
-        retries = yield from self._retries()
+        retries = yield from self._retries((yield from self._dead()))
         offsets = [retries.get(place, offset) for place, offset in enumerate(self._all_offsets())]
         return type(self)(self._connection, self.queue, spans_of(offsets), self._cursor)
 
-    def _retries(self) -> Steps[dict[int, int]]:
-        """By place: the offset of the latest retry, for each job that was retried. Raises NotFound."""
-        yield from self._check_exist()
+    def _dead(self) -> Steps[dict[int, int]]:
+        """By place: the offset of each dead job, retried or not. Raises NotFound."""
+        found: dict[int, int] = {}
+        place = 0
+        for first, count, status, _ in (yield from self._ranges()):
+            if status == JobStatus.DEAD:
+                found |= zip(range(place, place + count), range(first, first + count), strict=True)
+            place += count
+        return found
+
+    def _retries(self, offsets: dict[int, int]) -> Steps[dict[int, int]]:
+        """By place: the offset of the latest retry, for each of these dead jobs that was retried."""
         latest: dict[int, int] = {}
-        offsets = dict(enumerate(self._all_offsets()))
         while offsets:  # a retry can die and be retried, too
             infos = yield from statuses(self.queue, offsets.values())
             following = {}
             for place, info in zip(offsets, infos, strict=True):
-                must_exist(self.queue, info)
                 if info.retried_as:
                     queue, offset = parse_id(info.retried_as)
                     if queue == self.queue:  # an array has jobs of one queue
@@ -166,6 +231,9 @@ class BaseJobArray(Sequence[J]):
         if job is None:
             made = self.JOB(self._connection, self.queue, self._offsets[place], self._cursor)
             made.info = self._infos.get(made.offset)
+            made.has_ended = self._has_ended
+            if made.offset in self._known:
+                made.ended(self._known[made.offset])
             job = self._jobs.setdefault(place, made)
         return job
 
@@ -184,6 +252,11 @@ class JobArray(SyncMethods, BaseJobArray[Job]):
         NotFound if one of them never existed."""
         return self._run(self._statuses())
 
+    def ranges(self) -> list[tuple[int, int, str]]:
+        """The status of each job, as (first offset, number of jobs, status) for neighbours with the same one. Raises
+        NotFound if one of them never existed."""
+        return self._run(self._listed_ranges())
+
     def wait(self, timeout: Duration | None = None) -> dict[str, int]:
         """Wait until all have ended; the number of "done", "dead", "cancelled", "expired" ones. `timeout` is a
         duration.
@@ -195,6 +268,13 @@ class JobArray(SyncMethods, BaseJobArray[Job]):
     def outcomes(self, timeout: Duration | None = None) -> list[JobOutcome]:
         """Wait until all have ended; the outcome of each, in order. `timeout` is a duration. Raises as `wait` does."""
         return self._run(self._outcomes(timeout))
+
+    def iter_outcomes(self, timeout: Duration | None = None, *, ordered: bool = True) -> Iterator[JobOutcome]:
+        """The outcome of each job, in order, or with `ordered=False` as the jobs end. Unlike `outcomes`, this needs no
+        memory for all of them. `timeout` is a duration, for all together. Raises as `wait` does."""
+        reading = self._in_order(timeout) if ordered else self._reading(timeout)
+        while not reading.over:
+            yield from self._run(reading.more())
 
     def results(self, timeout: Duration | None = None) -> list[Any]:
         """Wait until all have ended; what each returned, in order. `timeout` is a duration.
@@ -243,6 +323,28 @@ class _Offsets:
     def __getitem__(self, place: int) -> int:
         at = bisect_right(self._starts, place) - 1
         return self._ranges[at][place - self._starts[at]]
+
+
+def _distinct(spans: Iterable[Span]) -> list[Span]:
+    """The same jobs, ascending, and each of them once."""
+    found: list[Span] = []
+    for first, count in sorted(spans):
+        end = sum(found[-1]) if found else 0
+        if first > end or not found:
+            found.append((first, count))
+        elif first + count > end:
+            found[-1] = (found[-1][0], first + count - found[-1][0])
+    return found
+
+
+def _around(spans: Iterable[Span], offsets: Sequence[int]) -> Iterator[Span]:
+    """The parts of these spans that have some of the ascending offsets, as few parts as requests allow."""
+    for first, count in spans:
+        at, end = bisect_left(offsets, first), bisect_left(offsets, first + count)
+        while at < end:
+            behind = bisect_left(offsets, offsets[at] + RETRY_MAX, at, end)
+            yield offsets[at], offsets[behind - 1] + 1 - offsets[at]
+            at = behind
 
 
 def _with_hint(error: PenstockError, hint: str) -> PenstockError:

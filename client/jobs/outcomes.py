@@ -6,11 +6,13 @@ from typing import Any
 
 from ...peers import values, wire
 from ...peers.errors import JobCancelled, JobFailed, NotFound, PenstockError
-from ...peers.job_status import JobStatus
+from ...peers.job_status import JobStatus, status_in
 from ..session.request import Request
+from ..types.info import ACKED
 from ..types.job_errors import job_failed
 
 REASON_OF_CANCEL = "it was cancelled"  # the daemon's reason if a client cancelled the job: the error has the same text
+NOT_KEPT = "it was purged or forgotten, or it ended longer ago than the result_ttl of its queue"
 PARK_MS = 20_000  # the longest that one request waits at the daemon; after that the client repeats it
 
 
@@ -31,7 +33,8 @@ class JobOutcome:
     def from_answer(cls, queue: str, offset: int, request: Request) -> JobOutcome:
         """Read the reply of the daemon to `call` or `job_result`."""
         data = wire.unpack_payload(request.data)[0][0] if request.data else None
-        return cls(queue, offset, str(request.body["status"]), data, request.body.get("reason"))
+        reason = ACKED if request.body.get("acked") else request.body.get("reason")
+        return cls(queue, offset, status_in(request.body), data, reason)
 
     @property
     def id(self) -> str:
@@ -44,9 +47,11 @@ class JobOutcome:
 
     @property
     def error(self) -> JobFailed | JobCancelled | NotFound | None:
-        """Why the job has no value: JobFailed, JobCancelled, or NotFound if the outcome is no longer kept. None: it is
-        done."""
+        """Why the job has no value: JobFailed, JobCancelled, or NotFound if a consumer has acked it, or the outcome is
+        no longer kept. None: it has one."""
         match self.status:
+            case JobStatus.DONE if self.reason == ACKED:
+                return NotFound(f"job {self.id} is done, and has no result: {ACKED}", "only `complete` stores a result")
             case JobStatus.DONE:
                 return None
             case JobStatus.DEAD:
@@ -57,7 +62,7 @@ class JobOutcome:
             case JobStatus.EXPIRED if self.reason:
                 return JobCancelled(f"job {self.id} expired", self.reason)
             case _:
-                return NotFound(f"job {self.id} has ended, and its outcome is no longer kept", "raise result_ttl")
+                return NotFound(f"job {self.id} has ended, and its outcome is no longer kept", NOT_KEPT)
 
     def result(self) -> Any:
         """The value of the job. Raises its error."""

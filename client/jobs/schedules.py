@@ -69,7 +69,8 @@ class Schedules(SyncMethods, BaseSchedules[Job]):
         first job comes one interval from now. `args`, `task`: the job, as in `Client.submit`; or `body`: its raw body.
         `missed`: what happens with due times that passed while no daemon ran, or while the schedule was paused: "once"
         (one job for all of them), "all" (one job for each, at most 1000), "skip" (no job). `overlap` False: create no
-        job while the last one has not ended. `replace`: replace a schedule of the same name. `options`: see
+        job while the last one has not ended. `replace`: replace a schedule of the same name. If you have added the same
+        one before, it goes on as it is, so an application may add its schedules at each start. `options`: see
         ScheduleOptions. The jobs have the headers penstock-schedule and penstock-due (ms since 1970), see
         `Message.all_headers`. Raises InvalidArgument (which names the wrong field of a cron line), NotFound,
         AlreadyExists.
@@ -107,6 +108,12 @@ class Schedules(SyncMethods, BaseSchedules[Job]):
     def resume(self, name: str) -> ScheduleInfo:
         """Create jobs again. Raises NotFound, also if the queue does not exist any more."""
         return self._run(operations.change_schedule("schedule_resume", name))
+
+    def give(self, name: str, user: str) -> ScheduleInfo:
+        """Let the schedule belong to another user, with the jobs that it creates from now on. It goes on if it has
+        stopped because its owner was removed, or had lost the right to push. For admins. Raises NotFound, and
+        InvalidArgument if that user may not push to its queue."""
+        return self._run(operations.change_schedule("schedule_give", name, user=user))
 
     def run(self, name: str, *, once: str | None = None) -> Job:
         """Create a job now, in addition to those of the due times. `once`: as for `Client.move`. Raises NotFound,

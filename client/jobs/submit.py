@@ -1,35 +1,47 @@
 """Submit jobs: pack their arguments, cut them into batches, send these, and return the offsets.
 
 A batch is one request, and the daemon accepts or refuses it as a whole. So jobs can share a batch only if they wait for
-the same parents (`_runs`), and its size is limited (`batches`). All batches are sent before the first reply is awaited:
-100,000 jobs take little longer than their way to the disk. If some batches are refused, the others stay submitted, and
-the first refusal is raised.
+the same parents (`_runs`), and its size is limited. Many batches are sent before the first reply is awaited: 100,000
+jobs take little longer than their way to the disk. But if the queue may be full before all are in, or if the call has
+an id, each batch waits for the one before (`InOrder`), so that a refusal leaves no gap.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from itertools import groupby
-from typing import Any, NamedTuple, Protocol, TypeAlias
+from collections import deque
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from itertools import chain, groupby, islice
+from typing import Any, NamedTuple, Protocol, TypeAlias, TypeVar
 
 from ...peers import values
-from ...peers.errors import AlreadyExists, InvalidArgument, PenstockError, shown
-from ...peers.headers import NEEDS, SET_BY_CLIENTS, TASK, TIME_LIMIT
+from ...peers.errors import AlreadyExists, InvalidArgument, NotFound, PenstockError, PermissionDenied, shown
+from ...peers.headers import NEEDS, POOL_OPTIONS, SET_BY_CLIENTS, TASK, TIME_LIMIT
 from ...peers.job_needs import NEED_OPTIONS, pack_needs
+from ...peers.job_status import UNFINISHED
 from ...peers.operations import ONCE
-from ..connection.operations import find_jobs
+from ...peers.queue_options import pack_options
+from ..connection.operations import create_queue, find_jobs
 from ..connection.steps import Steps
+from ..messages.batcher import IN_FLIGHT_MAX
+from ..messages.in_order import InOrder, args_of, parts
 from ..messages.producer import BaseProducer, R
+from ..session.request import Request
 from ..types.checks import several
-from ..types.headers import Header, one_header, with_own
+from ..types.headers import Header, Headers, one_header, with_own, with_own_each
 from ..types.job_ids import Span
 from ..types.message_options import JobOptions, pack_after, pack_batch
+from .completions import statuses
+from .idle import pool_command
+
+T = TypeVar("T")
 
 SUBMIT_BYTES = 4 * 2**20  # of arguments in one batch
 SUBMIT_MAX = 5_000
-EACH = ("ids", "delay_ms", "due_ms")  # the arguments that may have one value for each job
+OF_POOL = ("time_limit", *NEED_OPTIONS)  # what a job needs of its pool
 # options that become headers, or that the client handles itself
-WORK = ("key", "headers", "time_limit", *NEED_OPTIONS, "if_exists")
+WORK = ("key", "headers", *OF_POOL, "if_exists", "once")
+OF_ARRAYS = ("afters", "needs")  # with one value for each job, which need not travel with all of a batch
+JOIN = "join"  # as `if_exists`, and as the argument of `append`
 
 
 class Gatherer(Protocol):
@@ -57,57 +69,155 @@ def pack_job(args: Any, task: str | None, options: Mapping[str, Any]) -> PackedJ
     return PackedJob(values.pack(args), with_own(work_header(options, task), properties), {**properties, "jobs": True})
 
 
+class PackedJobs(Protocol):
+    """The bodies of several jobs, which can be read again. They need not all be in memory."""
+
+    def __len__(self) -> int: ...
+    def __iter__(self) -> Iterator[bytes]: ...
+
+
+class Batch(NamedTuple):
+    """Jobs that are sent together: their headers, and the arguments of their `append`."""
+
+    bodies: list[bytes]
+    headers: Headers
+    args: Mapping[str, Any]
+
+
 def submit_many(
     producer: BaseProducer[R],
-    many_args: Iterable[Any],
+    packed: PackedJobs,
     task: str | None,
     options: Mapping[str, Any],
-    once: str | None = None,
+    is_single: bool = False,
 ) -> Steps[tuple[list[Span], int]]:
     """Submit the jobs and wait until all are durable. Returns their spans, and the cursor after which their outcomes
-    come. `once`: for a single job, the id of the request. Raises the first refusal, after all batches have their
-    replies."""
-    packed = [values.pack(args) for args in several(many_args, "many_args", "values, one for each job")]
-    work = work_header(options, task)
-    return_existing = _returns_existing(options)
-    sent: list[tuple[R, int, int, Header, Mapping[str, Any]]] = []
-    request_id = {} if once is None else {"once": ONCE.pack(once, "once")}
-    for start, end, properties in _runs(options, len(packed)):
-        args: Mapping[str, Any] = {**properties, **request_id}
-        header = with_own(work, args)
-        for place, batch in batches(packed[start:end], min(SUBMIT_MAX, producer.max_batch)):
-            first = start + place
-            receipt = yield from _send(producer, batch, header, _part(args, range(first, first + len(batch))))
-            sent.append((receipt, first, len(batch), header, args))
-    spans: list[Span] = []
-    cursors: list[int] = []
-    refusal: PenstockError | None = None
-    for receipt, first, count, header, args in sent:
+    come. `is_single`: a repetition with the same `once` returns the job, also if its arguments are others. Raises the
+    first refusal, which says what is stored."""
+    once, return_existing = options.get("once"), _if_exists(options) != "error"
+    if once is not None and not is_single and options.get("ids") is not None:
+        raise InvalidArgument("once and ids are both given", 'with ids, if_exists="return" adds what is missing')
+    batches = _batches(producer, packed, task, options)
+    first = [*islice(batches, 2)]
+    if once is not None and is_single:
+        first, once = [first[0]._replace(args={**first[0].args, "once": ONCE.pack(once, "once")})], None
+    order = InOrder(producer, once)
+    in_turn = once is not None or (len(first) > 1 and (yield from _may_fill(producer.queue)))
+
+    def store(batch: Batch, receipt: R | None) -> Steps[None]:
+        """Wait until the batch is durable. Without a receipt, it has yet to be sent."""
         try:
-            spans.append(((yield from receipt.result()), count))
-            cursors.append(receipt.log_index)
+            if receipt is None:
+                yield from order.send(*batch, may_cut=once is not None)
+            else:
+                order.add((yield from receipt.result()), len(batch.bodies), receipt.log_index)
         except AlreadyExists as fault:
             if not return_existing or fault.job is None:
-                refusal = refusal or fault
-                continue
-            batch = packed[first : first + count]
-            offsets = yield from _send_missing(producer, batch, header, _part(args, range(first, first + count)))
-            spans += [(offset, 1) for offset in offsets]
-            cursors.append(0)
+                raise
+            for offset in (yield from _send_missing(producer, *batch)):
+                order.add(offset, 1)
+
+    under_way: deque[tuple[Batch, R]] = deque()
+    refusal: PenstockError | None = None
+    for batch in chain(first, batches):
+        try:
+            if in_turn:
+                yield from store(batch, None)
+            else:
+                under_way.append((batch, (yield from producer.send_packed(*batch))))
+                if len(under_way) > IN_FLIGHT_MAX:
+                    yield from store(*under_way.popleft())
+        except PenstockError as fault:
+            refusal = fault
+            break
+    for sent in under_way:
+        try:
+            yield from store(*sent)
         except PenstockError as fault:
             refusal = refusal or fault
     if refusal is not None:
-        raise refusal
-    return spans, min(cursors, default=0)
+        raise _said(order.stopped(refusal), len(packed))
+    return order.spans, order.cursor
+
+
+def with_queue(queue: str, create: Any, steps: Callable[[], Steps[T]], task: str | None = None) -> Steps[T]:
+    """Carry out the steps, which submit jobs of this task. If there is no such queue, `create` it first: True, or its
+    options. Who may not do that gets NotFound."""
+    if not isinstance(create, (bool, Mapping)):
+        raise InvalidArgument(f"create is {shown(create)}", 'give True, or options of a queue, as {"max_failures": 3}')
+    try:
+        return (yield from steps())
+    except NotFound as fault:
+        if task in POOL_OPTIONS:
+            fault.hint = f"start its pool, which creates it: {pool_command(queue, task)}"
+        if create is False or fault.stored:
+            raise
+        try:
+            yield from create_queue(queue, pack_options({} if create is True else create), True, None)
+        except PermissionDenied:
+            raise fault from None
+    return (yield from steps())
+
+
+def _batches(
+    producer: BaseProducer[R], packed: PackedJobs, task: str | None, options: Mapping[str, Any]
+) -> Iterator[Batch]:
+    header, each, jobs = work_header(options, task), _own_headers(options, task, len(packed)), iter(packed)
+    for first, end, args in _runs(options, len(packed)):
+        for bodies in parts(islice(jobs, end - first), min(SUBMIT_MAX, producer.max_batch), SUBMIT_BYTES):
+            last = first + len(bodies)
+            headers: Headers = [with_own(header, args)] * len(bodies)
+            if each is not None:
+                headers = with_own_each(each[first:last], args, len(bodies))
+            yield Batch(bodies, headers if headers and any(headers) else None, args_of(args, range(first, last)))
+            first = last
+
+
+def _own_headers(options: Mapping[str, Any], task: str | None, count: int) -> list[Header] | None:
+    """The headers of `count` jobs that do not all need the same; None: they do. Raises InvalidArgument."""
+    if options.get("needs") is None:
+        return None
+    needs = several(options["needs"], "needs", 'maps, such as {"cores": 2}')
+    if len(needs) != count:
+        raise InvalidArgument(f"{len(needs)} needs for {count} jobs", "give one for each job, None where it has none")
+    made: dict[str, Header] = {}  # thousands of jobs may share few of them
+    headers = []
+    for own in needs:
+        if own is not None and not (isinstance(own, Mapping) and own.keys() <= {*OF_POOL}):
+            raise InvalidArgument(f"needs has {shown(own)}", f"give maps with some of {', '.join(OF_POOL)}")
+        if (key := repr(own)) not in made:
+            given = {name: value for name, value in (own or {}).items() if value is not None}
+            made[key] = work_header({**options, **given}, task)
+        headers.append(made[key])
+    return headers
+
+
+def _may_fill(queue: str) -> Steps[bool]:
+    """Whether the queue has a limit. Then a batch may be refused, and a smaller one behind it be taken."""
+    try:
+        limits = (yield Request("describe", {"name": queue})).body.get("options", {})
+    except PermissionDenied:  # some may only submit
+        return True
+    return any(limits.get(name) is not None for name in ("max_messages", "max_bytes"))
+
+
+def _said(refusal: PenstockError, total: int) -> PenstockError:
+    """The refusal, with the jobs that are stored in its hint."""
+    if refusal.stored:
+        stored = f"{refusal.stored} of {total} jobs were submitted: {refusal.stored_ids}"
+        refusal.hint = f"{stored}; {refusal.hint}" if refusal.hint else stored
+    return refusal
 
 
 def _runs(options: Mapping[str, Any], count: int) -> Iterator[tuple[int, int, Mapping[str, Any]]]:
     """Split `count` jobs into runs that wait for the same parents, since a batch has one list of parents: the first
     place, the end and the arguments of each run. Raises InvalidArgument."""
-    shared = {name: value for name, value in options.items() if name not in WORK and name != "afters"}
-    afters = options.get("afters")
+    shared = {name: value for name, value in options.items() if name not in (*WORK, *OF_ARRAYS)}
+    afters, jobs = options.get("afters"), {"jobs": True}  # a topic refuses them
+    if _if_exists(options) == JOIN and shared.get("ids") is not None:
+        jobs[JOIN] = True
     if afters is None:
-        yield 0, count, {**pack_batch(shared, count), "jobs": True}  # "jobs": a topic refuses them
+        yield 0, count, {**pack_batch(shared, count), **jobs}
         return
     if options.get("after") is not None:
         raise InvalidArgument("after and afters are both given", "give one of them")
@@ -122,21 +232,8 @@ def _runs(options: Mapping[str, Any], count: int) -> Iterator[tuple[int, int, Ma
     start = 0
     for parents, places in groupby(range(count), each.__getitem__):
         end = start + sum(1 for _ in places)
-        yield start, end, {**(waiting | {"after": parents} if parents else free), "jobs": True}
+        yield start, end, {**(waiting | {"after": parents} if parents else free), **jobs}
         start = end
-
-
-def batches(packed: list[bytes], count_max: int) -> Iterator[tuple[int, list[bytes]]]:
-    """Cut `packed` into slices, each with its first place. A slice has at most `count_max` jobs and SUBMIT_BYTES; one
-    job that is larger is a slice of its own."""
-    first = size = 0
-    for index, data in enumerate(packed):
-        if index > first and (index - first >= count_max or size + len(data) > SUBMIT_BYTES):
-            yield first, packed[first:index]
-            first, size = index, 0
-        size += len(data)
-    if packed:
-        yield first, packed[first:]
 
 
 def work_header(options: Mapping[str, Any], task: str | None) -> Header:
@@ -151,19 +248,15 @@ def work_header(options: Mapping[str, Any], task: str | None) -> Header:
     return header or None
 
 
-def _returns_existing(options: Mapping[str, Any]) -> bool:
+def _if_exists(options: Mapping[str, Any]) -> str:
     if_exists = options.get("if_exists", "error")
-    if if_exists not in ("error", "return"):
-        raise InvalidArgument(f"if_exists is {shown(if_exists)}", 'give "error" or "return"')
-    return bool(if_exists == "return")
-
-
-def _send(producer: BaseProducer[R], batch: list[bytes], header: Header, args: Mapping[str, Any]) -> Steps[R]:
-    return (yield from producer.send_packed(batch, None if header is None else [header] * len(batch), args))
+    if if_exists not in ("error", "return", JOIN):
+        raise InvalidArgument(f"if_exists is {shown(if_exists)}", 'give "error", "return" or "join"')
+    return str(if_exists)
 
 
 def _send_missing(
-    producer: BaseProducer[R], packed: Sequence[bytes], header: Header, args: Mapping[str, Any]
+    producer: BaseProducer[R], packed: Sequence[bytes], headers: Headers, args: Mapping[str, Any]
 ) -> Steps[list[int]]:
     """Submit those jobs whose ids are free. Returns the offsets of all, new or existing.
 
@@ -172,9 +265,14 @@ def _send_missing(
     """
     while True:
         offsets = yield from find_jobs(producer.queue, args["ids"])
+        if JOIN in args:
+            running = yield from _unfinished(producer.queue, offsets)
+            offsets = [offset if offset in running else None for offset in offsets]
         places = [place for place, offset in enumerate(offsets) if offset is None]
         if places:
-            receipt = yield from _send(producer, [packed[place] for place in places], header, _part(args, places))
+            some = None if headers is None else [headers[place] for place in places]
+            bodies = [packed[place] for place in places]
+            receipt = yield from producer.send_packed(bodies, some, args_of(args, places))
             try:
                 first = yield from receipt.result()
             except AlreadyExists as fault:
@@ -186,7 +284,7 @@ def _send_missing(
         return [offset for offset in offsets if offset is not None]
 
 
-def _part(args: Mapping[str, Any], places: Sequence[int]) -> Mapping[str, Any]:
-    """The arguments of the jobs at these places."""
-    lists = {name: [args[name][place] for place in places] for name in EACH if isinstance(args.get(name), list)}
-    return {**args, **lists} if lists else args
+def _unfinished(queue: str, offsets: Sequence[int | None]) -> Steps[set[int]]:
+    """Those of these jobs that have not ended."""
+    infos = yield from statuses(queue, [offset for offset in offsets if offset is not None])
+    return {info.offset for info in infos if info.status in UNFINISHED}

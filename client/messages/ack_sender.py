@@ -25,8 +25,9 @@ from ..connection.base_connection import BaseConnection
 from ..session.request import Request
 from ..types.checks import as_bytes, several
 from ..types.job_errors import pack_error, reason_of
+from . import at_exit
 from .ack_batcher import GATHER_BYTES, AckBatcher, Range, Settlement
-from .delivery import Delivery
+from .delivery import Delivery, lost_hint
 from .message import BaseMessage
 
 if TYPE_CHECKING:
@@ -69,20 +70,32 @@ def release_args(delay: Duration | None, interrupted: str) -> dict[str, Any]:
 class AckSender:
     """Sends the settlements of one consumer. `on_lost` is called with the id of a lease that has ended."""
 
-    def __init__(self, connection: BaseConnection, queue: str, lease_ms: int, on_lost: Callable[[int], None]) -> None:
+    def __init__(
+        self, connection: BaseConnection, queue: str, group: str, lease_ms: int, on_lost: Callable[[int], None]
+    ) -> None:
         self.lost = 0  # messages whose settlement failed because their lease had ended
         self.completed = 0  # messages whose results the broker has confirmed
         self._on_lost = on_lost
-        self._connection = connection
-        self._queue = queue
+        self.connection = connection
+        self._queue, self._group = queue, group
         self._lease_ms = lease_ms
         self._acks = AckBatcher()
         self._refused: list[Settlement] = []  # since the last flush
+        at_exit.register()
 
     @property
-    def idle(self) -> bool:
-        """Has every settlement been answered?"""
+    def is_answered(self) -> bool:
+        """Has every settlement its answer?"""
         return not self._acks.requests_open and not self._acks.gathered
+
+    def loss(self) -> str:
+        """What may become of the messages, if the program ends now: see at_exit.py."""
+        if self.is_answered:
+            return ""
+        return (
+            f"messages of {self._queue!r} may be delivered again: the program ended before their acks were confirmed; "
+            "close the consumer to learn of it in time"
+        )
 
     def settle(
         self,
@@ -121,12 +134,13 @@ class AckSender:
                 delivery.consumer.keep(delivery)
             self._answered(settlement, request.error)
 
-        if self._connection.tracing is not None:
-            self._trace(self._connection.tracing, [settlement], delivery, index, index + 1)
+        if self.connection.tracing is not None:
+            self._trace(self.connection.tracing, [settlement], delivery, index, index + 1)
         settlement.add(delivery.offsets(index, index + 1), [result, *bodies])
         self._acks.requests_open += 1
+        at_exit.unfinished.add(self)
         payload = wire.pack_payload(settlement.bodies or [])
-        self._connection.ask(Request("complete", settlement.request_args(), payload, then=answered))
+        self.connection.ask(Request("complete", settlement.request_args(), payload, then=answered))
         return settlement
 
     def report(self, message: BaseMessage, op: str, args: Mapping[str, Any]) -> Settlement:
@@ -137,7 +151,7 @@ class AckSender:
             settlement.end(delivery.why_lost(message._index))
             return settlement
         asked = {"lease": delivery.lease, "offset": message.offset, **args}
-        self._connection.ask(Request(op, asked, then=lambda request: settlement.end(request.error)))
+        self.connection.ask(Request(op, asked, then=lambda request: settlement.end(request.error)))
         return settlement
 
     def release(self, lease: int, ranges: Sequence[Range]) -> None:
@@ -164,10 +178,10 @@ class AckSender:
                 settlement.end(request.error)
 
         args = {"leases": [delivery.lease], "lease_ms": lease_ms or self._lease_ms}
-        self._connection.ask(Request("extend", args, then=extended))
+        self.connection.ask(Request("extend", args, then=extended))
         return settlement
 
-    def push(self) -> None:
+    def send_open(self) -> None:
         """Send what was gathered."""
         if self._acks.gathered:
             for settlement in self._acks.take():
@@ -176,7 +190,7 @@ class AckSender:
     def push_if_due(self) -> None:
         """Send what was gathered if no request is under way, or if much has gathered."""
         if self._acks.due():
-            self.push()
+            self.send_open()
 
     def refusal(self) -> PenstockError | None:
         """The first refusal since the last call that no receipt has raised."""
@@ -198,6 +212,7 @@ class AckSender:
         bodies: Sequence[bytes] | None,
     ) -> list[Settlement]:
         add, lease = self._acks.add, delivery.lease
+        at_exit.unfinished.add(self)
         if bodies is None or sum(map(len, bodies)) < GATHER_BYTES:
             settlements = [add(op, lease, args, delivery.offsets(first, end), bodies)]
         else:  # large results travel in several requests: a single one could exceed the broker's limit
@@ -206,8 +221,8 @@ class AckSender:
                 add(op, lease, args, delivery.offsets(at, at + 1), [body])
                 for at, body in zip(places, bodies, strict=True)
             ]
-        if self._connection.tracing is not None:
-            self._trace(self._connection.tracing, settlements, delivery, first, end)
+        if self.connection.tracing is not None:
+            self._trace(self.connection.tracing, settlements, delivery, first, end)
         return settlements
 
     def _trace(
@@ -223,7 +238,7 @@ class AckSender:
 
     def _send(self, settlement: Settlement) -> None:
         payload = None if settlement.bodies is None else wire.pack_payload(settlement.bodies)
-        self._connection.ask(
+        self.connection.ask(
             Request(
                 settlement.op,
                 settlement.request_args(),
@@ -254,7 +269,7 @@ class AckSender:
             self._end(settlement, error)
 
         args = {"leases": [settlement.lease], "lease_ms": self._lease_ms}
-        self._connection.ask(Request("extend", args, then=probed))
+        self.connection.ask(Request("extend", args, then=probed))
 
     def _split(self, settlement: Settlement) -> None:
         self._acks.requests_open += 1  # two requests take the place of one
@@ -267,8 +282,12 @@ class AckSender:
             self._refused.append(settlement)
             if isinstance(error, (LeaseLost, SessionExpired)):
                 self.lost += settlement.count
+            if isinstance(error, LeaseLost) and self._group:
+                error.hint = lost_hint(self._group)  # the daemon does not say that the topic has deleted the message
             log.warning("%s of %d messages of %r failed: %s", settlement.op, settlement.count, self._queue, error)
         elif error is None and settlement.op == "complete":
             self.completed += settlement.count
         settlement.end(error)
         self.push_if_due()
+        if self.is_answered:
+            at_exit.unfinished.discard(self)

@@ -75,6 +75,7 @@ class AsyncProducer(AsyncMethods, BaseProducer[AsyncReceipt], AsyncClosing):
 
     send = _with_room(Producer.send)
     send_many = _with_room(Producer.send_many)
+    send_all = awaited(Producer.send_all)
     can_send = awaited(Producer.can_send)
     flush = awaited(Producer.flush)
     close = awaited(Producer.close)
@@ -109,7 +110,7 @@ class AsyncConsumer(AsyncMethods, BaseConsumer[AsyncMessage, AsyncAckReceipt], A
     """Receives messages of one queue, or of one group of a topic. It has the methods of `Consumer` as coroutines.
     Several tasks may share the work.
 
-    Made by `AsyncClient.consumer`; use it in an `async with`, or close it. Up to `prefetch` messages are leased ahead.
+    Made by `AsyncClient.consumer`; use it in an `async with`, or close it. Some messages are leased ahead: `prefetch`.
     With `renew`, the event loop extends the leases of all received messages while the consumer is open.
     A `receive` that is cancelled loses no message: the next `receive` gets it. `lost` counts messages whose lease ended
     before they were settled. `on_cancelled` may be set to a function. It is called with a received message whose job

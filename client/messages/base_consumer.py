@@ -52,11 +52,11 @@ class BaseConsumer(Generic[M, R]):
         tasks: TaskNames = None,
         room: Room | None = None,
         lease: Duration = 30.0,
-        prefetch: int = 1000,
+        prefetch: int | None = None,
         renew: bool = True,
     ) -> None:
-        if not isinstance(prefetch, int) or isinstance(prefetch, bool) or prefetch < 0:
-            raise InvalidArgument(f"prefetch is {prefetch!r}", "give a number of messages, 0 or more")
+        if prefetch is not None and (not isinstance(prefetch, int) or isinstance(prefetch, bool) or prefetch < 0):
+            raise InvalidArgument(f"prefetch is {prefetch!r}", "give a number of messages, 0 or more, or leave it out")
         lease_ms = duration_ms(lease, "lease")
         if lease_ms == 0:
             raise InvalidArgument(f"lease is {lease!r}", "give a time that is enough to work on a message")
@@ -68,7 +68,7 @@ class BaseConsumer(Generic[M, R]):
         self._lock = connection.lock
         self._stopped = False
         self._closed = False
-        self._ack_sender = AckSender(connection, self.queue, lease_ms, self._lose_lease)
+        self._ack_sender = AckSender(connection, self.queue, group, lease_ms, self._lose_lease)
         self._prefetcher = Prefetcher(self, connection, self._ack_sender, self._source_args, lease_ms, prefetch, renew)
 
     @property
@@ -204,13 +204,13 @@ class BaseConsumer(Generic[M, R]):
         """Send gathered acks now and wait until `ready()`. Called by receipts."""
         self._connection.check()
         with self._lock:
-            self._ack_sender.push()
+            self._ack_sender.send_open()
         in_time: bool = yield Wait(ready, timeout_s)
         return in_time
 
     def _flush(self, timeout: Duration | None) -> Steps[None]:
         timeout_s = Deadline(timeout).timeout_s
-        if not (yield from self.settle_until(lambda: self._ack_sender.idle, timeout_s)):
+        if not (yield from self.settle_until(lambda: self._ack_sender.is_answered, timeout_s)):
             raise timed_out(f"the answers for {self._name()}", timeout_s)
         with self._lock:
             prefetcher = self._prefetcher

@@ -28,6 +28,7 @@ class Batch:
     """Messages that are published together. Once `done`, it has the `offset` of its first message, or an `error`."""
 
     __slots__ = (
+        "answer",
         "bodies",
         "born_ms",
         "done",
@@ -65,6 +66,7 @@ class Batch:
         self.done = False
         self.offset = -1
         self.log_index = 0  # the index of its log entry
+        self.answer: Mapping[str, Any] = {}
         self.error: PenstockError | None = None
         self.error_seen = False  # the error was raised to somebody
         self.span: SendSpan | None = None  # if tracing is on

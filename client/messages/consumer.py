@@ -89,7 +89,7 @@ class Consumer(SyncMethods, BaseConsumer[Message, AckReceipt], Closing):
     """Receives messages of one queue, of several, or of one group of a topic. Thread-safe: several threads may share
     the work.
 
-    Made by `Client.consumer`; use it in a `with`, or close it. Up to `prefetch` messages are leased ahead. With
+    Made by `Client.consumer`; use it in a `with`, or close it. Some messages are leased ahead: `prefetch`. With
     `renew`, a background thread extends the leases of all received messages while the consumer is open.
     Acks return at once and are sent in batches; their receipts, `flush` and `close` confirm them. `lost` counts
     messages whose lease ended before they were settled.

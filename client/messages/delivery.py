@@ -23,6 +23,7 @@ Span: TypeAlias = tuple[int, int, int, int, int, int]  # first offset, count, at
 class DeliveryOwner(Protocol):
     """What a delivery needs of its consumer. The connection's lock is held when these methods are called."""
 
+    group: str
     MESSAGE: type[Any]
 
     @property
@@ -42,6 +43,16 @@ class DeliveryOwner(Protocol):
 
     def renew(self, delivery: Delivery) -> Settlement:
         """Renew the lease now, and learn whether it has ended and which jobs were cancelled."""
+
+
+def lost_hint(group: str) -> str:
+    """What to do if the lease of a message has ended. `group`: of the consumer; queues have none."""
+    if group:
+        return (
+            "the topic may have deleted the message, if its retention is shorter than the work on it; or the lease was "
+            "too short, and another consumer may process the message again"
+        )
+    return "if this happens often, use a longer lease; another consumer may process the message again"
 
 
 class Delivery:
@@ -160,5 +171,5 @@ class Delivery:
         why = cancelled or self.lost_why or "it was acked, nacked or completed before"
         return LeaseLost(
             f"message {self.queue}/{self.offset_of(first)} is no longer leased to this consumer: {why}",
-            "if this happens often, use a longer lease; another consumer may process the message again",
+            lost_hint(self.consumer.group),
         )

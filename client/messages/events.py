@@ -24,7 +24,7 @@ DROPPED = "events.dropped"
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """Something that happened at `at` (seconds since 1970). docs/protocol.md lists the values of `type`.
+    """Something that happened at `at` (seconds since 1970). `type`: what, such as "job.failed".
 
     `queue`: the queue or topic that the event is about, if any. `first`, `count`: which of its messages; `count` is 0
     if the event is not about messages. The event "events.dropped" means that earlier events were lost; its `count` is

@@ -4,6 +4,11 @@ Without prefetch, each `receive` would cost a round trip to the broker. `Prefetc
 its buffer or requested. When half of them are used up (`pull_if_low`), it sends the next pull. The broker parks a pull
 that finds no message and answers when one arrives, or after `PARK_MS`.
 
+If `prefetch` is None, the number follows how long messages take (`Pace`). Then a pull asks only for what `receive`
+waits for while the queue is empty, since nobody knows how long the next messages take. Only one pull is open at a time.
+And messages that are held up, as by a long one before them, are given back (`_give_back`): another consumer may have
+nothing to do.
+
 With `prefetch=0`, a pull is sent only while a `receive` waits (`_pull_until`). Messages that arrive after the wait has
 ended are given back, since nobody would receive them.
 
@@ -26,6 +31,7 @@ from ..session.request import Request
 from .ack_sender import AckSender
 from .delivery import Delivery, DeliveryOwner
 from .message import BaseMessage
+from .pace import AHEAD_MS, HELD_UP, LOOK_MS, Pace
 
 PARK_MS = 20_000  # how long the broker may park a pull
 PAUSE_MS = 200  # before the next pull, if the broker answered one at once and without messages
@@ -45,7 +51,7 @@ class Prefetcher:
         ack_sender: AckSender,
         sources: Callable[[], dict[str, Any]],
         lease_ms: int,
-        prefetch: int,
+        prefetch: int | None,
         renew: bool,
     ) -> None:
         self.due_ms = NEVER_MS
@@ -60,11 +66,15 @@ class Prefetcher:
         self._sources = sources  # the arguments that say from where to pull; they may change
         self._lease_ms = lease_ms
         self._prefetch = prefetch
+        self._pace = Pace(connection.now_ms()) if prefetch is None else None
+        self._wanted = 0  # messages that open calls of `receive` wait for, if there is a pace
+        self._taken = self._taken_before = 0  # messages that the application has received: now, and at the last look
         self._renew = renew
         self._buffer: deque[Delivery] = deque()
         self._requested = 0  # messages that the open pulls may bring
         self._pulls: set[Request] = set()  # sent and not answered
-        self._renew_ms = self._pull_ms = NEVER_MS  # when `tick` renews the leases and pulls again
+        # When `tick` renews the leases, pulls again, and looks whether messages are held up.
+        self._renew_ms = self._pull_ms = self._look_ms = NEVER_MS
         self._receivers = 0  # calls of `receive` that wait, if there is no prefetch
         self._closed = False
         connection.timers.append(self)
@@ -80,7 +90,9 @@ class Prefetcher:
         def ready() -> bool:
             return bool(self.buffered) or self.error is not None or stopped()
 
-        if self._prefetch:
+        if self._pace is not None:
+            yield from self._wait_at_pace(self._pace, ready, limit, deadline)
+        elif self._prefetch:
             with self._connection.lock:
                 self.pull_if_low()
             yield Wait(ready, deadline.left_s)
@@ -89,6 +101,22 @@ class Prefetcher:
         if not self.buffered and self.error is not None:
             error, self.error = self.error, None
             raise error
+
+    def _wait_at_pace(self, pace: Pace, ready: Callable[[], bool], limit: int, deadline: Deadline) -> Steps[None]:
+        connection = self._connection
+        with connection.lock:
+            self._wanted += limit
+            self.pull_if_low()
+            is_idle = not self._in_hand
+        try:
+            yield Wait(ready, deadline.left_s)
+        finally:
+            with connection.lock:
+                self._wanted -= limit  # before the last answer, which would lead to another pull
+                if is_idle:
+                    pace.rested(connection.now_ms())
+        if not self._wanted and not ready():
+            yield from self._last_answer(ready)
 
     def _pull_until(self, ready: Callable[[], bool], limit: int, deadline: Deadline) -> Steps[None]:
         """Without prefetch: pull until `ready()`. One pull may not be enough, since the open one may belong to an
@@ -108,13 +136,17 @@ class Prefetcher:
                 if deadline.over:
                     break
             if self._receivers == 1 and not ready():
-                # The broker measures the wait by its own clock: the pull may still be parked, or just be answered.
-                self._end_pulls()
-                yield Wait(lambda: ready() or not self.pulling, ANSWER_S)
+                yield from self._last_answer(ready)
         finally:
             self._receivers -= 1
             if not self._receivers:
                 self._end_pulls()  # also after an interrupt: nobody would receive the messages
+
+    def _last_answer(self, ready: Callable[[], bool]) -> Steps[None]:
+        """The time is over. The broker measures it by its own clock: the pull may still be parked, or just be
+        answered."""
+        self._end_pulls()
+        yield Wait(lambda: ready() or not self.pulling, ANSWER_S)
 
     def take(self, limit: int) -> list[Any]:
         """The next messages of the buffer, at most `limit`."""
@@ -130,27 +162,58 @@ class Prefetcher:
             if delivery.taken == len(delivery.messages):
                 buffer.popleft()
         self.buffered -= len(messages)
+        self._taken += len(messages)
         return messages
 
     def pull_if_low(self) -> None:
-        """Pull if at most half of `prefetch` is buffered or requested."""
-        ahead = self.buffered + self._requested
-        if ahead <= self._prefetch // 2 and self._prefetch and not self._closed and self.error is None:
-            self._pull(self._prefetch - ahead, PARK_MS)
+        """Pull if at most half of what shall be leased ahead is buffered or requested."""
+        if self._closed or self.error is not None or not self._is_low():
+            return
+        pace = self._pace
+        if pace is not None:
+            # A second pull could be answered before the first one is. If both answers are then lost with the
+            # connection, the first one is repeated, and brings later messages than the second one has leased.
+            if self._pulls:
+                return
+            pace.follow(self._connection.now_ms(), self._taken, self._in_hand)
+            if not self._is_low():
+                return
+        credit = self._most_ahead - self.buffered - self._requested
+        if credit:
+            self._pull(credit, PARK_MS if pace is None or not pace.ahead else AHEAD_MS)
+
+    def _is_low(self) -> bool:
+        return self.buffered + self._requested <= self._most_ahead // 2
+
+    @property
+    def _most_ahead(self) -> int:
+        """How many messages shall be buffered or requested."""
+        return (self._prefetch or 0) if self._pace is None else self._wanted + self._pace.ahead
+
+    @property
+    def _in_hand(self) -> int:
+        """Messages that the application has received and not settled."""
+        return sum(max(0, each.taken + each.left - len(each.settled)) for each in self.open.values())
 
     def close(self) -> None:
         """Give the buffered messages back. `_pulled` gives back what open pulls still bring."""
         self._closed = True
+        self._give_back()
+        self._connection.timers.remove(self)
+        self._connection.on_session_lost.remove(self._session_lost)
+
+    def _give_back(self) -> None:
+        """Release the buffered messages."""
         self._end_pulls()  # first, or the broker would deliver the released messages to these pulls
         for delivery in self._buffer:
             end = len(delivery.messages)
             ranges = delivery.offsets(delivery.taken, end)
             delivery.settle(delivery.taken, end)
             self._ack_sender.release(delivery.lease, ranges)
+            if delivery.left == 0:
+                self.open.pop(delivery.lease, None)
         self._buffer.clear()
         self.buffered = 0
-        self._connection.timers.remove(self)
-        self._connection.on_session_lost.remove(self._session_lost)
 
     def _end_pulls(self) -> None:
         with self._connection.lock:
@@ -166,7 +229,7 @@ class Prefetcher:
 
     def _pull(self, credit: int, wait_ms: int) -> None:
         # Acks first: they may make room for deliveries, and the broker handles both in one turn.
-        self._ack_sender.push()
+        self._ack_sender.send_open()
         credit = min(credit, self._connection.session.max_batch)
         self._requested += credit
         asked_ms = self._connection.now_ms()
@@ -182,11 +245,13 @@ class Prefetcher:
             self.error = request.error
         elif request.body["lease"] is None:
             now_ms = self._connection.now_ms()
-            if now_ms - asked_ms >= min(request.wait_ms // 2, PAUSE_MS):
-                self.pull_if_low()
+            if self._pace is not None:
+                self._pace.forget()
+            if request.args["wait_ms"] == 0 or now_ms - asked_ms >= min(request.wait_ms // 2, PAUSE_MS):
+                self.pull_if_low()  # also if the consumer has ended that wait itself
             else:
                 self._pull_ms = self._set_due(now_ms + PAUSE_MS)
-        elif self._closed or not (self._prefetch or self._receivers):
+        elif self._closed or (self._prefetch == 0 and not self._receivers):
             # No `receive` waits any more. If the messages were kept, their lease would be renewed for ever.
             self._ack_sender.release(request.body["lease"], [(each[0], each[1]) for each in request.body["ranges"]])
         else:
@@ -198,12 +263,17 @@ class Prefetcher:
         self.buffered += len(delivery.messages)
         if self._renew and self._renew_ms == NEVER_MS:
             self._renew_ms = self._set_due(self._connection.now_ms() + self._lease_ms // 3)
+        if self._pace is not None and self._look_ms == NEVER_MS:
+            self._taken_before = self._taken
+            self._look_ms = self._set_due(self._connection.now_ms() + LOOK_MS)
         self.pull_if_low()
 
     # -- leases ----------------------------------------------------------------------------------------------------
 
     def tick(self, now_ms: int) -> None:
-        """Renew leases, or pull again after a pause."""
+        """Renew leases, pull again after a pause, or give back what is held up."""
+        if now_ms >= self._look_ms:
+            self._look(now_ms)
         if now_ms >= self._pull_ms:
             self._pull_ms = NEVER_MS
             self.pull_if_low()
@@ -213,7 +283,18 @@ class Prefetcher:
                 self._renew_ms = now_ms + max(1, self._lease_ms // 3)
                 args = {"leases": list(self.open), "lease_ms": self._lease_ms}
                 self._connection.ask(Request("extend", args, then=self._renewed))
-        self.due_ms = min(self._pull_ms, self._renew_ms)
+        self.due_ms = min(self._pull_ms, self._renew_ms, self._look_ms)
+
+    def _look(self, now_ms: int) -> None:
+        """Give the buffered messages back if the application will not get to them soon."""
+        # A waiting `receive` takes them as soon as its thread runs: without them it would wait for ever, as no pull is
+        # open.
+        is_held_up = not self._wanted and self.buffered > HELD_UP * (self._taken - self._taken_before)
+        if self._pace is not None and is_held_up:
+            self._pace.forget()
+            self._give_back()
+        self._taken_before = self._taken
+        self._look_ms = now_ms + LOOK_MS if self.buffered else NEVER_MS
 
     def lose(self, delivery: Delivery, why: str) -> None:
         """The lease has ended. Buffered messages are dropped; messages that the application has received are lost."""

@@ -12,7 +12,7 @@ from functools import partial
 from typing import Any, Generic, TypeVar, Unpack
 
 from ...peers import wire
-from ...peers.errors import Closed, InvalidArgument, PenstockError, TooLarge
+from ...peers.errors import Closed, InvalidArgument, PenstockError, TooLarge, shown
 from ...peers.operations import ONCE
 from ...peers.units import Duration, duration_ms, size_bytes
 from ..connection.base_connection import BaseConnection
@@ -24,13 +24,16 @@ from ..types.checks import as_bytes, several
 from ..types.headers import Header, Headers, many_headers, one_header, with_own, with_own_each
 from ..types.message_options import BatchOptions, Properties, SendOptions, Shape, pack_batch, pack_properties
 from ..types.queues import has_room
+from . import at_exit
 from .batcher import BATCH_BYTES, BATCH_MAX, MESSAGE_OVERHEAD, Batch, Batcher
+from .in_order import PART_MAX, InOrder, Sent, parts
 from .receipt import BaseReceipt, Receipt, timed_out
+from .refusals import Refusals
 
 R = TypeVar("R", bound=BaseReceipt)
 
 NEVER_MS = 2**62
-REFUSED_MAX = 100  # batches
+CLOSE = "close the producer to learn of it in time"
 NO_ARGS: Mapping[str, Any] = {}
 
 
@@ -65,8 +68,8 @@ class BaseProducer(Generic[R]):
         batch_size = min(size_bytes(batch_bytes, "batch_bytes"), session.max_message // 2)
         self._batcher = Batcher(self._linger_ms, min(batch_max, session.max_batch), batch_size)
         self._dead: PenstockError | None = None
-        self._refused: list[Batch] = []  # the first refused batches whose error nobody has seen yet
-        self._refused_more = 0  # messages in further ones
+        self._refused = Refusals()
+        at_exit.register()
         if self._linger_ms:
             connection.timers.append(self)
 
@@ -83,6 +86,34 @@ class BaseProducer(Generic[R]):
     def _name(self) -> str:
         return f"the producer of {self.queue!r}"
 
+    # -- for the end of the program: see at_exit.py ----------------------------------------------------------------
+
+    @property
+    def connection(self) -> BaseConnection:
+        """Over which it sends."""
+        connection: BaseConnection = self._connection
+        return connection
+
+    @property
+    def is_answered(self) -> bool:
+        """Has every message its answer?"""
+        return not self._batcher.in_flight and self._batcher.open is None
+
+    def loss(self) -> str:
+        """Which messages may be lost, if nobody looks any more."""
+        if count := self._unanswered():
+            return f"{count} messages for {self.queue!r} may be lost: the program ended without their answers; {CLOSE}"
+        try:
+            self._refused.raise_first()
+        except PenstockError as error:
+            return f"messages for {self.queue!r} were refused: {error}; {CLOSE}"
+        return ""
+
+    def _unanswered(self) -> int:
+        with self._lock:
+            count = sum(len(batch.bodies) for batch in self._batcher.in_flight)
+            return count + (len(self._batcher.open.bodies) if self._batcher.open is not None else 0)
+
     # -- steps -----------------------------------------------------------------------------------------------------
 
     def send_packed(self, bodies: list[bytes], headers: Headers, args: Mapping[str, Any] = NO_ARGS) -> Steps[R]:
@@ -93,6 +124,28 @@ class BaseProducer(Generic[R]):
         receipt = self._send_batch(batch)
         yield from self._room()
         return receipt
+
+    def _send_all(
+        self,
+        bodies: Iterable[bytes],
+        headers: Mapping[str, Any] | None,
+        key: str | None,
+        once: str | None,
+        timeout: Duration | None,
+        options: Mapping[str, Any],
+    ) -> Steps[Sent]:
+        if isinstance(bodies, (str, bytes, bytearray, memoryview, Mapping)) or not isinstance(bodies, Iterable):
+            raise InvalidArgument(f"bodies is {shown(bodies)}, which is not a list", "give several of bytes")
+        if options.get("id") is not None:
+            raise InvalidArgument("id is given for several messages", "give once, or send each with an id of its own")
+        args = pack_batch({name: value for name, value in options.items() if name != "id"}, 1)
+        header, order = with_own(one_header(headers, key), args), InOrder(self, once, timeout)
+        try:
+            for part in parts(map(as_bytes, bodies), min(PART_MAX, self.max_batch)):
+                yield from order.send(part, None if header is None else [header] * len(part), args)
+        except PenstockError as error:
+            raise order.stopped(error) from None
+        return order.sent
 
     def _room(self) -> Steps[None]:
         if self._batcher.is_crowded:
@@ -106,7 +159,8 @@ class BaseProducer(Generic[R]):
             batches = list(self._batcher.in_flight)
         if not (yield Wait(lambda: all(batch.done for batch in batches), timeout_s)):
             raise timed_out(f"the answers for {self._name()}", timeout_s)
-        self._raise_refusals()
+        with self._lock:
+            self._refused.raise_first()
 
     def _close(self) -> Steps[None]:
         if self._dead is not None:
@@ -116,14 +170,13 @@ class BaseProducer(Generic[R]):
                 yield from self._flush(None)
         finally:
             self._dead = Closed(f"{self._name()} is closed", "make a new one")
+            at_exit.unfinished.discard(self)
             with self._lock:
                 if self in self._connection.timers:
                     self._connection.timers.remove(self)
 
     def _can_send(self, messages: int) -> Steps[bool]:
-        with self._lock:
-            mine = sum(len(batch.bodies) for batch in self._batcher.in_flight)
-            mine += len(self._batcher.open.bodies) if self._batcher.open is not None else 0
+        mine = self._unanswered()
         answer = yield Request("describe", {"name": self.queue})
         return has_room(answer.body, mine + messages)
 
@@ -170,6 +223,7 @@ class BaseProducer(Generic[R]):
             if batcher.is_crowded:
                 self._wait_for_room()
         batch = batcher.begin(shape, self._connection.now_ms() if self._linger_ms else 0)
+        at_exit.unfinished.add(self)
         batch.span = None if self._tracing is None else self._tracing.send(self.queue)
         return batch
 
@@ -193,6 +247,7 @@ class BaseProducer(Generic[R]):
         with self._lock:
             if self._batcher.open is not None:  # the order of sending is kept
                 self._send(self._batcher.open)
+            at_exit.unfinished.add(self)
             batch.span = None if self._tracing is None else self._tracing.send(self.queue)
             self._send(batch)
             if self._batcher.is_crowded:
@@ -239,31 +294,15 @@ class BaseProducer(Generic[R]):
     def _answered(self, batch: Batch, count: int, request: Request) -> None:
         body = request.body if request.error is None else {"offset": -1, "index": 0}
         self._batcher.answered(batch, body["offset"], body["index"], request.error)
+        batch.answer = body
         if batch.span is not None:
             batch.span.end(request.error)
         if request.error is not None:
-            batch.size = count
-            self._refused = [b for b in self._refused if not b.error_seen]
-            if len(self._refused) < REFUSED_MAX:
-                self._refused.append(batch)
-            else:
-                self._refused_more += count
+            self._refused.add(batch, count)
         if self._batcher.open is not None:
             self._send_if_due()
-
-    # -- refusals --------------------------------------------------------------------------------------------------
-
-    def _raise_refusals(self) -> None:
-        with self._lock:
-            refused, self._refused = [b for b in self._refused if not b.error_seen], []
-            count, self._refused_more = self._refused_more + sum(batch.size for batch in refused), 0
-        for batch in refused:
-            batch.error_seen = True
-        if refused and (first := refused[0].error) is not None:
-            hints = [first.hint] if first.hint else []
-            if count > 1:
-                hints.append(f"{count} messages were refused since the last flush")
-            raise type(first)(first.message, "; ".join(hints))
+        elif not self._batcher.in_flight and not self._refused.batches:
+            at_exit.unfinished.discard(self)
 
     def _why_dead(self) -> PenstockError:
         return self._dead or self._connection.dead or Closed("the producer is closed")
@@ -349,6 +388,26 @@ class Producer(SyncMethods, BaseProducer[Receipt], Closing):
             batch.shape = Shape(args)
             batch.headers = with_own_each(batch.headers, args, len(batch.bodies))
         return self._send_batch(batch)
+
+    def send_all(
+        self,
+        bodies: Iterable[bytes],
+        headers: Mapping[str, Any] | None = None,
+        key: str | None = None,
+        *,
+        once: str | None = None,
+        timeout: Duration | None = None,
+        **options: Unpack[SendOptions],
+    ) -> Sent:
+        """Send all of these messages in their order, and wait until they are durable. The first refusal ends it, and
+        its `stored` is the number of messages before it, all of which are stored, and none after them.
+
+        `bodies` may be a generator: only some MiB are in memory at a time. `headers`, `key`, options: for each message,
+        as `send` has them, but no id. `once`: a text of up to 90 characters. If the same user repeats the call with it
+        within 24 hours, only what is missing is added. `timeout`: for the answer to each batch. Raises as
+        `Receipt.wait`, and InvalidArgument if `once` was used for other messages.
+        """
+        return self._run(self._send_all(bodies, headers, key, once, timeout, options))
 
     def can_send(self, messages: int = 1) -> bool:
         """Is there room for `messages` more under the queue's limits? Asks the daemon; others may be faster than

@@ -6,24 +6,28 @@ it as well.
 
 from __future__ import annotations
 
-import math
 from datetime import datetime
-from typing import Any, Literal, TypeAlias
+from typing import Any, TypeAlias
 
 from ...peers.errors import InvalidArgument
 from ...peers.limits import OFFSET_MAX
-from ...peers.units import Duration, duration_ms
+from ...peers.units import Duration, duration_ms, moment_ms, plain
 from ..connection.steps import Steps
 from ..session.request import Request
+from ..types.moments import place_in
 from .delivery import Delivery, DeliveryOwner
 
-Start: TypeAlias = Literal["earliest", "latest"] | int | float | datetime
-Stop: TypeAlias = int | float | datetime
+Start: TypeAlias = int | float | datetime | str
+Stop: TypeAlias = int | float | datetime | str
 
 PAGE = 5_000  # messages of one request
 PARK_MS = 20_000  # how long the broker may park one request
 NEVER_MS = 2**62
-PLACES = 'give "earliest", "latest", an offset (an int), or a time (a datetime, or seconds since 1970 as a float)'
+ENDS = ("earliest", "latest")
+PLACES = (
+    'give "earliest", "latest", an offset (an int), or a time: a datetime, "15m" for 15 minutes ago, '
+    '"2030-01-31T10:00", or seconds since 1970 as a float'
+)
 
 
 def pack_start(start: Start) -> dict[str, Any]:
@@ -31,21 +35,23 @@ def pack_start(start: Start) -> dict[str, Any]:
 
     An int is an offset. A float is seconds since 1970 (UTC); a datetime without a time zone is local time.
     """
-    if start in ("earliest", "latest") and isinstance(start, str):
-        return {"start": start}
-    if isinstance(start, str):
-        raise InvalidArgument(f"start is {start!r}", PLACES)
+    if isinstance(start, str) and (end := plain(start).lower()) in ENDS:
+        return {"start": end}
     offset, at_ms = _place(start, "start")
     return {"start": "time", "at": at_ms} if offset is None else {"start": "offset", "at": offset}
 
 
 def _place(value: Stop, what: str) -> tuple[int | None, int]:
     """(offset, 0), or (None, ms since 1970)."""
+    if isinstance(value, str):
+        try:
+            value = place_in(value, what)
+        except InvalidArgument as error:
+            raise InvalidArgument(error.message, PLACES) from None
     if isinstance(value, int) and not isinstance(value, bool) and 0 <= value < OFFSET_MAX:
         return value, 0
-    seconds = value.timestamp() if isinstance(value, datetime) else value
-    if isinstance(seconds, float) and 0 <= seconds < 1e12:
-        return None, math.ceil(seconds * 1000)
+    if isinstance(value, (float, datetime)):
+        return None, moment_ms(value, what)
     raise InvalidArgument(f"{what} is {value!r}", PLACES)
 
 

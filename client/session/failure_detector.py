@@ -9,6 +9,7 @@ from __future__ import annotations
 from enum import Enum
 
 CONNECT_MS = 5_000  # to connect and to get the answer to hello
+LONE_CONNECT_MAX_MS = 20_000  # for that answer: who gives up a busy node that has no other asks it once more
 SILENCE_MS = 5_000  # while a reply is overdue: then the session sends a ping; after as long again it gives the node up
 CLUSTER_CONNECT_MS = 1_000  # the same at the beginning of an outage; later on a quarter of the outage
 # For the connection alone. ZeroMQ makes it without the daemon's loop, so only a frozen process, a dead host or a slow
@@ -48,7 +49,9 @@ class FailureDetector:
 
     def connect_ms(self, outage_ms: int) -> int:
         """How long the answer to hello may take, `outage_ms` after the last working connection was lost."""
-        return CONNECT_MS if self.lone else min(CONNECT_MS, max(CLUSTER_CONNECT_MS, outage_ms // 4))
+        if self.lone:
+            return min(LONE_CONNECT_MAX_MS, max(CONNECT_MS, outage_ms))
+        return min(CONNECT_MS, max(CLUSTER_CONNECT_MS, outage_ms // 4))
 
     def received(self, now_ms: int) -> None:
         """A message has come."""

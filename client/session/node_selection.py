@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from random import Random
 
-PAUSE_FIRST_MS, PAUSE_MAX_MS = 40, 1_000  # a random part of it is left out, so that clients do not come together
-PAUSE_SHARE = 10  # the pause is this part of the outage; an election takes only a few of the first pauses
+# A pause is any part of these, so that a thousand clients come one after the other when their node is back.
+PAUSE_FIRST_MS, PAUSE_MAX_MS = 60, 2_000
+PAUSE_SHARE = 6  # it is at most this part of the outage; an election takes only a few of the first pauses
 SHUN_MS = 1_000  # a silent node is left out for so long, since each attempt costs a whole time-out
 
 
@@ -60,8 +61,7 @@ class NodeSelection:
             return 0
         self._tried.clear()
         outage_ms = now_ms - self.failing_ms
-        pause_ms = min(PAUSE_MAX_MS, max(PAUSE_FIRST_MS, outage_ms // PAUSE_SHARE))
-        return round(pause_ms * self._random.uniform(0.5, 1.0))
+        return self._random.randint(1, min(PAUSE_MAX_MS, max(PAUSE_FIRST_MS, outage_ms // PAUSE_SHARE)))
 
     def _choose(self, now_ms: int) -> str | None:
         """A node that was not tried in this round; the present one comes last."""

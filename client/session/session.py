@@ -76,6 +76,7 @@ class Session:
         random: Random,
         now_ms: int,
         address: Address | None = None,
+        machine: str = "",
     ) -> None:
         self.sends: list[list[bytes]] = []
         self.finished: list[Request] = []
@@ -88,7 +89,7 @@ class Session:
         self.max_message, self.max_batch = 64 * 2**20, 10_000
         self.revision = 1  # of the protocol, as the present node knows it
         self.read_only = bool(hello.get("read_only"))
-        self.known_nodes = KnownNodes(endpoints, address)
+        self.known_nodes = KnownNodes(endpoints, address, machine)
         self._learn_ms = NEVER_MS  # when to ask what has changed in the cluster
         self._rejections: dict[str, Unauthenticated] = {}  # by nodes that do not accept this client, since one did
         self._node_selection = NodeSelection(endpoints, random)
@@ -156,11 +157,14 @@ class Session:
 
     def rejected(self, error: Unauthenticated | LimitReached, now_ms: int) -> None:
         """The node does not accept this client, or is not the expected one. Others may know a key that is new, so all
-        nodes have to refuse before the requests fail. After LimitReached, it may accept the client later."""
+        nodes have to refuse before the requests fail. After LimitReached, it may accept the client later, if waiting
+        can help."""
         if self.state in (State.DISCONNECTED, State.CLOSED):
             return
         if isinstance(error, LimitReached):
             self._unserved = error
+            if not self.epoch and not error.retryable:
+                self._fail_all(error)
             self.disconnected(now_ms, str(error))
             return
         self._rejections[self.endpoint or ""] = error
@@ -275,9 +279,11 @@ class Session:
             error = from_body(status, body)
             self._why = str(error)
             if status in TEMPORARY:
-                if isinstance(error, (NoQuorum, LimitReached)):
+                if isinstance(error, NoQuorum):
+                    self._unserved = NoQuorum(error.message, "start the nodes that are down")
+                elif isinstance(error, LimitReached):
                     self._unserved = error
-                self._node_selection.refused(self.known_nodes.primary_of(error))
+                self._follow(error)
             else:
                 self._fail_all(error)
             self._drop(now_ms)
@@ -354,8 +360,17 @@ class Session:
         if now_ms - request.refused_ms >= self._retry_for_ms:
             self._give_up(request, self._never_served(request, error, now_ms))
         self._why = str(error)
-        self._node_selection.refused(self.known_nodes.primary_of(error))
+        self._follow(error)
         self._drop(now_ms)
+
+    def _follow(self, error: PenstockError) -> None:
+        """Try the primary next, if this error names it."""
+        if isinstance(error, NotPrimary) and self.known_nodes.is_elsewhere(error):
+            self._unserved = NoQuorum(
+                f"the primary is at {error.endpoint} on the machine of {self.endpoint}, and not on this one",
+                "give endpoints that lead from here to all nodes, such as those of tunnels",
+            )
+        self._node_selection.refused(self.known_nodes.primary_of(error))
 
     def _never_served(self, request: Request, error: PenstockError, now_ms: int) -> PenstockError:
         """`error`, or if each node has named another one as the primary, what that means."""
@@ -428,7 +443,7 @@ class Session:
                 return self._unserved
         elif self._unserved is not None:
             message = f"{op!r} found no primary within {waited_s:g} s: {self._unserved.message}"
-            return NoQuorum(message, "start the nodes that are down")
+            return NoQuorum(message, self._unserved.hint)
         for rejection in self._rejections.values():
             return rejection
         why = f"{self._why}; " if self._why else ""

@@ -12,7 +12,7 @@ class AuditRecord:
     """Who has changed what, or was refused.
 
     `user` None: it was the key of a node, or nobody is known. `kind`: of the key, as in Identity; `key`: its name, if
-    it is a token. `address`: the host of the client. `op`: an operation of docs/protocol.md, "connect" (the first
+    it is a token. `address`: the host of the client. `op`: a request, such as "delete"; or "connect" (the first
     connection of a key from this address), "handshake" (no valid key), "further" (further operations that were refused
     in the same minute), "first_user" or "force_new". `args`: what it was
     about. `outcome`: "ok", or the name of the error; `count`: how many such errors a minute had. `index`: the log

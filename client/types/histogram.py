@@ -5,13 +5,15 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 from itertools import accumulate
+from math import inf
 from typing import Any
 
 
 @dataclass(frozen=True, slots=True)
 class Histogram:
     """`counts`: how many took up to each of `bounds` (seconds) and longer than the bound before; the last count, for
-    which there is no bound, is of all that took longer. `sum`: seconds, of all together."""
+    which there is no bound, is of all that took longer. `sum`: seconds, of all together. There are more bounds where
+    something was counted, so later answers may have more of them."""
 
     bounds: tuple[float, ...]
     counts: tuple[int, ...]
@@ -42,7 +44,7 @@ class Histogram:
         """For people: the median, and what 95 and 99 percent took at most, in seconds."""
         shares = {"p50": 0.5, "p95": 0.95, "p99": 0.99}
         return {
-            name: seconds and float(f"{seconds:.2g}")
+            name: seconds and float(f"{seconds:.3g}")
             for name, share in shares.items()
             for seconds in (self.quantile(share),)
         }
@@ -55,7 +57,11 @@ class Histogram:
     def __sub__(self, before: Histogram) -> Histogram:
         """What was counted since `before`, an earlier answer of the same node. If the node was restarted in between, it
         has counted from 0 again."""
-        if before.bounds != self.bounds or any(old > new for old, new in zip(before.counts, self.counts, strict=True)):
+        old, new = before._by_bound(), self._by_bound()
+        if any(count > new.get(bound, 0) for bound, count in old.items()):
             return self
-        counts = tuple(new - old for old, new in zip(before.counts, self.counts, strict=True))
+        counts = tuple(count - old.get(bound, 0) for bound, count in new.items())
         return Histogram(self.bounds, counts, self.sum - before.sum)
+
+    def _by_bound(self) -> dict[float, int]:
+        return dict(zip((*self.bounds, inf), self.counts, strict=True))

@@ -7,6 +7,9 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from ...peers import wire
+from ...peers.job_status import status_in
+
+ACKED = "a consumer has acked it"  # the reason of a job that is done without an outcome
 
 
 class Staleness(NamedTuple):
@@ -36,11 +39,11 @@ class JobInfo:
     def from_body(cls, body: Mapping[str, Any]) -> JobInfo:
         return cls(
             body["offset"],
-            body["status"],
+            status_in(body),
             body.get("attempt", 0),
             body.get("failures", 0),
             body.get("dead_offset"),
-            body.get("reason"),
+            ACKED if body.get("acked") else body.get("reason"),
             body.get("retried_as"),
             body.get("submitter") or None,
         )
@@ -77,7 +80,7 @@ class PoolInfo(NamedTuple):
     module. `restarts`: how many worker processes were replaced, and how often all MPI ranks were started anew.
     `busy_ms`: for how long ranks had jobs, all ranks together. `workers`: what each rank does; of a very large pool,
     only its first ranks. `hosts`: of these ranks; (): all of them are on `host`. `user`: as which it is connected;
-    None: the daemon has no users, or the pool has the key of a node."""
+    None: the daemon has no users, or the pool has the key of a node. `client`: its id in `Users.clients`."""
 
     host: str
     pid: int
@@ -96,6 +99,7 @@ class PoolInfo(NamedTuple):
     workers: tuple[WorkerInfo, ...] = ()
     hosts: tuple[str, ...] = ()
     user: str | None = None
+    client: int = 0
 
     def host_of(self, rank: int) -> str:
         return self.hosts[rank] if rank < len(self.hosts) else self.host
@@ -103,7 +107,8 @@ class PoolInfo(NamedTuple):
     @classmethod
     def from_body(cls, body: Mapping[str, Any]) -> PoolInfo:
         known = {name: body[name] for name in cls._fields if name in body}  # older nodes do not know the last ones
-        return cls(**known | {"workers": tuple(WorkerInfo(*row) for row in body.get("workers", ()))})
+        workers = tuple(WorkerInfo(*row) for row in body.get("workers", ()))
+        return cls(**known | {"workers": workers, "client": body.get("session", 0)})
 
 
 class Reason(NamedTuple):

@@ -9,7 +9,7 @@ from typing import Any
 from ...peers import values
 from ...peers.errors import NotFound, ProtocolError
 from ...peers.job_needs import Needs
-from ...peers.job_status import JobStatus
+from ...peers.job_status import JobStatus, status_in
 from .headers import trace_id
 from .job_ids import array_id
 
@@ -91,7 +91,7 @@ class JobDetails:
         )  # fmt: skip
         return cls(
             id=id,
-            status=body["status"],
+            status=status_in(body),
             attempt=body["attempt"],
             failures=body["failures"],
             **{name: body[name] or None for name in plain},

@@ -18,7 +18,9 @@ from ...peers import values
 from ...peers.errors import CommandFailed, InvalidArgument, JobFailed
 from ...peers.limits import REASON_KEPT_MAX
 
-MESSAGE_MAX, TRACEBACK_MAX, ARGUMENTS_MAX = 12_000, 48_000, 2_000  # bytes: the daemon keeps no error beyond 64 KiB
+ERROR_MAX = 62_000  # bytes: the daemon keeps no error beyond 64 KiB
+MESSAGE_MAX, ARGUMENTS_MAX = 12_000, 20_000  # of these; the traceback gets what is left
+ARGUMENT_MAX = 2_000  # of each one, if all together are too large
 _PICKLE = "__penstock_pickle__"  # the attribute of an exception that was pickled where it was raised
 
 
@@ -32,25 +34,53 @@ def pack_error(error: BaseException | Mapping[str, Any] | str) -> bytes:
         error = {"message": error}
     if not isinstance(error, Mapping):
         raise InvalidArgument(f"error is of type {type(error).__name__}", "give an exception, a map or a text")
-    fields = {"type": "", "message": "", "traceback": "", "rank": None, **error}
-    for name, size in (("message", MESSAGE_MAX), ("traceback", TRACEBACK_MAX)):
-        if isinstance(fields[name], str):
-            fields[name] = shortened(fields[name], size)
-    return values.pack(fields)
+    return values.pack(fitted({"type": "", "message": "", "traceback": "", "rank": None, **error}))
+
+
+def fitted(error: Mapping[str, Any]) -> dict[str, Any]:
+    """The error with a message and a traceback that are short enough for the daemon: people read them, and programs
+    need the rest."""
+    fields = dict(error)
+    if isinstance(fields["message"], str):
+        fields["message"] = shortened(fields["message"], MESSAGE_MAX)
+    taken = sum(len(data) for name in ("arguments", "pickle") if isinstance(data := fields.get(name), bytes))
+    if isinstance(fields["traceback"], str):
+        fields["traceback"] = shortened(fields["traceback"], ERROR_MAX - MESSAGE_MAX - taken)
+    return fields
 
 
 def arguments_of(error: BaseException) -> bytes | None:
     """The packed arguments of an exception of Python itself, which make it again; None for all others."""
-    if getattr(builtins, type(error).__name__, None) is not type(error) or not isinstance(error, Exception):
+    kind = type(error)
+    if getattr(builtins, kind.__name__, None) is not kind or not isinstance(error, Exception):
         return None
-    for arguments in (error.__reduce__()[1], (words_of(error),)):  # the text, if the arguments cannot travel
+    for shorten in (_arguments, _short_arguments, _text):
         try:
+            arguments = shorten(error)
             data = values.pack(arguments)
-        except InvalidArgument:
+            if len(data) <= ARGUMENTS_MAX:
+                kind(*arguments)
+                return data
+        except Exception:  # what cannot travel, or does not make the exception again
             continue
-        if len(data) <= ARGUMENTS_MAX:
-            return data
     return None
+
+
+def _arguments(error: Exception) -> Any:
+    return error.__reduce__()[1]
+
+
+def _short_arguments(error: Exception) -> tuple[Any, ...]:
+    """So that a program that expects this exception gets it, however long the text is that it is about."""
+    if isinstance(error, UnicodeDecodeError | UnicodeEncodeError):
+        part = error.object[error.start : min(error.end, error.start + ARGUMENT_MAX)]
+        return error.encoding, part, 0, len(part), f"{error.reason}, at position {error.start} of {len(error.object)}"
+    arguments = (each[:ARGUMENT_MAX] if isinstance(each, bytes) else each for each in error.args)
+    return tuple(shortened(each, ARGUMENT_MAX) if isinstance(each, str) else each for each in arguments)
+
+
+def _text(error: Exception) -> tuple[str]:
+    return (shortened(words_of(error), ARGUMENT_MAX),)
 
 
 def keep_pickle(error: Exception, data: bytes) -> None:
@@ -60,13 +90,15 @@ def keep_pickle(error: Exception, data: bytes) -> None:
 
 
 class WithoutInit:
-    """The pickle of this object becomes the exception again, and does not call its `__init__`."""
+    """The pickle of this object becomes the exception again, and does not call its `__init__`. `is_short`: with the
+    beginning and the end of long arguments."""
 
-    def __init__(self, error: Exception) -> None:
+    def __init__(self, error: Exception, is_short: bool = False) -> None:
         self._error = error
+        self._arguments = _short_arguments(error) if is_short else error.args
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return _remake, (type(self._error), self._error.args, self._error.__dict__)
+        return _remake, (type(self._error), self._arguments, self._error.__dict__)
 
 
 def _remake(kind: type[Exception], arguments: tuple[Any, ...], state: Mapping[str, Any]) -> Exception:

@@ -6,9 +6,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, TypedDict
 
-from ...peers.units import Moment, moment_ms
+from ...peers.units import Moment
 from .job_details import value_of
 from .job_ids import array_id, parse_id, spans_of
+from .moments import past_ms
 
 
 class JobTraits(TypedDict, total=False):
@@ -26,7 +27,8 @@ class JobFilter(JobTraits, total=False):
 
     status: as `Job.status` has it, or "unfinished", or "ended"; for a search, "dead" jobs are those that were not
     submitted again, and all others "retried". task: its name. submitter: a part of the name of the client, or of its
-    user. since, until: when the job was submitted, until this time exclusively (a datetime, or seconds since 1970).
+    user. since, until: when the job was submitted, until this time exclusively (a datetime, "15m" for 15 minutes ago,
+    "2030-01-31 18:00", or seconds since 1970).
     text: it is in the arguments, in the reason why the job ended, or in its latest error. Arguments are kept until a
     job has ended, and of dead jobs. Capital letters make no difference in `submitter` and `text`.
     """
@@ -45,8 +47,8 @@ def filter_args(
     """A `JobFilter` as the arguments of a request. Raises InvalidArgument."""
     wanted = {
         "status": status, "task": task, "submitter": submitter, "text": text,
-        "since_ms": None if since is None else moment_ms(since, "since"),
-        "until_ms": None if until is None else moment_ms(until, "until"),
+        "since_ms": None if since is None else past_ms(since, "since"),
+        "until_ms": None if until is None else past_ms(until, "until"),
     }  # fmt: skip
     return {name: value for name, value in wanted.items() if value is not None}
 

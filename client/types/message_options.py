@@ -13,10 +13,12 @@ from ...peers.message_options import PROPERTIES
 from ...peers.units import Duration, Moment
 from .checks import several
 from .job_ids import parse_array_id
+from .moments import read_due
+from .queues import QueueOptions
 
 OnFailure = Literal["cancel", "release"]
 Backoff = Literal["constant", "exponential"]
-IfExists = Literal["error", "return"]
+IfExists = Literal["error", "return", "join"]
 
 
 class Jobs(Protocol):
@@ -52,7 +54,8 @@ class CommonOptions(RepeatableOptions, total=False):
     """Those that messages of a batch share; all optional, and but for the retry options for queues only.
 
     delay: the message is not delivered before it is over (seconds, "10s" or a timedelta). due: not before this time (a
-    datetime, without a zone: local time; or seconds since 1970); not together with delay. after: a job, several jobs or
+    datetime, without a zone: local time; a text such as "2030-01-31 18:00"; or seconds since 1970); not together with
+    delay. after: a job, several jobs or
     their ids, that must end first. on_failure: what happens if one of those does not end well: "cancel" (this one is
     cancelled) or "release" (it runs all the same). `after` goes with one delay or due for a batch.
     """
@@ -92,11 +95,13 @@ class PoolOptions(TypedDict, total=False):
 
 class WorkOptions(PoolOptions, total=False):
     """What jobs have beside: key and headers as messages do, and PoolOptions. if_exists: "return" gives the job that
-    has the id."""
+    has the id; "join" does so only as long as that one has not ended, and then a new job takes the id. create: if there
+    is no such queue, create it, with these options if they are given. Tasks do so."""
 
     key: str | None
     headers: Mapping[str, Any] | None
     if_exists: IfExists
+    create: bool | QueueOptions
 
 
 class JobOptions(SendOptions, WorkOptions, total=False):
@@ -105,9 +110,13 @@ class JobOptions(SendOptions, WorkOptions, total=False):
 
 class ArrayOptions(BatchOptions, WorkOptions, total=False):
     """Those of several jobs: BatchOptions and WorkOptions. afters: what each of them waits for, as `after` has it, None
-    where for nothing; neighbouring jobs that wait for the same share a batch."""
+    where for nothing; neighbouring jobs that wait for the same share a batch. needs: what each of them needs, as a map
+    of PoolOptions, or None; what it leaves out is as for all jobs. once: a text of up to 90 characters; if the same
+    user repeats the call with it within 24 hours, only the jobs that are missing are submitted."""
 
     afters: Sequence[After | None] | None
+    needs: Sequence[PoolOptions | None] | None
+    once: str | None
 
 
 class Shape(NamedTuple):
@@ -131,7 +140,7 @@ EACH = {"ids": "id", "delays": "delay", "dues": "due"}  # options of a batch wit
 
 def pack_properties(options: Mapping[str, Any]) -> Properties | None:
     """The properties of one message; None: it needs none. Raises InvalidArgument."""
-    args = _pack(options, PROPERTIES)
+    args = _pack(read_due(options), PROPERTIES)
     id = args.pop("ids", None)
     # Messages that differ only in their time share a batch, unless they wait for parents: then a batch has one time.
     clock = "" if "after" in args else next((name for name in CLOCKS if name in args), "")
@@ -142,6 +151,7 @@ def pack_properties(options: Mapping[str, Any]) -> Properties | None:
 def pack_batch(options: Mapping[str, Any], count: int) -> dict[str, Any]:
     """The arguments of a batch of `count` messages. Raises InvalidArgument."""
     args: dict[str, Any] = {}
+    options = read_due(options)
     for name, one in EACH.items():
         if options.get(name) is not None:
             values = several(options[name], name, "one for each")

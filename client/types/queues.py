@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Generic, Literal, TypedDict, TypeVar
 
-from ...peers.queue_options import OPTIONS, TABLE
+from ...peers.queue_options import OPTIONS, REJECT, TABLE
 from ...peers.units import Duration
 from .histogram import Histogram
 
@@ -196,6 +196,14 @@ class QueueInfo(Info):
     result_ttl_ms = _Kept[int]()
     unique_ms = _Kept[int]()
     result_queue = _Kept[str | None]()
+
+    @property
+    def fullness(self) -> float | None:
+        """How much of its limits is used, from 0 to 1; at 1 it takes no more messages. None: it never refuses any."""
+        if self.overflow != REJECT:
+            return None
+        limits = ((self.unfinished, self.max_messages), (self.bytes, self.max_bytes))
+        return max((used / most for used, most in limits if most is not None), default=None)
 
 
 class TopicInfo(Info):

@@ -11,28 +11,32 @@ from ...peers.users.audit import fingerprint
 
 @dataclass(frozen=True, slots=True)
 class UserInfo:
-    """A user. A `disabled` one cannot connect."""
+    """A user. A `disabled` one cannot connect. `stopped_schedules`: in the answer to a change, those that it has
+    stopped, at most 100: their owner may no longer push to their queues."""
 
     name: str
     roles: tuple[str, ...]
     disabled: bool
+    stopped_schedules: tuple[str, ...] = ()
 
     @classmethod
     def from_body(cls, body: Mapping[str, Any]) -> UserInfo:
-        return cls(body["name"], body["roles"], body["disabled"])
+        return cls(body["name"], body["roles"], body["disabled"], body.get("stopped_schedules", ()))
 
 
 @dataclass(frozen=True, slots=True)
 class RoleInfo:
-    """A role with its grants, such as "push:forecast". Those that are `built_in` cannot be changed."""
+    """A role with its grants, such as "push:forecast". Those that are `built_in` cannot be changed.
+    `stopped_schedules`: as in UserInfo."""
 
     name: str
     grants: tuple[str, ...]
     built_in: bool = False
+    stopped_schedules: tuple[str, ...] = ()
 
     @classmethod
     def from_body(cls, body: Mapping[str, Any]) -> RoleInfo:
-        return cls(body["name"], body["grants"], body.get("built_in", False))
+        return cls(body["name"], body["grants"], body.get("built_in", False), body.get("stopped_schedules", ()))
 
 
 @dataclass(frozen=True, slots=True)

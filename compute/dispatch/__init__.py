@@ -4,12 +4,14 @@ processes or sockets of its own: `pool/` has these.
 | module | what it does |
 |---|---|
 | `job_dispatcher.py` | decides, with the help of all others |
+| `intake.py` | which of the leased jobs the pool can run |
 | `chunks.py`, `concurrent_load.py`, `placement.py` | which ranks get which jobs next |
-| `in_flight.py`, `concurrent_jobs.py`, `collective_jobs.py`, `cancelled_jobs.py` | the jobs that the pool holds |
-| `settlement.py` | reports how jobs ended, and counts them |
-| `lease_ahead.py`, `queue_shares.py` | how many jobs are leased, and from which queue |
-| `time_left.py` | which tasks may still begin, if the time of the pool is limited |
-| `job_source.py`, `prefetch.py`, `progress_sender.py`, `cancel_watch.py` | talk to the daemon |
+| `waiting_jobs.py`, `job_times.py` | what waits, and how long it takes |
+| `way.py`, `plain_jobs.py`, `concurrent_jobs.py`, `collective_jobs.py` | the ways in which jobs run |
+| `pool_jobs.py`, `in_flight.py` | the jobs that the pool holds |
+| `settlement.py`, `job_spans.py` | report how jobs ended |
+| `leasing.py` | how many jobs are leased, from which queue, and of which tasks |
+| `job_source.py`, `processes.py` | the queue and the processes, as the dispatcher sees them |
 
 This folder imports from `protocol/`, `tasks/`, `process/`, `client/` and `peers/`. Start reading at
 `job_dispatcher.py`.

@@ -1,4 +1,4 @@
-"""The jobs of concurrent tasks that run in the worker processes, as the supervisor sees them.
+"""The jobs of concurrent tasks: a worker process runs several at once.
 
 They have no marks in the running slots: a process begins them as soon as it gets them. So the chunks of the scheduler
 say what runs, and the slot says since when the process takes such jobs at all (a new one first imports the tasks).
@@ -9,19 +9,26 @@ event loop or the whole interpreter. Then the supervisor kills them, and finds t
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator, Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
-from ..protocol.frames import Fault
-from ..protocol.running_slots import CONCURRENT, Running, RunningSlots
-from .chunks import Assignment, Call, ChunkScheduler
-from .in_flight import InFlightJobs
+from ...peers.job_needs import NOTHING, Needs
+from ..protocol.frames import Fault, Frame, Jobs, Kind, unpack_ended
+from ..protocol.job_errors import over_time
+from ..protocol.running_slots import CONCURRENT, Running
+from ..tasks.task import Task
+from .chunks import Assignment
+from .in_flight import Call, Group
+from .pool_jobs import PoolJobs
+from .processes import Death
+from .way import Way
 
 LATE_S = 2.0  # how long a job may run on when its time is over: a coroutine may have to clean up
 
 
 class _Chunk(NamedTuple):
-    """`left`: its jobs that have not ended, as (first, size)."""
+    """A chunk that has begun. `left`: its jobs that have not ended, as (first, size)."""
 
     assignment: Assignment
     left: list[tuple[int, int]]
@@ -33,73 +40,110 @@ class _Chunk(NamedTuple):
         return self.assignment.ranks[0]
 
 
-class Look(NamedTuple):
-    """`overdue`: the processes that have not ended a job in time, by rank: their slot, and the time limit of the job.
-    `new_long`: long jobs that were not in the last look. `full_ranks`: how many ranks have begun no job for so long,
-    although some wait."""
-
-    overdue: dict[int, tuple[Running, float]]
-    new_long: list[Assignment]
-    full_ranks: int
-
-
-class ConcurrentJobs:
-    def __init__(self, scheduler: ChunkScheduler, in_flight: InFlightJobs, slots: RunningSlots) -> None:
-        self._scheduler = scheduler
-        self._in_flight = in_flight
-        self._slots = slots
+class ConcurrentJobs(Way):
+    def __init__(self, jobs: PoolJobs) -> None:
+        super().__init__(jobs)
         self._long: set[int] = set()  # the chunks with long jobs, as of the last look
 
-    def process_died(self, chunks: Sequence[Assignment], error: bytes) -> tuple[int, Fault] | None:
-        """A process that had these chunks has died. Returns the batch and the fault of its job, if that was its only
-        one. Otherwise nobody is charged, and the jobs run again until the culprit is found."""
-        left = [(chunk, span) for chunk in chunks for span in self._left(chunk)]
-        if sum(size for _, (_, size) in left) == 1:
-            ((chunk, (place, _)),) = left
-            self._scheduler.requeue(chunk.chunk, [])
-            return chunk.batch, Fault(place, error)
-        if left:
-            self._scheduler.requeue_halves([(chunk.chunk, *span) for chunk, span in left])
-        return None
+    @staticmethod
+    def runs(task: Task[..., Any], needs: Needs) -> bool:
+        return task.concurrency > 1 and needs == NOTHING  # one that says what it needs runs alone
 
-    def rank_of(self, batch: int, place: int) -> int | None:
-        """The rank that runs this job; None: it is none of these jobs."""
-        found = (each for each in self._chunks() if each.assignment.batch == batch)
-        return next((each.rank for each in found if any(0 <= place - first < size for first, size in each.left)), None)
+    def start(self, assignment: Assignment, group: Group, jobs: Jobs) -> None:
+        self._jobs.send(Kind.CONCURRENT, assignment, group, jobs)
 
-    def look(self, now_s: float, long_s: float) -> Look | None:
-        """None: no such job runs. `long_s`: from when on a job is a long one."""
+    def ended(self, frame: Frame) -> None:
+        ended, results, faults = unpack_ended(frame.payload)
+        scheduler, in_flight = self._jobs.scheduler, self._jobs.in_flight
+        for job in ended:
+            scheduler.ended(job.chunk, 1, job.seconds)
+        self._jobs.measure(ended[0].batch, len(ended), sum(job.seconds for job in ended))
+        failed = {fault.place: fault for fault in faults}
+        stuck = False
+        for place, job in enumerate(ended):
+            if place not in failed:
+                task = in_flight.group(job.batch).task
+                self._jobs.time_left.ran(task, job.seconds * scheduler.concurrency[task])
+            elif job.stuck_s:  # it has failed, but its thread goes on
+                stuck = True
+                call = Call((frame.rank,), job.batch, job.place, 1, time.monotonic() - job.stuck_s)
+                self._jobs.spans.broken_off([call], failed[place].error)
+        messages = [in_flight.settle(job.batch, job.place, 1)[0] for job in ended]
+        self._jobs.settlement.settle(messages, results, faults, 0)
+        if stuck:
+            self._jobs.workers.restart(frame.rank)
+
+    def running(self) -> Iterator[Call]:
+        for chunk in self._chunks():
+            yield from self._calls(chunk.assignment, chunk.since_s)
+
+    def look(self, now_s: float, long_s: float) -> int:
         chunks = [*self._chunks()]
+        if chunks:
+            self._jobs.look_again(long_s)
         latest = {each.rank: each.since_s for each in chunks}  # the last one of each rank wins
         overdue = {}
         for each in chunks:
-            limit_s = self._in_flight.group(each.assignment.batch).time_limit_s
+            limit_s = self._jobs.in_flight.group(each.assignment.batch).time_limit_s
             if limit_s is not None and now_s - each.since_s > limit_s + LATE_S:
                 overdue[each.rank] = each.process, limit_s
+        for rank, (process, limit_s) in overdue.items():
+            self._jobs.workers.kill(rank, process, "Timeout", over_time(limit_s))
         known, self._long = self._long, {each.assignment.chunk for each in chunks if now_s - each.since_s >= long_s}
-        long = [each.assignment for each in chunks if each.assignment.chunk in self._long - known]
-        full = [rank for rank, since_s in latest.items() if now_s - since_s >= long_s and self._scheduler.waiting]
-        return Look(overdue, long, len(full)) if chunks else None
+        for each in chunks:
+            if each.assignment.chunk in self._long - known:
+                self._jobs.report_running(each.assignment.batch, each.assignment.first, each.assignment.size)
+        # A rank is full if it has begun no job for so long, although some wait.
+        full = [rank for rank, since_s in latest.items() if now_s - since_s >= long_s and self._jobs.scheduler.waiting]
+        if full:
+            self._jobs.ahead.found_long(self._jobs.scheduler.ranks)  # then it leases none ahead
+        return len(full)
 
-    def running(self) -> list[Call]:
-        """For each rank and task: the oldest job, and the number of all jobs."""
-        found: dict[tuple[int, str], Call] = {}
-        for chunk in self._chunks():
-            key = chunk.rank, self._in_flight.group(chunk.assignment.batch).task
-            oldest = Call((chunk.rank,), chunk.assignment.batch, chunk.left[0][0], 0, chunk.since_s)
-            call = found.get(key, oldest)
-            found[key] = call._replace(size=call.size + sum(size for _, size in chunk.left))
-        return [*found.values()]
+    def stop(self, batch: int, place: int) -> None:
+        for each in self._chunks():
+            if each.assignment.batch == batch and any(0 <= place - first < size for first, size in each.left):
+                self._jobs.workers.restart(each.rank)
+
+    def died(self, death: Death, chunks: Sequence[Assignment]) -> bool:
+        """If the process had several jobs, nobody is charged, and they run again until the culprit is found."""
+        running, scheduler = death.running, self._jobs.scheduler
+        since_s = 0.0 if running is None else running.started_ns / 1e9
+        calls = (call for chunk in chunks for call in self._calls(chunk, since_s))
+        self._jobs.spans.broken_off(calls, death.error)
+        left = [(chunk, span) for chunk in chunks for span in self._left(chunk)]
+        if running is None or running.batch != CONCURRENT:
+            for chunk in reversed(chunks):
+                scheduler.requeue(chunk.chunk, self._left(chunk), chunk.single)
+            return False
+        if sum(size for _, (_, size) in left) == 1:
+            ((chunk, (place, _)),) = left
+            scheduler.requeue(chunk.chunk, [])
+            self._jobs.fail(chunk.batch, Fault(place, death.error))
+        else:
+            scheduler.requeue_halves([(chunk.chunk, *span) for chunk, span in left])
+        return True
+
+    def take_back(self) -> None:
+        """They begin at once."""
 
     def _chunks(self) -> Iterator[_Chunk]:
         """Those that have begun, in the order in which they were assigned."""
-        for rank in self._scheduler.places:
-            process = self._slots.read(rank)
+        for rank in self._jobs.scheduler.places:
+            process = self._jobs.slots.read(rank)
             if process is not None and process.batch == CONCURRENT:
-                for chunk in self._scheduler.chunks_of(rank):
+                for chunk in self._jobs.scheduler.chunks_of(rank):
                     if left := self._left(chunk):
-                        since_s = max(process.started_ns / 1e9, self._scheduler.began_ms(chunk.chunk) / 1e3)
-                        yield _Chunk(chunk, left, since_s, process)
+                        yield _Chunk(chunk, left, self._began_s(chunk, process.started_ns / 1e9), process)
+
+    def _began_s(self, chunk: Assignment, process_s: float) -> float:
+        """`process_s`: since when the process takes such jobs."""
+        return max(process_s, self._jobs.scheduler.began_ms(chunk.chunk) / 1e3)
+
+    def _calls(self, chunk: Assignment, process_s: float) -> Iterator[Call]:
+        since_s = self._began_s(chunk, process_s)
+        for first, size in self._left(chunk):
+            for place in range(first, first + size):
+                yield Call(chunk.ranks, chunk.batch, place, 1, since_s)
 
     def _left(self, chunk: Assignment) -> list[tuple[int, int]]:
-        return self._in_flight.left(chunk.batch, chunk.first, chunk.size)
+        return self._jobs.in_flight.left(chunk.batch, chunk.first, chunk.size)

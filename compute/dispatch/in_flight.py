@@ -33,6 +33,16 @@ class Group(NamedTuple):
         return self.task if self.needs == NOTHING else JobKind(self.task, self.needs).text or ""
 
 
+class Call(NamedTuple):
+    """Jobs of a batch that run now, from place `first` on, since `since_s` of the monotonic clock."""
+
+    ranks: tuple[int, ...]
+    batch: int
+    first: int
+    size: int
+    since_s: float
+
+
 @dataclass(slots=True)
 class _Batch:
     group: Group

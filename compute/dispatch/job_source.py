@@ -1,30 +1,16 @@
-"""Where the jobs of a pool come from, and where their results go: a queue of the daemon.
+"""Where the jobs of a pool come from, and where their results go: what the dispatcher knows of the queue.
 
-`JobSource` is what the rest of the pool knows of the queue; tests replace it by a queue in memory. `QueueSource` is the
-real one, on top of a plain consumer. All methods but `take` return at once. The daemon's answers are collected later by
-`take_confirmed`, so a slow daemon never stops the ranks.
+`QueueSource` (`pool/queue_source.py`) is a queue of the daemon; tests replace it by one in memory.
 """
 
 from __future__ import annotations
 
-import time
-from collections import deque
-from collections.abc import Callable, Collection, Mapping, Sequence
-from contextlib import suppress
-from math import ceil, inf
+from collections.abc import Callable, Collection, Sequence
 from typing import Any, NamedTuple, Protocol
 
-from ...client import AckReceipt, Client, Consumer, Message
-from ...client.messages.message import places_of
-from ...peers.errors import LeaseLost, PenstockError, TooLarge
-from ...peers.headers import TASK, TIME_LIMIT, client_header
 from ...peers.job_needs import NOTHING, Needs, Room
-from ...peers.units import Duration
-from ..protocol.frames import unpack
-from ..tasks.job_metadata import BatchMetadata, needs_of
+from ..tasks.job_metadata import BatchMetadata
 from ..tasks.progress import JobReport
-from .cancel_watch import CancelWatch
-from .progress_sender import ProgressSender
 
 
 class JobSpec(NamedTuple):
@@ -96,147 +82,15 @@ class JobSource(Protocol):
         """Give all leased jobs back, and send what was not sent yet."""
 
 
-class QueueSource:
-    """Queues of a Penstock daemon. `tasks`: the names of those that the pool can run, by queue (None in the list: jobs
-    that name no task). Jobs of other tasks stay in their queue."""
-
-    def __init__(self, client: Client, tasks: Mapping[str, Sequence[str | None] | None], lease: Duration) -> None:
-        self._client = client
-        self._tasks = tasks
-        self._queues = list(tasks)  # in order of preference
-        self._lease = lease
-        self._room, self._until_s = Room(), inf
-        self._opened: Consumer | None = None
-        self._completions: deque[AckReceipt] = deque()
-        self._confirmed = 0
-        self._reports = ProgressSender()
-        self._cancelled: deque[Message] = deque()
-        self._any_cancelled = False
-        self._wake: Callable[[], None] | None = None
-        self._watch: CancelWatch | None = None
+class Prefetcher(Protocol):
+    """Leases jobs ahead of need, in a thread of its own. `taken`: how many since the start."""
 
     @property
-    def result_max(self) -> int:
-        return self._client.max_message
+    def taken(self) -> int: ...
 
-    def take(self, count: int, timeout_s: float) -> Sequence[Message]:
-        tasks = self._tasks  # another thread may replace it
-        queues = [queue for queue in self._queues if queue in tasks]
-        if self._opened is None:  # not earlier: a pool whose ranks never start must not lease any job
-            # No prefetch: the dispatcher decides how many jobs the ranks need.
-            consumer = self._client.consumer(queues, tasks=tasks, lease=self._lease, prefetch=0, renew=True)
-            consumer.on_cancelled = self._add_cancelled
-            self._opened = consumer
-            if self._wake is not None:
-                self._watch = CancelWatch(self._client, consumer)
-        self._opened.take_from(queues, tasks)
-        left_ms = None if self._until_s == inf else max(0, int(1000 * (self._until_s - time.monotonic())))
-        self._opened.room = self._room._replace(time_ms=left_ms)
-        found = self._opened.receive_many(ceil(count / len(queues)), timeout=timeout_s)
-        if found and len(queues) > 1:  # the others come next, until the dispatcher has counted these jobs
-            self._queues = sorted(self._queues, key=found[0].queue.__eq__)
-        return found
+    def allow(self, limit: int, step: int = 1) -> None:
+        """Lease jobs until `taken` is `limit`, at least `step` at a time: each lease costs a request."""
 
-    def prefer(self, queues: Sequence[str]) -> None:
-        self._queues = list(queues)
-
-    def take_only(self, room: Room, until_s: float) -> None:
-        self._room, self._until_s = room, until_s
-
-    def spec_of(self, message: Message) -> JobSpec:
-        headers = message.all_headers
-        if not headers:
-            return JobSpec(message.queue)
-        limit_ms = client_header(headers, TIME_LIMIT)
-        limit_s = None if limit_ms is None else limit_ms / 1000
-        return JobSpec(message.queue, client_header(headers, TASK), limit_s, needs_of(headers))
-
-    def metadata_of(self, messages: Sequence[Message]) -> BatchMetadata:
-        return BatchMetadata(messages[0].queue, *places_of(messages))
-
-    def on_cancelled(self, wake: Callable[[], None]) -> None:
-        self._wake = wake
-
-    def take_cancelled(self) -> Sequence[Message]:
-        found = []
-        while self._cancelled:
-            found.append(self._cancelled.popleft())
-        return found
-
-    def send_report(self, message: Message, report: JobReport) -> None:
-        self._reports.send(message, report)
-
-    def complete(self, messages: Sequence[Message], results: Sequence[bytes]) -> None:
-        self._reports.flush(messages)
-        if self._any_cancelled:  # perhaps a moment ago: the daemon would refuse these completions
-            live = [place for place, message in enumerate(messages) if not message.cancelled]
-            messages, results = [messages[place] for place in live], [results[place] for place in live]
-            if not messages:
-                return
-        try:
-            self._completions.append(self._consumer.complete_packed_many(messages, results))
-        except TooLarge:  # the ranks check the size too, but the daemon may have restarted with a lower limit
-            self._complete_each(messages, results)
-
-    def _complete_each(self, messages: Sequence[Message], results: Sequence[bytes]) -> None:
-        for message, result in zip(messages, results, strict=True):
-            try:
-                self._completions.append(self._consumer.complete_packed_many([message], [result]))
-            except TooLarge as fault:
-                self._consumer.nack_many([message], error=fault)
-
-    def fail(self, messages: Sequence[Message], errors: Sequence[bytes]) -> None:
-        self._reports.flush(messages)
-        for message, error in zip(messages, errors, strict=True):
-            self._consumer.nack_many([message], error=unpack(error))
-
-    def reject(self, message: Message, reason: str, error: bytes) -> None:
-        self._reports.flush([message])
-        self._consumer.reject_many([message], reason=reason, error=unpack(error))
-
-    def release(self, messages: Sequence[Message], delay_s: float = 0.0, interrupted: str = "") -> None:
-        if messages:
-            self._reports.flush(messages)
-            self._consumer.release_many(messages, delay_s or None, interrupted)
-
-    def leave(self, queue: str, tasks: Collection[str | None]) -> None:
-        names = [name for name in self._tasks[queue] or () if name not in tasks]
-        left = {**self._tasks, queue: names}
-        # Without any task the pool ends. Until then it may get more of these jobs, and gives them back.
-        self._tasks = {each: some for each, some in left.items() if some is None or some} or self._tasks
-
-    def take_confirmed(self, timeout_s: float = 0.0) -> int:
-        self._reports.send_waiting()
-        while self._completions and (timeout_s > 0 or self._completions[0].done()):
-            receipt = self._completions[0]
-            try:
-                receipt.wait(timeout_s)
-            except PenstockError:
-                if not receipt.done():
-                    break  # the timeout is over
-                # Otherwise some results were refused. The consumer has logged why.
-            self._completions.popleft()
-        before, self._confirmed = self._confirmed, self._opened.completed if self._opened is not None else 0
-        return self._confirmed - before
-
-    def has_pending(self) -> bool:
-        return bool(self._completions) or self._reports.waiting
-
-    def close(self) -> None:
-        if self._watch is not None:
-            self._watch.stop()
-        if self._opened is not None:
-            with suppress(LeaseLost):  # these jobs belong to another consumer by now
-                self._opened.close()
-
-    def _add_cancelled(self, message: Message) -> None:
-        """The consumer calls this in any thread, and holds the client's lock: it must not wait."""
-        self._any_cancelled = True
-        self._cancelled.append(message)
-        if self._wake is not None:
-            self._wake()
-
-    @property
-    def _consumer(self) -> Consumer:
-        assert self._opened is not None, "no job was leased yet"
-        return self._opened
+    def take_batches(self) -> list[Sequence[Any]]:
+        """The jobs leased since the last call. An empty batch: there were none for a while, and only the next `allow`
+        has it ask again."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import csv
 import math
 import os
 from functools import lru_cache
@@ -12,6 +11,8 @@ import numpy as np
 
 from ...peers.errors import InvalidArgument, NotFound
 from .line import Floats, Lines
+from .numerals import Doubtful, decimal_mark, number
+from .spreadsheet import read_columns
 
 VARIABLE = "PENSTOCK_FORECAST_SERIES"  # the path of a CSV file; ranks and worker processes inherit it from the pool
 SEED = 20_260_101
@@ -52,28 +53,33 @@ def made_up(seed: int = SEED, assets: int = ASSETS, steps: int = STEPS) -> Serie
 
 
 def read_csv(path: Path) -> Series:
-    """A CSV file with a header line and one column of numbers for each asset.
+    """A CSV file with a header line and one column of numbers for each asset, also as spreadsheets write it.
 
     Raises NotFound if there is no such file, InvalidArgument, with line and column, for a value that is no finite
     number.
     """
     try:
-        with path.open(newline="", encoding="utf-8-sig") as file:
-            rows = csv.reader(file)
-            names = _names(path, next(rows, []))
-            lines = [_numbers(path, rows.line_num, names, row) for row in rows if row]
+        names, lines, divider = read_columns(path)
     except (FileNotFoundError, IsADirectoryError) as fault:
         raise NotFound(f"there is no file {path}", "give a CSV file with one column for each asset") from fault
-    except (UnicodeDecodeError, csv.Error) as fault:
+    try:
+        mark = decimal_mark(((line, cell) for line, cells in lines for cell in cells), divider not in (";", "\t"))
+    except Doubtful as fault:
+        where = " and ".join(map(str, fault.lines))
         raise InvalidArgument(
-            f"{path} is no CSV file: {fault}", "give UTF-8 text with one column for each asset"
+            f"{path}, line {where}: a comma or point may begin decimals there, or divide thousands",
+            "save the numbers without thousands separators, and with a decimal point",
         ) from fault
-    if len(lines) < STEPS_MIN:
+    values = [
+        [_number(path, line, name, cell, mark) for name, cell in zip(names, cells, strict=True)]
+        for line, cells in lines
+    ]
+    if len(values) < STEPS_MIN:
         raise InvalidArgument(
-            f"{path}, line {len(lines) + 2}: the file ends after {len(lines)} lines of values",
+            f"{path}, line {len(values) + 2}: the file ends after {len(values)} lines of values",
             f"a series needs at least {STEPS_MIN}",
         )
-    return Series(names, np.ascontiguousarray(np.array(lines, dtype=np.float64).T))
+    return Series(names, np.ascontiguousarray(np.array(values, dtype=np.float64).T))
 
 
 def load_series(path: Path | str | None) -> Series:
@@ -96,33 +102,10 @@ def _read_once(path: Path) -> Series:
     return read_csv(path)
 
 
-def _names(path: Path, header: list[str]) -> list[str]:
-    names = [name.strip() for name in header]
-    if not names:
-        raise InvalidArgument(f"{path}, line 1: there is no header", "the first line names the columns")
-    for place, name in enumerate(names):
-        if not name:
-            raise InvalidArgument(f"{path}, line 1: column {place + 1} has no name", "name each column")
-        if name in names[:place]:
-            raise InvalidArgument(f"{path}, line 1: two columns are called {name!r}", "give each a name of its own")
-    return names
-
-
-def _numbers(path: Path, line: int, names: list[str], row: list[str]) -> list[float]:
-    if len(row) != len(names):
-        raise InvalidArgument(
-            f"{path}, line {line}: {len(row)} values", f"there are {len(names)} columns: {_list(names)}"
-        )
-    return [_number(path, line, name, text) for name, text in zip(names, row, strict=True)]
-
-
-def _number(path: Path, line: int, name: str, text: str) -> float:
-    try:
-        value = float(text)
-    except ValueError:
-        value = math.nan
+def _number(path: Path, line: int, name: str, text: str, mark: str) -> float:
+    value = number(text, mark)
     if not math.isfinite(value):
-        what = "is empty" if not text.strip() else f"is {text!r}"
+        what = "is empty" if not text else f"is {text!r}"
         raise InvalidArgument(
             f"{path}, line {line}, column {name!r}: the value {what}", "each value must be a finite number"
         )

@@ -8,6 +8,7 @@ those that die.
 | `workers.py` | the worker processes, one for each rank |
 | `mpi_ranks.py`, `mpi_world.py` | the MPI processes, if a task needs them |
 | `local_ranks.py`; `watched_ranks.py`, `hosts.py` | the same on this host; on several ones |
+| `queue_source.py`, `prefetch.py`, `progress_sender.py`, `cancel_watch.py` | talk to the daemon |
 | `launcher.py`, `output.py` | start processes, print what they print |
 | `registry.py` | the state files that `penstock pool status` reads |
 | `source_files.py` | notices that the code of the tasks has changed |

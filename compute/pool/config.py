@@ -12,9 +12,11 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any
 
-from ...peers.errors import InvalidArgument, shown
+from ...peers.errors import InvalidArgument
+from ...peers.texts.moments import next_moment
 from ...peers.units import Duration, Moment, duration_ms, moment_ms, size_bytes
-from ..process.resources import Resources, gpus_of, memory_of
+from ..process.open_files import check_ranks
+from ..process.resources import Resources, cores_of, gpus_of, memory_of
 from ..protocol.pool_settings import PoolSettings
 from ..tasks.ending import NEVER, Ending
 from ..tasks.functions import check_allowed
@@ -50,7 +52,7 @@ class PoolConfig:
     those that the environment names). hosts: where the MPI ranks run, such as "n1,n2", or "auto" for
     all hosts of the allocation (default: on this host). Such a pool runs collective tasks only. address: at which these
     hosts reach this one (default: that from which it reaches them). host_timeout_s: a host that is not heard of
-    for so long is lost.
+    for so long is lost. jobs_per_process: after so many jobs, a rank gets a new worker process (default: never).
     """
 
     endpoint: str | tuple[str, ...]
@@ -68,13 +70,14 @@ class PoolConfig:
     allow_commands: bool = False
     mpi: bool = True
     idle_s: float | None = None
-    ends: Moment | str | None = None
+    ends: Moment | None = None
     save_s: float = 60.0
     memory: int | str | None = None
     gpus: int | None = None
     hosts: str = ""
     address: str = ""
     host_timeout_s: float = 15.0
+    jobs_per_process: int | None = None
 
     @property
     def endpoints(self) -> tuple[str, ...]:
@@ -93,6 +96,8 @@ class PoolConfig:
         for name, seconds in times.items():
             if seconds is not None and seconds < 0:
                 raise InvalidArgument(f"{name} is {seconds:g} s", "give 0 or more seconds")
+        if self.jobs_per_process is not None and self.jobs_per_process < 1:
+            raise InvalidArgument(f"jobs_per_process is {self.jobs_per_process}", "give a number from 1 on, or none")
         if self.host_timeout_s < 1:
             raise InvalidArgument(f"host_timeout is {self.host_timeout_s:g} s", "give 1 or more seconds")
         duration_ms(self.lease, "lease")
@@ -113,7 +118,7 @@ def resources_of(config: PoolConfig, environment: Mapping[str, str]) -> Resource
             raise InvalidArgument(message, f"look at {variable}")
         gpus = (gpus or tuple(map(str, range(config.gpus))))[: config.gpus]
     hosts = count_of(config.hosts, environment)
-    return Resources(len(os.sched_getaffinity(0)) * hosts, memory_bytes * hosts, gpus, variable, hosts)
+    return Resources(cores_of() * hosts, memory_bytes * hosts, gpus, variable, hosts)
 
 
 def ending_of(config: PoolConfig, environment: Mapping[str, str], now_s: float, monotonic_s: float) -> Ending:
@@ -125,20 +130,12 @@ def ending_of(config: PoolConfig, environment: Mapping[str, str], now_s: float, 
         name, value = next(found, ("", None))
     if value is None or value in UNLIMITED:
         return NEVER
-    left_s = _moment_ms(value, name) / 1000 - now_s
+    if isinstance(value, str):
+        value = next_moment(value, datetime.fromtimestamp(now_s), name, by_program=name in ENDS_VARIABLES)
+    left_s = moment_ms(value, name) / 1000 - now_s
     if left_s <= 0:
         raise InvalidArgument(f"{name} is {value}, which is over", "give the pool a later end, or none")
     return Ending(monotonic_s + left_s - config.save_s, monotonic_s + left_s - config.save_s / 4)
-
-
-def _moment_ms(value: Moment | str, name: str) -> int:
-    if isinstance(value, str):
-        try:
-            value = float(value) if value.replace(".", "", 1).isdecimal() else datetime.fromisoformat(value)
-        except ValueError:
-            hint = 'write it like "2026-01-31T12:00:00", or as seconds since 1970'
-            raise InvalidArgument(f"{name} is {shown(value)}, which is not a time", hint) from None
-    return moment_ms(value, name)
 
 
 def _weighted(text: str) -> tuple[str, float]:
@@ -234,6 +231,7 @@ class PoolPlan:
             allow=config.allow,
             allow_commands=config.allow_commands,
             ending=ending,
+            jobs_per_process=config.jobs_per_process,
         )
 
     @property
@@ -243,7 +241,7 @@ class PoolPlan:
 
 
 def plan_of(config: PoolConfig) -> PoolPlan:
-    """Raises InvalidArgument or NotFound for a configuration that cannot work, see `run_pool`."""
+    """Raises InvalidArgument, NotFound or LimitReached for a configuration that cannot work, see `run_pool`."""
     plan = plan_of_tasks(config)
     plan.check_mpi()
     return plan
@@ -266,7 +264,9 @@ def plan_of_tasks(config: PoolConfig) -> PoolPlan:
             "choose another queue",
         )
     resources = resources_of(config, os.environ | config.env)
-    return PoolPlan(config, {queue: tasks for queue, tasks in chosen.items() if tasks}, left_out, resources)
+    plan = PoolPlan(config, {queue: tasks for queue, tasks in chosen.items() if tasks}, left_out, resources)
+    check_ranks(config.ranks, resources.hosts, plan.needs_mpi)
+    return plan
 
 
 def _why_not(task: Task[..., Any], config: PoolConfig) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import socket
 import subprocess
 from collections.abc import Mapping, Sequence
@@ -13,6 +14,8 @@ from ...client.installation import install_hint
 from ...peers.errors import InvalidArgument
 
 ALLOCATED = "auto"  # instead of names: the hosts of the allocation, which mpiexec finds by itself
+OPEN_MPI = re.compile(rb"\((?:Open ?MPI|OpenRTE|PRRTE)\) (\d+)", re.IGNORECASE)  # in `mpiexec --version`
+OPEN_MPI_TESTED = 4  # version 5 starts its processes in another way
 INTERACTIVE_STEP = 0xFFFFFFFA  # of `salloc`: srun can start others beside it. Steps of srun have lower numbers
 
 
@@ -31,12 +34,17 @@ def count_of(hosts: str, environment: Mapping[str, str]) -> int:
 
 
 def placement(hosts: str, folder: Path) -> dict[str, str]:
-    """Variables by which the mpiexec of MPICH starts its processes there. `folder`: for the file that they name."""
+    """Variables by which mpiexec of MPICH or Open MPI starts its processes there. `folder`: for the files that they
+    name."""
     if hosts == ALLOCATED:
         return {}
     file = folder / "hosts"
     file.write_text("".join(f"{each.strip()}\n" for each in hosts.split(",")))
-    return {"HYDRA_RMK": "user", "HYDRA_HOST_FILE": str(file)}
+    slots = folder / "slots"
+    places = [each.strip().partition(":") for each in hosts.split(",")]
+    slots.write_text("".join(f"{name} slots={count or 1}\n" for name, _, count in places))
+    mpich = {"HYDRA_RMK": "user", "HYDRA_HOST_FILE": str(file)}
+    return mpich | {"OMPI_MCA_ras": "^slurm", "OMPI_MCA_plm": "rsh", "OMPI_MCA_orte_default_hostfile": str(slots)}
 
 
 def check_hosts(hosts: str, launcher: str, environment: Mapping[str, str]) -> None:
@@ -47,10 +55,11 @@ def check_hosts(hosts: str, launcher: str, environment: Mapping[str, str]) -> No
             "start a single pool in the batch script, without srun",
         )
     version = subprocess.run([launcher, "--version"], stdin=subprocess.DEVNULL, capture_output=True, check=False)
-    if b"Open MPI" in version.stdout:
+    found = OPEN_MPI.search(version.stdout)
+    if found and int(found[1]) != OPEN_MPI_TESTED:
         raise InvalidArgument(
-            f"{launcher} is that of Open MPI, with which the ranks of a pool can only run on one host",
-            f"install MPICH: {install_hint('mpi')}",
+            f"{launcher} is that of Open MPI {int(found[1])}, with which all ranks of a pool have to run on one host",
+            f"take Open MPI {OPEN_MPI_TESTED}, or install MPICH: {install_hint('mpi')}",
         )
 
 

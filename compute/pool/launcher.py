@@ -5,6 +5,7 @@ from __future__ import annotations
 import importlib.util
 import itertools
 import os
+import re
 import shlex
 import shutil
 import socket
@@ -20,6 +21,16 @@ from ..process import program_runner
 from ..process.startup import die_with_parent, share_cores
 
 DEFAULT = "{bin}/mpiexec -n {ranks}"
+# Open MPI would tie each rank to one core, whatever the share of a rank is, and refuse more ranks than there are cores.
+# MPICH does neither. The first two are for version 4, the others for version 5.
+UNBOUND = {
+    "OMPI_MCA_hwloc_base_binding_policy": "none",
+    "OMPI_MCA_rmaps_base_oversubscribe": "1",
+    "PRTE_MCA_hwloc_default_binding_policy": "none",
+    "PRTE_MCA_rmaps_default_mapping_policy": ":oversubscribe",
+}
+# Open MPI takes no other variables to other hosts than those that it is told. MPICH takes all.
+OF_A_HOST = re.compile("OMPI_|OPAL_|PMI|PRTE_|SLURM|HOSTNAME$|PWD$|_$|BASH_FUNC")
 MPI_IS_OPTIONAL = "PENSTOCK_MPI_IS_OPTIONAL"  # a variable: the pool runs other tasks if MPI does not work
 WORKER_PROGRAM = "penstock.compute.rank.worker_process"
 _RANK = "{python} -m mpi4py -m penstock.compute.rank"
@@ -109,8 +120,10 @@ def start_worker(env: dict[str, str], output: int) -> StartedWorker:
 def start_mpi(command: list[str], env: dict[str, str], output: int, remote: bool = False) -> subprocess.Popen[bytes]:
     """Start the launcher of MPI. It ends with the pool. `remote`: so do the processes by which it reaches other hosts,
     such as ssh, which could outlive it."""
+    env = {**UNBOUND, **env}
     setpriv = shutil.which("setpriv")
     if remote:
+        env.setdefault("OMPI_MCA_mca_base_env_list", ";".join(name for name in env if not OF_A_HOST.match(name)))
         runner = [sys.executable, "-I", "-S", program_runner.__file__, program_runner.PATIENT, str(os.getpid())]
         command = [*runner, command[0], *command]
     elif setpriv is not None:  # it has the kernel kill the launcher, without Python code between fork and exec

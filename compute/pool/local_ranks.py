@@ -1,4 +1,8 @@
-"""MPI ranks on the host of the supervisor. Each has a socket to it, and its Python stack in a file."""
+"""MPI ranks on the host of the supervisor. Each has a socket to it, and its Python stack in a file.
+
+When one of them ends, the launcher ends all others. Which one was the first, only the order tells in which their
+sockets are closed: MPICH names the lowest rank that has ended by a signal, which may be one of these others.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +16,7 @@ from selectors import EVENT_READ, BaseSelector
 from types import MappingProxyType
 
 from ..process.process_table import started_ticks
-from ..process.stacks import ask_for_stacks, take_stacks
+from ..process.stacks import ask_for_stacks, fatal_signal, take_stacks
 from ..protocol.frame_stream import FrameStream
 from ..protocol.frames import Frame, Kind
 from ..protocol.job_errors import how_it_ended
@@ -47,6 +51,9 @@ class LocalRanks:
         self._handle = handle
         self._connecting: list[FrameStream] = []
         self._ranks: dict[int, _Rank] = {}
+        self._heard: set[FrameStream] = set()  # of the ranks that have sent something since the last look,
+        self._heard_before: set[FrameStream] = set()  # and since the one before
+        self._ended: list[FrameStream] = []  # of those that have ended since then, the first one first
         self._lost: tuple[int, float] | None = None  # the first rank that has ended, and when
         self._has_begun = False  # MPI has started in a rank
         output.hold()  # a launcher that refuses says the same in each attempt
@@ -65,6 +72,7 @@ class LocalRanks:
 
     def alive(self) -> bool:
         """After the end of a rank, the launcher has a moment to say how."""
+        self._look_who_ended()
         return self._lost is None or time.monotonic() - self._lost[1] <= REPORT_S
 
     def stop(self) -> None:
@@ -73,7 +81,9 @@ class LocalRanks:
         self._ranks.clear()
 
     def end(self, status: int | None, overdue: Collection[int]) -> Cause:
+        self._look_who_ended()
         files = {rank: self._settings.stack_file(each.pid) for rank, each in sorted(self._ranks.items())}
+        fatal = None if self._lost is None else fatal_signal(files[self._lost[0]])
         stacks = ask_for_stacks({rank: (self._ranks[rank].pid, files[rank]) for rank in overdue})
         stacks = stacks or take_stacks(files)  # of ranks that a signal has ended
         if not self._has_begun:
@@ -81,16 +91,23 @@ class LocalRanks:
             return Cause(text=self._output.telling_line, is_refusal=True)
         if self._lost is None:
             return Cause(stacks=stacks)
-        self._output.copy()
-        tail, rank = self._output.tail, self._lost[0]
-        for other, each in self._ranks.items():  # the launcher then ended all others, perhaps in the same moment
-            if re.search(rf"\b{each.pid}\b", tail):
-                rank = other
-        how = "ended"
-        if status is not None:
-            number = _SIGNAL.findall(tail)
+        rank, how = self._lost[0], "ended"
+        if fatal is not None:
+            how = how_it_ended(-fatal)
+        elif status is not None:
+            self._output.copy()
+            number = _SIGNAL.findall(self._output.tail)
             how = how_it_ended(-status if number and int(number[-1]) == status else status)
-        return Cause(rank, f"MPI rank {rank} {how}", stacks)
+        return Cause(rank, f"MPI rank {rank} on {socket.gethostname()} {how}", stacks)
+
+    def _look_who_ended(self) -> None:
+        """Call it in each turn. If several have ended in one, those count first that have sent nothing lately: the
+        kernel reports a socket that was readable before the others, also if it was closed after them."""
+        if self._lost is None and self._ended:
+            heard = self._heard | self._heard_before
+            first = next((each for each in self._ended if each not in heard), self._ended[0])
+            self._lost = next(rank for rank, each in self._ranks.items() if each.stream is first), time.monotonic()
+        self._heard_before, self._heard = self._heard, set()
 
     def close(self) -> None:
         for stream in (*self._connecting, *(each.stream for each in self._ranks.values())):
@@ -108,12 +125,12 @@ class LocalRanks:
             if frame.kind is Kind.READY and frame.rank not in self._ranks:  # `MpiWorld` refuses a second one
                 self._connecting.remove(stream)
                 self._ranks[frame.rank] = _Rank(frame.size, started_ticks(frame.size) or 0, stream)
+            self._heard.add(stream)
             self._handle(frame)
 
         def ended() -> None:
-            lost = [rank for rank, each in self._ranks.items() if each.stream is stream]
-            if lost and self._lost is None:
-                self._lost = lost[0], time.monotonic()
+            if stream not in self._connecting:
+                self._ended.append(stream)
 
         stream = FrameStream(connection, self._selector, handle, ended)
         self._connecting.append(stream)

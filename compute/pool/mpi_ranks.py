@@ -56,6 +56,7 @@ class MpiRanks:
         self.output = output
         selector.register(output.read_end, EVENT_READ, output.copy)
         self._dispatcher = dispatcher
+        self._jobs = dispatcher.collective
         self._quick_deaths = 0
         self._losses = 0
         self._done = 0  # jobs, when the last world lost a host
@@ -72,14 +73,14 @@ class MpiRanks:
     def resize(self, size: int) -> None:
         """Start a world of this size once the collective jobs have ended that run now."""
         self._size, self._is_old = size, True
-        self._dispatcher.ranks = None
+        self._jobs.ranks = None
 
     def check(self) -> None:
         """Start a world if there is none, and end one that is dead, or that a job makes end. Raises NoMpi."""
         world = self.world
         if world is not None and world.foreign_library:
             raise no_common_world(self._command, self._size, world.foreign_library)
-        if self._is_old and not self._dispatcher.runs_collective:
+        if self._is_old and not self._jobs.is_running:
             self._is_old = False
             if world is not None:
                 self.world = None
@@ -92,7 +93,7 @@ class MpiRanks:
             self.output.show()  # it may say what they wait for
             log.warning("the %d MPI ranks did not start within %g s: starting them again", self._size, START_S)
             self._end(world)
-        elif world.dead() or self._dispatcher.overdue_ranks():
+        elif world.dead() or self._jobs.overdue_ranks():
             self._end(world)
 
     def wait_s(self) -> float:
@@ -114,15 +115,15 @@ class MpiRanks:
 
     def _handle(self, frame: Frame) -> None:
         if frame.kind is Kind.READY and self.ready and not self._is_old:
-            self._dispatcher.ranks = self.world
+            self._jobs.ranks = self.world
         self._dispatcher.handle(frame)
 
     def _end(self, world: MpiWorld) -> None:
-        running = [each for each in self._dispatcher.calls() if self._dispatcher.is_collective(each["task"])]
+        running = self._dispatcher.describe(self._jobs.running())
         self.world = None
-        cause = world.end(self._dispatcher.overdue_ranks())
+        cause = world.end(self._jobs.overdue_ranks())
         is_outside = cause.is_outside and self._count_loss() <= LOSSES_MAX
-        blamed = self._dispatcher.ranks_died(cause.rank, cause.text, cause.stacks, is_outside)
+        blamed = self._jobs.ranks_died(cause.rank, cause.text, cause.stacks, is_outside)
         quick = not blamed and (world.ready_s is None or time.monotonic() - world.ready_s < QUICK_S)
         self._quick_deaths = self._quick_deaths + 1 if quick else 0
         if self._quick_deaths >= QUICK_DEATHS_MAX:

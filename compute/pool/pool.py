@@ -19,6 +19,7 @@ import sys
 import time
 from collections.abc import Mapping
 from pathlib import Path
+from types import FrameType
 from typing import Any
 
 from ...client import Client, connect
@@ -26,16 +27,17 @@ from ...client.trace_choice import tracing_of_pool
 from ...peers.errors import PenstockError
 from ...peers.errors import Timeout as TimedOut
 from ...peers.stderr_log import log_to_stderr
+from ...peers.transport.open_files import raise_file_limit
 from ...peers.units import duration_ms
-from ..dispatch.job_source import QueueSource
 from ..process.process_table import started_ticks
-from ..process.startup import die_with_parent, keep_freed_memory
+from ..process.startup import die_with_parent, ignore, keep_freed_memory
 from ..tasks.ending import NEVER
 from ..tasks.task import Task
 from ..tasks.task_module import search_here
 from .config import PoolConfig, PoolPlan, ending_of, plan_of, plan_of_tasks
 from .launcher import MPI_IS_OPTIONAL, NoMpi
-from .registry import PoolState, StateFile, own_folder, pool_status, read_state, wait_until
+from .queue_source import QueueSource
+from .registry import PoolState, StateFile, pool_status, read_state, state_path, wait_until
 from .reporter import PoolReporter
 from .supervisor import Supervisor
 
@@ -47,13 +49,16 @@ def run_pool(config: PoolConfig) -> int:
     Returns 0 then, and 1 if the ranks could not run; the log on stderr has the reason.
 
     Main thread only. Before anything starts it raises InvalidArgument or NotFound: for a tasks module that cannot be
-    imported, no task for a queue, no mpiexec; and what `connect` raises if there is no daemon. It also raises NotFound
-    if MPI does not work, before any job runs.
+    imported, no task for a queue, no mpiexec; LimitReached for more ranks than this machine has files for; and what
+    `connect` raises if there is no daemon. It also raises NotFound if MPI does not work, before any job runs.
     """
     is_mpi_optional = bool(os.environ.pop(MPI_IS_OPTIONAL, ""))
     plan = plan_of_tasks(config)
+    raise_file_limit()
     ending = ending_of(config, os.environ, time.time(), time.monotonic())
     log_to_stderr("info", f"pool {plan.name}")
+    for number in (signal.SIGUSR1, signal.SIGUSR2):  # Slurm sends them before the end, if users ask
+        signal.signal(number, ignore)
     for name, why in plan.reasons().items():
         log.info("the task %s is left to other pools: %s", name, why)
     try:
@@ -66,7 +71,6 @@ def run_pool(config: PoolConfig) -> int:
         log.info("the time of the pool is over in %.0f s: then running jobs may save their state", max(0.0, left_s))
     state_file = StateFile(config.state_dir, os.getpid())
     pool_status(config.state_dir)  # removes what killed pools have left
-    state_file.hide_token()
     client_name = f"pool {plan.name} on {socket.gethostname()}:{os.getpid()}"
     tracing = tracing_of_pool()
     with connect(list(config.endpoints), name=client_name, tracing=tracing is not None) as client:
@@ -81,11 +85,17 @@ def run_pool(config: PoolConfig) -> int:
             source = QueueSource(client, plan.accepted, config.lease)
             supervisor = Supervisor(plan, source, first_state(plan), write, tracing, ending)
             supervisor.stop_on_signals()
-            signal.signal(signal.SIGUSR1, lambda _number, _frame: supervisor.scale(state_file.wanted_ranks()))
+
+            def scale(_number: int, _frame: FrameType | None) -> None:
+                if ranks := state_file.wanted_ranks():
+                    supervisor.scale(ranks)
+
+            signal.signal(signal.SIGUSR1, scale)
             return supervisor
 
         try:
             supervisor = supervisor_of(plan)
+            state_file.hide_token()  # not before: from here on, also a signal leads to `remove`
             try:
                 error = supervisor.run()
             except NoMpi as missing:
@@ -198,7 +208,7 @@ def spawn_pool(config: PoolConfig, bound: bool = True, log: Path | None = None) 
     finally:
         if log is not None:
             os.close(output)
-    return PoolProcess(process, own_folder(config.state_dir) / f"{process.pid}.json")
+    return PoolProcess(process, state_path(config.state_dir, process.pid))
 
 
 def create_queues(client: Client, tasks_of: Mapping[str, Mapping[str, Task[..., Any]]]) -> None:
@@ -231,6 +241,7 @@ def _arguments(config: PoolConfig) -> list[str]:
         "--hosts": config.hosts or None,
         "--address": config.address or None,
         "--host-timeout": config.host_timeout_s,
+        "--jobs-per-process": config.jobs_per_process,
     }
     options = [f"{name}={value}" for name, value in pairs.items() if value is not None]
     queues = (config.queue,) if isinstance(config.queue, str) else config.queue
@@ -260,6 +271,7 @@ def main() -> int:
     parser.add_argument("--hosts", default="", help="where the MPI ranks run: names, or auto")
     parser.add_argument("--address", default="", help="at which they reach this host")
     parser.add_argument("--host-timeout", default="15s", help="a host that is not heard of for so long is lost")
+    parser.add_argument("--jobs-per-process", type=int, help="after how many jobs a worker process is replaced")
     parser.add_argument("--state-dir", type=Path)
     parser.add_argument("--name", default="")
     parser.add_argument("--parent", type=int, help="the pid of the process with which the pool ends")
@@ -290,6 +302,7 @@ def main() -> int:
             hosts=given.hosts,
             address=given.address,
             host_timeout_s=duration_ms(given.host_timeout, "host_timeout") / 1000,
+            jobs_per_process=given.jobs_per_process,
         )
         return run_pool(config)
     except PenstockError as fault:

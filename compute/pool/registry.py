@@ -1,9 +1,15 @@
 """The pools of this user on this machine. Each pool writes its state into a file in a common folder, and `penstock pool
-status` and `pool stop` read these files."""
+status` and `pool stop` read these files.
+
+Hosts and containers may share that folder, such as a scratch disk, and nobody can see from here whether a process of
+another one lives. So the name of a file says where its pid counts (`pid_space`), and files of others are left alone.
+"""
 
 from __future__ import annotations
 
 import json
+import logging
+import math
 import os
 import shutil
 import signal
@@ -19,9 +25,14 @@ from ...peers.durable_file import write_durably
 from ...peers.errors import InvalidArgument, NotFound, PermissionDenied
 from ...peers.errors import Timeout as TimedOut
 from ..process.mpi_files import remove_unused
-from ..process.process_table import started_ticks
+from ..process.open_files import check_ranks
+from ..process.process_table import pid_space, started_ticks
+
+log = logging.getLogger("penstock")
 
 FOLDER_PREFIX = "penstock-pool-"
+WRITE_S = 0.5  # between two writes of a state
+FOLDER_BYTES_MAX = 80  # the path of a socket has at most 107 bytes
 
 
 @dataclass(frozen=True)
@@ -75,12 +86,59 @@ class PoolState:
         return asdict(self)
 
 
+class StateWriter:
+    """Writes the state of a pool when it has changed. `write` writes a state. `state`: the last one."""
+
+    def __init__(self, state: PoolState, write: Callable[[PoolState], None]) -> None:
+        self.state = state
+        self._write = write
+        self._due_s = math.inf  # when the changed state is to be written; inf: it has not changed
+        self._reports = 0
+        self._busy, self._since_s = 0, 0.0  # how many ranks have been busy since then
+        self._busy_s = 0.0  # of all ranks together
+
+    def wait_s(self) -> float:
+        """The time until `update` has something to do by itself."""
+        return self._due_s - time.monotonic()
+
+    def update(
+        self, busy: int, reports: int, running: Callable[[], list[dict[str, Any]]], now: bool, **figures: Any
+    ) -> None:
+        """Write the state if it has changed, at most once in `WRITE_S` unless `now`. Call it in each turn: it adds up
+        for how long ranks are `busy`. `reports`: how many came from running jobs, whose progress is in `running`."""
+        now_s = time.monotonic()
+        self._busy_s += self._busy * (now_s - self._since_s)
+        self._busy, self._since_s = busy, now_s
+        state = replace(self.state, busy=busy, **figures)
+        if not now and state == self.state and reports == self._reports:
+            self._due_s = math.inf
+            return
+        self._due_s = now_s if now else min(self._due_s, now_s + WRITE_S)
+        if now_s >= self._due_s:
+            until_ms = time.time_ns() // 1_000_000
+            self.state = replace(state, running=running(), busy_ms=int(self._busy_s * 1000), busy_until_ms=until_ms)
+            self._write(self.state)
+            self._reports, self._due_s = reports, math.inf
+
+
 def default_folder() -> Path:
     """XDG_RUNTIME_DIR/penstock-pools, or a folder of this user in the temporary folder."""
     runtime = os.environ.get("XDG_RUNTIME_DIR")
     if runtime and Path(runtime).is_dir():
         return Path(runtime, "penstock-pools")
     return Path(tempfile.gettempdir(), f"penstock-pools-{os.getuid()}")
+
+
+def temporary_folder() -> tempfile.TemporaryDirectory[str]:
+    """For the sockets and shared files of a pool. Raises InvalidArgument."""
+    folder = tempfile.TemporaryDirectory(prefix=FOLDER_PREFIX)
+    if len(os.fsencode(folder.name)) > FOLDER_BYTES_MAX:
+        folder.cleanup()
+        raise InvalidArgument(
+            f"the temporary folder {folder.name} has too long a name",
+            "sockets in it need a path of 107 bytes: set TMPDIR to a shorter one, such as /tmp",
+        )
+    return folder
 
 
 def own_folder(folder: Path | None) -> Path:
@@ -94,24 +152,40 @@ def own_folder(folder: Path | None) -> Path:
     return folder
 
 
+def state_path(folder: Path | None, pid: int) -> Path:
+    """Where the pool in this process of this machine writes its state."""
+    return own_folder(folder) / f"{pid}-{pid_space()}.json"
+
+
 class StateFile:
     """The state file of one pool. Readers always find a complete file."""
 
     def __init__(self, folder: Path | None, pid: int) -> None:
-        self.path = own_folder(folder) / f"{pid}.json"
+        self.path = state_path(folder, pid)
         self._written = ""
+        self._has_warned = False
 
     def write(self, state: PoolState) -> None:
         text = json.dumps(state.to_dict())
-        if text != self._written:
-            draft = self.path.with_suffix(".new")
+        if text == self._written:
+            return
+        draft = self.path.with_suffix(".new")
+        try:
+            own_folder(self.path.parent)  # temporary folders are cleaned now and then
             draft.write_text(text)
             os.replace(draft, self.path)
             self._written = text
+        except OSError as fault:  # only `penstock pool status` needs it: the jobs go on
+            if not self._has_warned:
+                log.warning("the state of this pool cannot be written to %s: %s", self.path, fault.strerror)
+            self._has_warned = True
 
-    def wanted_ranks(self) -> int:
-        """What `scale_pool` has written, before it sent SIGUSR1."""
-        return int(_wanted_file(self.path).read_text())
+    def wanted_ranks(self) -> int | None:
+        """What `scale_pool` has written, before it sent SIGUSR1. None: the signal came from somebody else."""
+        try:
+            return int(_wanted_file(self.path).read_text())
+        except FileNotFoundError:
+            return None
 
     def hide_token(self) -> None:
         """Move the token of this process from its environment to a file, which only this user can read. The processes
@@ -149,15 +223,22 @@ def read_state(path: Path) -> PoolState | None:
 
 def pool_status(state_dir: Path | None = None) -> list[PoolState]:
     """The pools that run, oldest first. Removes what killed pools have left."""
-    folder = own_folder(state_dir)
-    states = []
-    for path in folder.glob("*.json"):
+    return sorted(_running(state_dir).values(), key=lambda state: state.started_ms)
+
+
+def _running(state_dir: Path | None) -> dict[Path, PoolState]:
+    """The pools that run on this machine, by their files."""
+    states = {}
+    for path in own_folder(state_dir).glob("*.json"):
+        _, _, space = path.stem.partition("-")
+        if space not in (pid_space(), ""):  # "": versions up to 0.2.0 did not say it
+            continue
         state = read_state(path)
         if state is not None and state.alive:
-            states.append(state)
-        elif state is not None:
+            states[path] = state
+        elif state is not None and space:
             _remove_dead(path, state)
-    return sorted(states, key=lambda state: state.started_ms)
+    return states
 
 
 def _remove_dead(path: Path, state: PoolState) -> None:
@@ -170,24 +251,23 @@ def _remove_dead(path: Path, state: PoolState) -> None:
     path.unlink(missing_ok=True)
 
 
-def find_pool(name_or_pid: str | int, state_dir: Path | None = None) -> PoolState:
-    """The pool with this name or pid. Raises NotFound, and InvalidArgument if several have this name."""
-    pools = pool_status(state_dir)
-    found = [pool for pool in pools if str(name_or_pid) in (pool.name, str(pool.pid))]
+def _find_pool(name_or_pid: str | int, state_dir: Path | None = None) -> tuple[Path, PoolState]:
+    """The pool with this name or pid, and its file. Raises NotFound, and InvalidArgument if several have this name."""
+    pools = _running(state_dir)
+    found = [(path, pool) for path, pool in pools.items() if str(name_or_pid) in (pool.name, str(pool.pid))]
     if not found:
-        known = ", ".join(f"{pool.name} (pid {pool.pid})" for pool in pools) or "none"
+        known = ", ".join(f"{pool.name} (pid {pool.pid})" for pool in pools.values()) or "none"
         raise NotFound(f"no pool {name_or_pid!r} runs here", f"running: {known}")
     if len(found) > 1:
-        pids = ", ".join(f"{pool.pid} ({pool.endpoint})" for pool in found)
+        pids = ", ".join(f"{pool.pid} ({pool.endpoint})" for _, pool in found)
         raise InvalidArgument(f"{len(found)} pools are called {name_or_pid!r}", f"give one of the pids: {pids}")
     return found[0]
 
 
 def stop_pool(name_or_pid: str | int, state_dir: Path | None = None, timeout_s: float = 20.0) -> PoolState:
-    """Ask a pool to end in order and wait for its end. Returns the last state that it wrote. Raises what `find_pool`
-    raises, and Timeout."""
-    pool = find_pool(name_or_pid, state_dir)
-    path = own_folder(state_dir) / f"{pool.pid}.json"
+    """Ask a pool to end in order and wait for its end. Returns the last state that it wrote. Raises NotFound,
+    InvalidArgument if several have this name, and Timeout."""
+    path, pool = _find_pool(name_or_pid, state_dir)
     os.kill(pool.pid, signal.SIGTERM)
 
     def ended() -> bool:
@@ -201,11 +281,13 @@ def stop_pool(name_or_pid: str | int, state_dir: Path | None = None, timeout_s: 
 
 def scale_pool(name_or_pid: str | int, ranks: int, state_dir: Path | None = None, timeout_s: float = 20.0) -> PoolState:
     """Let a pool run so many jobs at once, and wait until the processes for them are ready. Jobs that run are not
-    disturbed. Raises what `find_pool` raises, InvalidArgument if its tasks need more ranks, and Timeout."""
-    pool = find_pool(name_or_pid, state_dir)
+    disturbed. Raises NotFound, Timeout, InvalidArgument if several have this name or a task needs more ranks, and
+    LimitReached if so many ranks cannot run there."""
+    path, pool = _find_pool(name_or_pid, state_dir)
     if ranks < pool.ranks_min:
         raise InvalidArgument(f"a task of the pool {pool.name} needs {pool.ranks_min} ranks", "give at least as many")
-    path = own_folder(state_dir) / f"{pool.pid}.json"
+    hosts = max(1, len({*pool.processes.get("hosts", ())}))
+    check_ranks(ranks, hosts, pool.processes.get("launcher") is not None, pool.pid)
     wanted = _wanted_file(path)
     draft = wanted.with_suffix(".new-ranks")
     draft.write_text(str(ranks))

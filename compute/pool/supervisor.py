@@ -5,21 +5,20 @@ the prefetcher, output of the processes, the end of one of them, a cancelled job
 the function that was registered for it. Then the dispatcher sends new jobs. No step of a turn waits for the daemon, so
 a daemon that is away does not stop the processes.
 
-    Supervisor     this loop, and the state file
+    Supervisor     this loop
     JobDispatcher  which jobs run where, and what becomes of them
     Workers        a worker process for each rank: they call plain and batch tasks
     MpiRanks       the MPI ranks, for collective tasks; None if the pool has no such task
+    StateWriter    the state file, which tells others how the pool is
 """
 
 from __future__ import annotations
 
 import logging
 import math
-import os
 import signal
 import socket
 import subprocess
-import tempfile
 import time
 import traceback
 from collections.abc import Callable, Mapping
@@ -28,15 +27,14 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from selectors import EVENT_READ, DefaultSelector
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 
 from ...client.trace_choice import VARIABLE as TRACING
-from ...peers.errors import InvalidArgument, PenstockError
+from ...peers.errors import PenstockError
 from ..dispatch.chunks import ChunkScheduler
 from ..dispatch.job_dispatcher import JobDispatcher
 from ..dispatch.job_source import JobSource
-from ..dispatch.prefetch import JobPrefetcher
-from ..dispatch.queue_shares import QueueShares
+from ..dispatch.leasing import QueueShares
 from ..dispatch.settlement import Counters
 from ..protocol.cancel_flags import CancelFlags
 from ..protocol.pool_settings import VARIABLE, PoolSettings
@@ -49,7 +47,8 @@ from .local_ranks import LocalRanks
 from .mpi_ranks import MpiRanks
 from .mpi_world import Connect
 from .output import Output
-from .registry import FOLDER_PREFIX, PoolState
+from .prefetch import JobPrefetcher
+from .registry import PoolState, StateWriter, temporary_folder
 from .source_files import SourceFiles
 from .watched_ranks import WatchedRanks
 from .workers import Workers
@@ -59,16 +58,9 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("penstock")
 
-WRITE_S = 0.5  # between two writes of the state file
 CHECK_S = 1.0  # between two looks at the source files of the tasks
 CONFIRM_S = 0.02  # between two looks for the daemon's answers, while there are completions without one
 LAST_CONFIRM_S = 5.0
-FOLDER_BYTES_MAX = 80  # the path of a socket has at most 107 bytes
-
-
-class _Busy(NamedTuple):
-    ranks: int
-    since_s: float
 
 
 def _variables(config: PoolConfig, ending: Ending, is_traced: bool) -> dict[str, str]:
@@ -96,13 +88,10 @@ class Supervisor:
         self._ending = ending
         self._plan = plan
         self._wanted = config.ranks
-        self._folder = tempfile.TemporaryDirectory(prefix=FOLDER_PREFIX)
-        if len(os.fsencode(self._folder.name)) > FOLDER_BYTES_MAX:
-            self._folder.cleanup()
-            raise InvalidArgument(f"the temporary folder {self._folder.name} has too long a name", "set TMPDIR")
+        self._folder = temporary_folder()
         self._source = source
-        self._state = replace(state, folder=self._folder.name)
-        self._write = write
+        self._phase = state.phase
+        self._state = StateWriter(replace(state, folder=self._folder.name), write)
         self._selector = DefaultSelector()
         self._wakeup_in, self._wakeup_out = socket.socketpair()
         self._wakeup_in.setblocking(False)
@@ -140,10 +129,7 @@ class Supervisor:
         )
         self._ranks = self._make_ranks(settings) if plan.needs_mpi else None
         self._source_files = SourceFiles()
-        self._write_s = 0.0  # when the changed state is to be written; 0: it has not changed
-        self._check_s, self._reports_written = 0.0, 0
-        self._busy = _Busy(0, 0.0)
-        self._busy_s = 0.0  # of all ranks together
+        self._check_s = 0.0
         self._stops, self._stopped_s = 0, math.inf  # how many came, and when the first one did
         self._error, self._idle_since_s = "", math.inf  # since when the pool is ready and has no jobs
         self._selector.register(self._wakeup_in, EVENT_READ, self._read_wakeup)
@@ -206,7 +192,7 @@ class Supervisor:
                 self._write_state()
             self._finish_running()
         except Exception as error:
-            if self._state.phase != "starting" or isinstance(error, PenstockError):
+            if self._phase != "starting" or isinstance(error, PenstockError):
                 raise
             # Whoever starts it again and again needs the cause, and not each time all that led there.
             last = traceback.extract_tb(error.__traceback__)[-1]
@@ -220,7 +206,7 @@ class Supervisor:
         return self._dispatcher.leaves_all or time.monotonic() >= self._ending.save_s or self._is_idle()
 
     def _is_idle(self) -> bool:
-        if self._state.phase != "ready" or self._dispatcher.in_hand:
+        if self._phase != "ready" or self._dispatcher.in_hand:
             self._idle_since_s = math.inf
             return False
         now_s, idle_s = time.monotonic(), self._plan.config.idle_s
@@ -235,7 +221,7 @@ class Supervisor:
     def _turn(self) -> None:
         for key, _ in self._selector.select(self._wait_s()):
             key.data()
-        if self._state.phase == "starting":
+        if self._phase == "starting":
             self._look_whether_ready()
         self._dispatcher.handle_cancelled()
         self._dispatcher.count_confirmed()
@@ -273,7 +259,6 @@ class Supervisor:
         for name, why in self._plan.reasons().items():
             if not why:
                 log.warning("the task %s is still left to other pools: restart this one to have it run it", name)
-        self._state = replace(self._state, ranks=ranks)
         self._set_phase("starting")
 
     def _start_worker(self, gpus: tuple[str, ...]) -> StartedWorker:
@@ -313,10 +298,10 @@ class Supervisor:
     def _look_whether_ready(self) -> None:
         """Let jobs come once all processes have imported the tasks."""
         if self._workers.ready and (self._ranks is None or self._ranks.ready):
-            self._dispatcher.workers = self._workers
+            self._dispatcher.begin(self._workers)
             self._set_phase("ready")
             ranks = "1 rank is" if self.ranks == 1 else f"{self.ranks} ranks are"
-            log.info("%s ready for %s", ranks, ", ".join(self._state.queues))
+            log.info("%s ready for %s", ranks, ", ".join(self._plan.tasks))
 
     def _wake(self) -> None:
         with suppress(OSError):  # full: the loop wakes up anyway; closed: the pool has ended
@@ -374,32 +359,27 @@ class Supervisor:
 
     def _wait_s(self) -> float:
         now_s = time.monotonic()
-        waits_s = [CHECK_S, self._dispatcher.wait_s()]
+        waits_s = [CHECK_S, self._dispatcher.wait_s(), self._state.wait_s()]
         waits_s += [each_s - now_s for each_s in (self._ending.save_s, self._deadline_s) if each_s > now_s]
         if self._ranks is not None:
             waits_s.append(self._ranks.wait_s())
         if self._source.has_pending():
             waits_s.append(CONFIRM_S)
-        if self._write_s:
-            waits_s.append(self._write_s - time.monotonic())
         return max(0.0, min(waits_s))
 
     def _set_phase(self, phase: str) -> None:
-        self._state = replace(self._state, phase=phase)
+        self._phase = phase
         self._write_state(now=True)
 
-    def _count_busy(self) -> int:
-        """How many ranks have jobs. Adds the time since the last call to that of the busy ranks."""
-        now_s, before = time.monotonic(), self._busy
-        self._busy = _Busy(self.ranks - self._scheduler.free_ranks, now_s)
-        self._busy_s += before.ranks * (now_s - before.since_s)
-        return self._busy.ranks
-
     def _write_state(self, now: bool = False) -> None:
-        """Write the state file if the state has changed, at most once in `WRITE_S` unless `now`."""
         counters = self._dispatcher.counters
-        state = replace(
-            self._state,
+        self._state.update(
+            self.ranks - self._scheduler.free_ranks,
+            self._dispatcher.reports,
+            self._dispatcher.calls,
+            now,
+            phase=self._phase,
+            ranks=self.ranks,
             taken=counters.taken,
             done=counters.done,
             failed=counters.failed,
@@ -407,20 +387,8 @@ class Supervisor:
             cancelled=counters.cancelled,
             restarts=self._workers.restarts + (0 if self._ranks is None else self._ranks.restarts),
             in_hand=self._dispatcher.in_hand,
-            busy=self._count_busy(),
             first_lease_ms=self._prefetcher.first_ms,
             last_result_ms=counters.last_result_ms,
             processes=self.processes,
             error=self._error,
         )
-        if state == self._state and self._reports_written == self._dispatcher.reports and not now:
-            self._write_s = 0.0
-            return
-        if not now and not self._write_s:
-            self._write_s = time.monotonic() + WRITE_S
-        if now or time.monotonic() >= self._write_s:
-            self._reports_written = self._dispatcher.reports
-            busy_ms, until_ms = int(self._busy_s * 1000), time.time_ns() // 1_000_000
-            state = replace(state, running=self._dispatcher.calls(), busy_ms=busy_ms, busy_until_ms=until_ms)
-            self._write(state)
-            self._state, self._write_s = state, 0.0

@@ -13,19 +13,20 @@ from __future__ import annotations
 import os
 import signal
 import subprocess
+import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from selectors import EVENT_READ, BaseSelector
 
-from ..dispatch.job_dispatcher import Death
+from ..dispatch.processes import Death
 from ..process.child_end import ChildEnd
 from ..process.stacks import ask_for_stacks, take_stacks
 from ..protocol.frame_stream import FrameStream
 from ..protocol.frames import Frame, Kind
 from ..protocol.job_errors import how_it_ended, pack_error, with_stacks, worker_died
-from ..protocol.running_slots import Running, RunningSlots
+from ..protocol.running_slots import RENEWED, Running, RunningSlots
 from .launcher import StartedWorker
 
 DEATHS_MAX = 3  # of worker processes in a row that ran no job: then the jobs are not the cause
@@ -121,10 +122,15 @@ class Workers:
         self._kill_group(worker.process.pid)
 
     def close(self) -> None:
-        """End all processes, and kill those that run a job."""
-        for rank, worker in self._workers.items():
-            if self._slots.read(rank) is None:
-                worker.stream.close()  # they end beside each other
+        """End all processes beside each other, and kill those that run a job."""
+        idle = [worker for rank, worker in self._workers.items() if self._slots.read(rank) is None]
+        for worker in idle:
+            worker.stream.close()
+        deadline_s = time.monotonic() + self._end_s
+        for worker in idle:
+            worker.ended.wait(max(0.0, deadline_s - time.monotonic()))
+        for worker in self._workers.values():
+            self._kill_group(worker.process.pid)
         for rank in list(self._workers):
             self._end(rank)
         if self._spare is not None:
@@ -156,11 +162,11 @@ class Workers:
         stacks = take_stacks({rank: self._stack_file(pid)})
         how = how_it_ended(status)
         ran = self._died(Death(rank, running, error or worker_died(how, rank, stacks)))
-        self._deaths = 0 if ran or worker.killed is not None else self._deaths + 1
+        self._deaths = 0 if ran or worker.killed is not None or status == RENEWED else self._deaths + 1
         if self._deaths >= DEATHS_MAX:
             self.error = f"{DEATHS_MAX} worker processes ended without a job; the last one {how}"
             return
-        self.restarts += 1
+        self.restarts += status != RENEWED
         gpus = self._gpus_of(rank)
         self._add(rank, gpus, self._spare)
         self._spare = None if gpus else self._start(())

@@ -3,13 +3,27 @@ finds none."""
 
 from __future__ import annotations
 
+import hashlib
 import os
+import platform
 import signal
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
 
 GONE = (FileNotFoundError, ProcessLookupError, PermissionError)  # a process that ended, or that belongs to another user
+
+
+@cache
+def pid_space() -> str:
+    """Names the processes among which a pid means one of them: those of this boot of this machine, and of this
+    container. Other hosts and containers use the same pids for other processes."""
+    try:
+        boot, namespace = Path("/proc/sys/kernel/random/boot_id").read_text(), os.readlink("/proc/self/ns/pid")
+    except OSError:  # not Linux
+        boot, namespace = platform.node(), ""
+    return hashlib.sha256(f"{boot} {namespace}".encode()).hexdigest()[:12]
 
 
 def started_ticks(pid: int) -> int | None:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import math
 import os
+import re
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from ...peers.job_needs import Room
 
@@ -16,7 +18,14 @@ LOCAL_RANKS = (  # which process on this host this one is, and how many there ar
     ("MPI_LOCALRANKID", "MPI_LOCALNRANKS"),
     ("OMPI_COMM_WORLD_LOCAL_RANK", "OMPI_COMM_WORLD_LOCAL_SIZE"),
 )
-CGROUP_FILES = ("memory.max", "memory.limit_in_bytes")  # of version 2 and 1
+TASKS: Final = re.compile(r"(\d+)(?:\(x(\d+)\))?")  # as Slurm writes how many there are on each node: "2(x3),1"
+SLURM_MEMORY: Final = (  # in MiB; the second variable says how many times
+    ("SLURM_MEM_PER_NODE", ""),
+    ("SLURM_MEM_PER_CPU", "SLURM_CPUS_ON_NODE"),
+    ("SLURM_MEM_PER_GPU", "SLURM_GPUS_ON_NODE"),
+)
+ROOT = Path("/")
+MEMORY_FILES = ("memory.max", "memory.limit_in_bytes")  # of version 2 and 1 of cgroups
 
 
 class Resources(NamedTuple):
@@ -59,34 +68,64 @@ def gpus_of_mpi_process(environment: Mapping[str, str]) -> dict[str, str]:
     """The variable that shows this process only its own GPUs. {}: there are none, or its launcher does not say which of
     the processes on this host it is."""
     variable, gpus = gpus_of(environment)
+    if not gpus or (place := _place_of(environment)) is None:
+        return {}
+    rank, ranks = place
+    return {variable: ",".join(Resources(1, 1, gpus).gpus_of((rank,), ranks))}
+
+
+def _place_of(environment: Mapping[str, str]) -> tuple[int, int] | None:
+    """Which of how many MPI processes on this host this one is. None: its launcher does not say it."""
     for rank, ranks in LOCAL_RANKS:
-        if gpus and rank in environment and ranks in environment:
-            own = Resources(1, 1, gpus).gpus_of((int(environment[rank]),), int(environment[ranks]))
-            return {variable: ",".join(own)}
-    return {}
+        if rank in environment and ranks in environment:
+            return int(environment[rank]), int(environment[ranks])
+    if "SLURM_GPUS_PER_TASK" in environment:  # srun has divided them
+        return None
+    if "SLURM_LOCALID" in environment and "SLURM_STEP_TASKS_PER_NODE" in environment:
+        parts = TASKS.findall(environment["SLURM_STEP_TASKS_PER_NODE"])
+        nodes = [int(tasks) for tasks, times in parts for _ in range(int(times or 1))]
+        return int(environment["SLURM_LOCALID"]), nodes[int(environment.get("SLURM_NODEID", "0"))]
+    return None
 
 
-def memory_of(environment: Mapping[str, str], root: Path = Path("/")) -> int:
+def memory_of(environment: Mapping[str, str], root: Path = ROOT) -> int:
     """How many bytes of memory this process may use. `root`: where /proc and /sys are."""
-    found = [os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES"), *_limits_of_cgroups(root)]
-    slurm_mb = environment.get("SLURM_MEM_PER_NODE", "")
-    if slurm_mb.isdecimal() and int(slurm_mb):  # 0: all of the machine
-        found.append(int(slurm_mb) << 20)
+    found = [os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")]
+    for folder in _cgroups("memory", root):
+        for name in MEMORY_FILES:
+            with suppress(OSError, ValueError):  # there is no such file, or it says "max"
+                found.append(int((folder / name).read_text()))
+    for each, count in SLURM_MEMORY:
+        slurm_mb, times = environment.get(each, ""), environment.get(count, "") if count else "1"
+        if slurm_mb.isdecimal() and times.isdecimal() and int(slurm_mb) * int(times):  # 0: all of the machine
+            found.append((int(slurm_mb) << 20) * int(times))
     return min(found)
 
 
-def _limits_of_cgroups(root: Path) -> Iterator[int]:
-    """The limits of the cgroups of this process, and of those around them."""
+def cores_of(root: Path = ROOT) -> int:
+    """How many cores this process may keep busy, at least 1. A container with half a core may run on all of them."""
+    found = [float(len(os.sched_getaffinity(0)))]
+    for folder in _cgroups("cpu", root):
+        with suppress(OSError, ValueError):  # version 2: "50000 100000", or "max 100000"
+            quota, period = (folder / "cpu.max").read_text().split()
+            found.append(int(quota) / int(period))
+        with suppress(OSError, ValueError):
+            quota_us = int((folder / "cpu.cfs_quota_us").read_text())
+            if quota_us > 0:  # -1: no limit
+                found.append(quota_us / int((folder / "cpu.cfs_period_us").read_text()))
+    return max(1, math.floor(min(found)))
+
+
+def _cgroups(controller: str, root: Path) -> Iterator[Path]:
+    """The cgroups of this process that can limit it, and those around them."""
     with suppress(OSError):
         for line in (root / "proc/self/cgroup").read_text().splitlines():
             _, controllers, path = line.split(":", 2)
-            if controllers and "memory" not in controllers.split(","):
+            if controllers and controller not in controllers.split(","):
                 continue
-            mounted = root / "sys/fs/cgroup" / ("memory" if controllers else "")
+            mounted = root / "sys/fs/cgroup" / (controller if controllers else "")
             folder = mounted / path.lstrip("/")
             for each in (folder, *folder.parents):
-                for name in CGROUP_FILES:
-                    with suppress(OSError, ValueError):  # there is no such file, or it says "max"
-                        yield int((each / name).read_text())
+                yield each
                 if each == mounted:
                     break

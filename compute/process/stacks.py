@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import signal
 import time
 from collections.abc import Mapping
 from contextlib import suppress
@@ -13,6 +14,11 @@ from .startup import STACK_SIGNAL
 
 WAIT_S = 0.2  # a process writes its stack within a millisecond, unless the machine is overloaded
 _STACK = re.compile(r"(?:Current thread|Stack) .*\n((?:  .*\n?)+)")
+_FATAL = re.compile(r"^Fatal Python error: (.+)$", re.MULTILINE)
+_SIGNALS = {  # by what Python calls them, without capitals and hyphens, which differ between its versions
+    "segmentation fault": signal.SIGSEGV, "aborted": signal.SIGABRT, "bus error": signal.SIGBUS,
+    "floating point exception": signal.SIGFPE, "illegal instruction": signal.SIGILL,
+}  # fmt: skip
 _CALLERS = f'  File "{Path(__file__).parent.parent / "rank"}{os.sep}'  # what calls the tasks, in each process
 
 
@@ -28,6 +34,16 @@ def ask_for_stacks(processes: Mapping[int, tuple[int, Path]]) -> dict[int, str]:
         time.sleep(0.001)
     time.sleep(0.001)  # the last of them may have written half of its stack
     return take_stacks({rank: file for rank, (_, file) in processes.items()})
+
+
+def fatal_signal(file: Path) -> int | None:
+    """The signal that has ended this process, if it was a fault of its own, such as SIGSEGV. Call it before
+    `take_stacks`, which removes the file."""
+    with suppress(FileNotFoundError):
+        for name in _FATAL.findall(file.read_text(errors="replace")):
+            if name.replace("-", " ").lower() in _SIGNALS:
+                return _SIGNALS[name.replace("-", " ").lower()]
+    return None
 
 
 def take_stacks(files: Mapping[int, Path]) -> dict[int, str]:

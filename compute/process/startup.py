@@ -4,25 +4,26 @@ from __future__ import annotations
 
 import ctypes
 import faulthandler
-import io
 import os
 import signal
-import sys
 from collections.abc import Mapping
-from contextlib import suppress
 from pathlib import Path
+from types import FrameType
+
+from .printing import print_whole_lines
+from .resources import cores_of
+from .threads import THREAD_VARIABLES
 
 _PR_SET_PDEATHSIG = 1
 _prctl = ctypes.CDLL(None, use_errno=True).prctl  # looked up here: between fork and exec nothing may be loaded
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3  # of glibc's malloc.h
-# The BLAS libraries follow OMP_NUM_THREADS where they have no value of their own, but not in all builds.
-THREAD_VARIABLES = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS")
+NOTICES = frozenset({signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2})  # that the time of a batch job is nearly over
 STACK_SIGNAL = signal.SIGRTMIN + 3  # a process of a pool that gets it writes its Python stack into a file
 
 
 def prepare_process(stack_file: Path, parent: int | None = None) -> None:
     """For ranks and worker processes: end with the parent, print whole lines, keep freed memory, and ignore Ctrl-C and
-    SIGTERM. The supervisor gets them, too, and ends this process in order.
+    what batch systems send. The supervisor gets these signals, too, and ends this process in order.
 
     If a signal such as SIGSEGV ends the process, or if it gets STACK_SIGNAL, it writes into `stack_file` where its
     Python code is.
@@ -34,28 +35,34 @@ def prepare_process(stack_file: Path, parent: int | None = None) -> None:
     print_whole_lines()
     keep_freed_memory()
     signal.signal(signal.SIGINT, signal.SIG_IGN)
-    _ignore_sigterm()
+    _ignore_notices()
 
 
-def _ignore_sigterm() -> None:
-    """Slurm sends SIGTERM to all processes of a job.
+def _ignore_notices() -> None:
+    """Slurm sends SIGTERM to all processes of a job, and before that what the user has asked for by `--signal`.
 
-    What a task has started must still end by it. So there is a handler, which a program does not inherit, and a process
-    of `multiprocessing` gets the default back. SIGTERM is blocked while a process forks: otherwise our handler could
-    swallow one that comes to the new process at its beginning.
+    What a task has started must still end by them. So there is a handler, which a program does not inherit, and a
+    process of `multiprocessing` gets the default back. They are blocked while a process forks: otherwise our handler
+    could swallow one that comes to the new process at its beginning.
     """
-    sigterm = {signal.SIGTERM}
 
     def in_child() -> None:
-        signal.signal(signal.SIGTERM, signal.SIG_DFL)
-        signal.pthread_sigmask(signal.SIG_UNBLOCK, sigterm)
+        for number in NOTICES:
+            if signal.getsignal(number) is ignore:  # the task may have one of its own
+                signal.signal(number, signal.SIG_DFL)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, NOTICES)
 
-    signal.signal(signal.SIGTERM, lambda _number, _frame: None)
+    for number in NOTICES:
+        signal.signal(number, ignore)
     os.register_at_fork(
-        before=lambda: signal.pthread_sigmask(signal.SIG_BLOCK, sigterm),
-        after_in_parent=lambda: signal.pthread_sigmask(signal.SIG_UNBLOCK, sigterm),
+        before=lambda: signal.pthread_sigmask(signal.SIG_BLOCK, NOTICES),
+        after_in_parent=lambda: signal.pthread_sigmask(signal.SIG_UNBLOCK, NOTICES),
         after_in_child=in_child,
     )
+
+
+def ignore(_number: int, _frame: FrameType | None) -> None:
+    """The handler of a signal that is meant for the supervisor."""
 
 
 def die_with_parent(parent: int | None = None) -> None:
@@ -73,7 +80,7 @@ def die_with_parent(parent: int | None = None) -> None:
 
 def share_cores(env: Mapping[str, str], ranks: int) -> dict[str, str]:
     """How many threads may compute in each of the ranks of this host: they divide the cores, unless `env` says it."""
-    threads = env.get("OMP_NUM_THREADS", str(max(1, len(os.sched_getaffinity(0)) // ranks)))
+    threads = env.get("OMP_NUM_THREADS", str(max(1, cores_of() // ranks)))
     return dict.fromkeys(THREAD_VARIABLES, threads)
 
 
@@ -87,18 +94,3 @@ def keep_freed_memory() -> None:
     if mallopt is not None:
         mallopt(_M_TRIM_THRESHOLD, 64 << 20)
         mallopt(_M_MMAP_THRESHOLD, 32 << 20)
-
-
-def print_whole_lines() -> None:
-    """Write each printed line at once and in one piece. All processes of a pool share one pipe: without buffering,
-    Python writes a line and its line break separately, and lines of other processes come in between."""
-    for stream in (sys.stdout, sys.stderr):
-        if isinstance(stream, io.TextIOWrapper):
-            stream.reconfigure(line_buffering=True, write_through=False)
-
-
-def flush_output() -> None:
-    """Write what a job printed without a line break. Call it after each job: the next one may kill the process."""
-    for stream in (sys.stdout, sys.stderr):
-        with suppress(AttributeError, OSError, ValueError):  # the task may have closed or replaced the stream
-            stream.flush()

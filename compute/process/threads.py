@@ -6,12 +6,13 @@ import os
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 
-from .startup import THREAD_VARIABLES
-
 try:
     from threadpoolctl import threadpool_limits
 except ImportError:  # then libraries that are loaded already keep their number
     threadpool_limits = None
+
+# The BLAS libraries follow OMP_NUM_THREADS where they have no value of their own, but not in all builds.
+THREAD_VARIABLES = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS")
 
 
 @contextmanager

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import signal
+import socket
 import traceback
 from collections.abc import Iterable, Mapping
 from itertools import takewhile
 from pathlib import Path
 from types import FrameType, MappingProxyType
 
-from ...client.types.job_errors import MESSAGE_MAX, TRACEBACK_MAX, arguments_of, pickle_of, shortened, words_of
+from ...client.types.job_errors import MESSAGE_MAX, arguments_of, fitted, pickle_of, shortened, words_of
 from ...peers.errors import CommandFailed, PenstockError
 from ..tasks.import_faults import missing_module_hint
 from .frames import pack
@@ -54,14 +55,13 @@ def pack_error(
     arguments: bytes | None = None,
     pickled: bytes | None = None,
 ) -> bytes:
-    message = shortened(message, MESSAGE_MAX)
-    trace = shortened(text or f"{kind}: {message}\n", TRACEBACK_MAX)
-    error = {"type": kind, "message": message, "traceback": trace, "rank": rank, "arguments": arguments}
-    return pack(error if pickled is None else error | {"pickle": pickled})
+    text = text or f"{kind}: {shortened(message, MESSAGE_MAX)}\n"
+    error = {"type": kind, "message": message, "traceback": text, "rank": rank, "arguments": arguments}
+    return pack(fitted(error if pickled is None else error | {"pickle": pickled}))
 
 
 def worker_died(how: str, rank: int | None, stacks: Stacks = MappingProxyType({})) -> bytes:
-    message = f"the process that ran this job {how}"
+    message = f"the process that ran this job on {socket.gethostname()} {how}"
     return pack_error("WorkerDied", message, rank, with_stacks(f"WorkerDied: {message}\n", stacks))
 
 

@@ -21,9 +21,9 @@ VARIABLE = "PENSTOCK_POOL"
 
 @dataclass(frozen=True)
 class PoolSettings:
-    """`folder`: of this pool, for sockets and shared files. `module`: of the tasks. `allow`, `allow_commands`: see
-    `PoolConfig`. `sys_path`: where Python finds the modules. `daemon_endpoints`, `result_max` (bytes), `ending`: see
-    `JobOrigin`."""
+    """`folder`: of this pool, for sockets and shared files. `module`: of the tasks. `allow`, `allow_commands`,
+    `jobs_per_process`: see `PoolConfig`. `sys_path`: where Python finds the modules. `daemon_endpoints`, `result_max`
+    (bytes), `ending`: see `JobOrigin`."""
 
     folder: str
     queues: tuple[str, ...]
@@ -34,6 +34,7 @@ class PoolSettings:
     allow: tuple[str, ...] = ()
     allow_commands: bool = False
     ending: tuple[float, float] = NEVER
+    jobs_per_process: int | None = None
 
     def load_tasks(self) -> Tasks:
         """Import the tasks of the pool."""

@@ -23,6 +23,7 @@ _STOP = struct.Struct("<QQQ")  # chunk, place, last chunk
 _STOP_AT = _MARK.size
 _SLOT_BYTES = 64  # a cache line for each slot, so that processes do not slow each other down
 CONCURRENT = 2**64 - 1  # instead of a batch: the process runs jobs of concurrent tasks, since that time
+RENEWED = 76  # the exit code of a worker process that has run as many jobs as it may
 SETTLE_S = 0.001  # after this time a process has read what another one wrote, or had written its own mark before
 
 

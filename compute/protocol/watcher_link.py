@@ -18,8 +18,10 @@ from typing import NamedTuple, Self
 
 import zmq
 
+from ...peers.texts.endpoints import ANY_HOSTS, parse
 from ...peers.transport.curve import KeyPair
-from ...peers.transport.sockets import Sockets, bind
+from ...peers.transport.listening import as_asked, bind
+from ...peers.transport.sockets import Sockets
 from .frames import LENGTH, Frame, decode
 
 VARIABLE = "PENSTOCK_WATCHER"
@@ -96,8 +98,8 @@ class Link:
             if server_key:
                 self._socket.connect(endpoint)
             else:
-                host = endpoint.removeprefix("tcp://").rpartition(":")[0]
-                self.endpoint = bind(self._socket, endpoint).replace("0.0.0.0", host)  # so it says for names of hosts
+                bound = bind(self._socket, endpoint, is_member=True)
+                self.endpoint = as_asked(endpoint, bound) if parse(bound).host in ANY_HOSTS else bound
         except BaseException:
             self._context.destroy(0)
             raise

@@ -21,12 +21,13 @@ from typing import Any
 
 from ...client.trace_choice import tracing_of_pool
 from ...peers.errors import Interrupted, InvalidArgument
-from ..process.startup import flush_output
+from ..process.printing import flush_output
 from ..protocol.cancel_flags import CancelFlags
 from ..protocol.frames import Fault, Frame, Kind, pack_results, unpack, write
 from ..protocol.job_errors import pack_exception
 from ..protocol.pool_settings import PoolSettings
 from ..tasks.current_job import running
+from ..tasks.forks import OnlyParent
 from ..tasks.job_metadata import BatchMetadata
 from ..tasks.task import Task
 from .progress_reporter import JobReporter, ReportSender
@@ -85,7 +86,8 @@ class CollectiveMember:
     def _call(self, task: Task[..., Any], comm: Any, body: bytes) -> bytes | None:
         arguments = arguments_of(body)
         task.check(arguments)
-        result = task.function(comm, **arguments)
+        with OnlyParent():
+            result = task.function(comm, **arguments)
         return pack_result(result, self._origin) if comm.Get_rank() == 0 else None
 
     def _communicator(self, ranks: tuple[int, ...]) -> Any:

@@ -25,6 +25,7 @@ from typing import Any, NamedTuple
 from ..protocol.frames import EndedJob, Fault, Frame, Kind, pack_ended, read, unpack_jobs
 from ..protocol.job_errors import job_cancelled, over_time, pack_error, stack_of, with_stacks
 from ..tasks.current_job import Reporter, running
+from ..tasks.forks import OnlyParent
 from ..tasks.job_metadata import JobMetadata
 from ..tasks.saved_values import JobOrigin
 from ..tasks.task import Task
@@ -142,8 +143,12 @@ class ConcurrentRunner:
         try:
             async with time_limit:
                 with running(self._origin, (job.metadata,), job.reporter, job.place):
-                    result = job.task.function(**checked_arguments(job.task, job.body))
-                    outcome: bytes | Fault = pack_result(await result if isawaitable(result) else result, self._origin)
+                    arguments = checked_arguments(job.task, job.body)
+                    with OnlyParent():
+                        result = job.task.function(**arguments)
+                        if isawaitable(result):
+                            result = await result
+                    outcome: bytes | Fault = pack_result(result, self._origin)
         except BaseException as error:  # SystemExit too: it ends the job and not this process
             cancelled = isinstance(error, asyncio.CancelledError) and self._caller.cancelled(*key)
             fault = self._caller.fault(job.place, error)
@@ -202,7 +207,8 @@ class _EndedJobs:
         results = [None if isinstance(each, Fault) else each for each in outcomes]
         faults = [each._replace(place=at) for at, each in enumerate(outcomes) if isinstance(each, Fault)]
         payload = pack_ended(jobs, results, faults)
-        self._caller.send_results(Frame(Kind.ENDED, rank=ended[0].job.frame.rank, payload=payload))
+        first = ended[0].job.frame
+        self._caller.send_results(Frame(Kind.ENDED, batch=first.batch, rank=first.rank, payload=payload))
 
 
 def _over_time(job: _Job, stack: str) -> Fault:

@@ -14,6 +14,8 @@ import socket
 import sys
 
 from ..process.mpi_files import unlink_names
+from ..process.open_files import close_foreign_pipes
+from ..process.process_state import ProcessState
 from ..process.resources import gpus_of_mpi_process
 from ..process.startup import prepare_process
 from ..protocol.cancel_flags import CancelFlags
@@ -25,24 +27,29 @@ from .watcher import become_rank
 
 
 def main() -> None:
+    close_foreign_pipes()
     launcher = os.getppid()
     if link := LinkSettings.from_environment():
         become_rank(link, launcher)
     settings = PoolSettings.from_environment()
-    prepare_process(settings.stack_file(os.getpid()))
-    os.environ.update(gpus_of_mpi_process(os.environ))
-    from mpi4py import MPI  # starts MPI
-
-    unlink_names(MPI, launcher)
-    sys.path[:] = settings.sys_path
+    # The kernel closes the files of a dead process in the order of their numbers. So the supervisor hears of its end
+    # before the launcher does, which then ends all others.
     with socket.socket(socket.AF_UNIX) as stream:
+        prepare_process(settings.stack_file(os.getpid()))
+        os.environ.update(gpus_of_mpi_process(os.environ))
+        from mpi4py import MPI  # starts MPI
+
+        unlink_names(MPI, launcher)
+        sys.path[:] = settings.sys_path
         stream.connect(settings.ranks_socket)
         member = CollectiveMember(MPI, settings, CancelFlags(settings.cancel_file), stream)
+        state = ProcessState()
         rank, world = MPI.COMM_WORLD.Get_rank(), pack((MPI.COMM_WORLD.Get_size(), MPI.Get_library_version()))
         write(stream, Frame(Kind.READY, rank=rank, size=os.getpid(), payload=world))
         while (frame := read(stream)) is not None:
             if frame.kind is Kind.COLLECTIVE:
                 write(stream, member.run(frame))
+                state.restore()
             else:
                 assert frame.kind is Kind.FREE_COMMUNICATOR, frame
                 member.free(frame)

@@ -27,6 +27,7 @@ from ...peers.values import pack, unpack
 from ..protocol.frames import Fault, Frame, Jobs, Kind, pack_results, unpack_jobs
 from ..protocol.job_errors import job_cancelled, pack_exception
 from ..tasks.current_job import Reporter, running
+from ..tasks.forks import OnlyParent
 from ..tasks.functions import FinalError
 from ..tasks.job_metadata import JobMetadata
 from ..tasks.saved_values import JobOrigin
@@ -106,8 +107,12 @@ class TaskCaller(ABC):
     def call_alone(self, task: Task[..., Any], body: bytes, place: int) -> bytes | Fault:
         """The packed result of one job, or why it failed."""
         try:
-            result = task.function(*self.leading_arguments(task), **checked_arguments(task, body))
-            return pack_result(self._awaited(result) if task.is_coroutine else result, self._origin)
+            arguments = checked_arguments(task, body)
+            with OnlyParent():
+                result = task.function(*self.leading_arguments(task), **arguments)
+                if task.is_coroutine:
+                    result = self._awaited(result)
+            return pack_result(result, self._origin)
         except BaseException as error:  # SystemExit too: it ends the job and not this process
             return self.fault(place, error)
 
@@ -120,8 +125,12 @@ class TaskCaller(ABC):
     def _call_batch(self, task: Task[..., Any], bodies: Sequence[bytes], first: int) -> list[bytes | Fault]:
         """How each of these jobs ended. An exception among the answers is the fault of its job. Raises what the task
         raises."""
-        answers = task.function([arguments_of(body) for body in bodies])
-        answers = _answers_of(task, self._awaited(answers) if task.is_coroutine else answers, len(bodies))
+        arguments = [arguments_of(body) for body in bodies]
+        with OnlyParent():
+            answers = task.function(arguments)
+            if task.is_coroutine:
+                answers = self._awaited(answers)
+        answers = _answers_of(task, answers, len(bodies))
         outcomes: list[bytes | Fault] = []
         for place, answer in enumerate(answers, first):
             try:

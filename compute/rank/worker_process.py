@@ -17,6 +17,7 @@ Jobs of concurrent tasks run beside each other, see `concurrent_runner.py`.
 
 from __future__ import annotations
 
+import math
 import os
 import socket
 import sys
@@ -25,17 +26,21 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from ...client.jobs import idle
 from ...client.trace_choice import tracing_of_pool
-from ..process.startup import flush_output, prepare_process
+from ..process.printing import flush_output
+from ..process.process_state import ProcessState
+from ..process.startup import prepare_process
 from ..protocol.cancel_flags import CancelFlags
 from ..protocol.frames import Frame, Kind, read, write
 from ..protocol.pool_settings import PoolSettings
-from ..protocol.running_slots import CONCURRENT, RunningSlots
+from ..protocol.running_slots import CONCURRENT, RENEWED, RunningSlots
 from ..tasks.current_job import Reporter
 from ..tasks.saved_values import JobOrigin
 from ..tasks.task import Task
 from ..tasks.task_module import allow_mpi_start
 from .concurrent_runner import ConcurrentRunner
+from .lender import Lender
 from .progress_reporter import JobReporter, ReportSender
 from .task_caller import RESULTS_S, HeldResults, TaskCaller
 
@@ -48,9 +53,14 @@ class WorkerProcess(TaskCaller):
         tasks: Mapping[str, Task[..., Any]],
         origin: JobOrigin,
         stream: socket.socket,
+        job_ended: Callable[[], object],
+        jobs_max: int | None = None,
     ) -> None:
         super().__init__(0, tasks, origin)  # each frame says for which rank it is
+        self._job_ended = job_ended
+        self._jobs_left = math.inf if jobs_max is None else jobs_max
         self._stream = stream
+        self._state = ProcessState()
         self._slots = slots
         self._cancel_flags = cancel_flags
         self._send_held: Callable[[], None] = lambda: None
@@ -58,8 +68,8 @@ class WorkerProcess(TaskCaller):
         self._report_sender = ReportSender(lambda frame: write(stream, frame), cancel_flags)
         self._concurrent = ConcurrentRunner(self, tasks, origin, self._runner, stream, self.send_soon)
 
-    def serve(self) -> None:
-        """Run jobs until the supervisor closes the stream."""
+    def serve(self) -> int:
+        """Run jobs until the supervisor closes the stream, or until there were enough. Returns the exit code."""
         threading.Thread(target=self._send_late, name="penstock results", daemon=True).start()
         write(self._stream, Frame(Kind.READY, size=os.getpid()))
         while (frame := read(self._stream)) is not None:
@@ -69,13 +79,22 @@ class WorkerProcess(TaskCaller):
             if frame.kind is Kind.CONCURRENT:
                 self._slots.mark(frame.rank, CONCURRENT, 0, 0)
                 self._concurrent.run(frame)
+                self._jobs_left -= frame.size
             else:
                 self.run(frame)
+            self._job_ended()
+            self._state.restore()
             self._slots.clear(frame.rank)
+            if self._jobs_left <= 0:
+                return RENEWED
+        return 0
 
     def may_begin(self, frame: Frame, first: int, size: int) -> bool:
+        if self._state.is_touched:
+            self._state.restore()
         self._slots.mark(frame.rank, frame.batch, first, size)
-        if self._slots.may_begin(frame.rank, frame.chunk, first):
+        if self._jobs_left > 0 and self._slots.may_begin(frame.rank, frame.chunk, first):
+            self._jobs_left -= size
             return True
         with self._report_sender.lock:  # other threads write to the same stream
             write(self._stream, Frame(Kind.STOPPED, frame.chunk, frame.batch, first, rank=frame.rank))
@@ -120,12 +139,15 @@ def main(stream: int, parent: int) -> None:
     slots, cancel_flags = RunningSlots(settings.slots_file), CancelFlags(settings.cancel_file)
     tasks = settings.load_tasks()
     tracing = tracing_of_pool()
+    lender = Lender(settings)
+    idle.lend_rank = lender.lend
     with socket.socket(fileno=stream) as connection:
-        WorkerProcess(slots, cancel_flags, tasks, settings.origin(tracing), connection).serve()
+        origin, jobs_max = settings.origin(tracing), settings.jobs_per_process
+        status = WorkerProcess(slots, cancel_flags, tasks, origin, connection, lender.take_back, jobs_max).serve()
         if tracing is not None:
             tracing.flush()
     flush_output()
-    os._exit(0)  # threads that a task has started must not keep the process
+    os._exit(status)  # threads that a task has started must not keep the process
 
 
 if __name__ == "__main__":

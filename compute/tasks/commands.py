@@ -16,8 +16,11 @@ process, and with it the end of the output, which says how far the program came.
 
 from __future__ import annotations
 
+import codecs
+import errno
 import math
 import os
+import re
 import selectors
 import shlex
 import shutil
@@ -44,18 +47,26 @@ KEPT_BYTES = 30_000  # of each output, from its beginning and again from its end
 LAST_LINES, LAST_LINES_BYTES = 5, 1_000  # of stderr, or else of stdout, in the message of the error
 COMMAND_SHOWN = 200  # bytes, there
 READ_BYTES = 65_536
+SCRIPT_LINE_MAX = 256  # bytes of the first line of a script that Linux reads
 POLL_S = 0.1  # between two looks at whether the job was cancelled, or has reached its time limit
 SIGNALS_S = 0.2  # until the supervisor has SIGTERM, too, if Slurm has sent it to all processes: then no job is to blame
 SAVED = os.EX_TEMPFAIL  # the exit code of a program that has saved its state and wants to run again
 
 # Launchers tell an MPI process who it is by such variables. A program that inherited them would take itself for a rank
-# of the pool. PYTHONSAFEPATH, which the pool sets for its ranks, keeps a script from importing the modules beside it.
-_OF_LAUNCHERS = ("PMI_", "PMIX_", "HYDI_", "HYDRA_", "MPI_LOCAL", "OMPI_", "OPAL_", "PRTE_")
-NOT_INHERITED = (*_OF_LAUNCHERS, "PENSTOCK_POOL", "PYTHONSAFEPATH")
+# of the pool. What people set for MPI has similar names, and stays: OMPI_MCA_btl, HYDRA_LAUNCHER, PMIX_MCA_gds.
+# PYTHONSAFEPATH, which the pool sets for its ranks, keeps a script from importing the modules beside it.
+NOT_INHERITED = re.compile(
+    "PENSTOCK_POOL|PYTHONSAFEPATH"
+    "|HYDI_|MPI_LOCAL|PMI_(?!DEBUG|MAX_|MMAP_|NO_)|PMIX_(?!MCA_)|PRTE_LAUNCHED"
+    "|OMPI_(APP_CTX|ARGV|COMMAND|COMM_WORLD|FILE_LOCATION|FIRST_RANKS|NUM_APP_CTX|UNIVERSE)"
+    "|OMPI_MCA_(ess(_base_.*)?|initial_wdir|mpi_oversubscribe|pmix|shmem_RUNTIME_QUERY_hint)$"
+    "|OMPI_MCA_orte_(app_num|bound_at|ess_|hnp_uri|jobfam|launch|local_daemon|num_nodes|precondition|top_session)"
+)
 
-# By these, the mpiexec of MPICH and that of Open MPI do not ask Slurm for nodes, but start all processes on this host.
-# Otherwise they would have srun start them, which waits for ever if srun has started the pool itself.
-ON_THIS_HOST = {"HYDRA_RMK": "user", "PRTE_MCA_ras": "^slurm"}
+# By these, mpiexec of MPICH, Open MPI 5 and Open MPI 4 does not ask Slurm for nodes, but starts all processes on this
+# host. Otherwise it would have srun start them, which waits for ever if srun has started the pool itself, or take the
+# one task of this step for the only place that there is.
+ON_THIS_HOST = {"HYDRA_RMK": "user", "PRTE_MCA_ras": "^slurm", "OMPI_MCA_ras": "^slurm"}
 
 
 def command_tasks(queue: str, allow_commands: bool) -> dict[str, Task[..., Any]]:
@@ -82,15 +93,7 @@ def run_command(
     program = _find(command[0], cwd or os.getcwd(), environment)
     runner = [sys.executable, "-I", "-S", program_runner.__file__, str(os.getpid()), program, *command]
     began_s = time.perf_counter()
-    with subprocess.Popen(
-        runner,
-        cwd=cwd,
-        env=environment,
-        stdin=subprocess.DEVNULL,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
-        start_new_session=True,
-    ) as process:
+    with _start(runner, cwd, environment) as process:
         try:
             stdout, stderr, over_time, was_asked = _read(process, job)
         except BaseException:
@@ -113,6 +116,28 @@ def run_command(
     if final and not over_time:
         raise FinalError from error
     raise error
+
+
+def _start(runner: list[str], cwd: str | None, environment: Mapping[str, str]) -> subprocess.Popen[bytes]:
+    """Raises InvalidArgument if the system does not take so many arguments."""
+    try:
+        return subprocess.Popen(
+            runner,
+            cwd=cwd,
+            env=environment,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            start_new_session=True,
+        )
+    except OSError as fault:
+        if fault.errno != errno.E2BIG:
+            raise
+        size = sum(len(os.fsencode(word)) for word in runner)
+        raise InvalidArgument(
+            f"the command has {size} bytes of arguments, more than {socket.gethostname()} takes at once",
+            "write them to a file, and give its path; one argument may have 128 KiB on most systems",
+        ) from fault
 
 
 def _give_back(job: CurrentJob, exit_code: int) -> NoReturn:
@@ -182,7 +207,7 @@ def _read(process: subprocess.Popen[bytes], job: CurrentJob) -> tuple[Output, Ou
 
 
 def _environment(job: CurrentJob, more: Mapping[str, str]) -> dict[str, str]:
-    inherited = {name: value for name, value in os.environ.items() if not name.startswith(NOT_INHERITED)}
+    inherited = {name: value for name, value in os.environ.items() if not NOT_INHERITED.match(name)}
     own = {
         **(ON_THIS_HOST if "SLURM_STEP_ID" in inherited else {}),
         "PENSTOCK_ENDPOINT": " ".join(job.endpoints),
@@ -206,4 +231,21 @@ def _find(program: str, cwd: str, environment: Mapping[str, str]) -> str:
             f"{path} is not executable" if exists else f"there is no program {path} {here}",
             f"chmod +x {shlex.quote(path)}" if exists else "give its whole path, or install it there",
         )
+    _check_script(found)
     return os.path.abspath(found)
+
+
+def _check_script(path: str) -> None:
+    """Raises InvalidArgument for a script as Windows saves it. The kernel would look for an interpreter whose name ends
+    with a carriage return, and say that there is no such file."""
+    try:
+        with open(path, "rb") as file:
+            line = file.readline(SCRIPT_LINE_MAX)
+    except OSError:  # some programs may be run and not read
+        return
+    script = line.removeprefix(codecs.BOM_UTF8)
+    if script.startswith(b"#!") and (script != line or line.endswith(b"\r\n")):
+        raise InvalidArgument(
+            f"{path} was saved as on Windows, with characters in its first line that no interpreter has in its name",
+            f"convert it: sed -i '1s/^\\xef\\xbb\\xbf//; s/\\r$//' {shlex.quote(path)}",
+        )

@@ -17,7 +17,7 @@ from functools import cache
 from typing import Any
 
 from ...client.jobs.functions import EVERYTHING
-from ...client.types.job_errors import WithoutInit, keep_pickle
+from ...client.types.job_errors import ARGUMENTS_MAX, WithoutInit, keep_pickle
 from ...peers.errors import InvalidArgument
 from ...peers.headers import FUNCTION, PICKLED
 from .import_faults import missing_module_hint, other_module
@@ -123,6 +123,8 @@ def _with_pickled_result(function: Callable[..., Any]) -> Callable[..., bytes]:
 def _pickled_error(error: Exception, dumps: Callable[[Any], bytes]) -> bytes:
     """Python makes an exception again from its text alone, which fails if its `__init__` takes something else."""
     data = dumps(error)
+    if len(data) > ARGUMENTS_MAX and type(error).__module__ != "builtins":  # those travel by their arguments
+        return dumps(WithoutInit(error, is_short=True))
     try:
         pickle.loads(data)
     except Exception:  # whatever its `__init__` raises
@@ -133,7 +135,7 @@ def _pickled_error(error: Exception, dumps: Callable[[Any], bytes]) -> bytes:
 def _call(function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any], final: bool) -> Any:
     try:
         return function(*args, **kwargs)
-    except Exception as error:
+    except BaseException as error:  # also SystemExit, as argparse raises it
         if final:
             raise FinalError from error
         raise

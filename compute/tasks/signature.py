@@ -12,6 +12,8 @@ from .type_checks import Check, check_of, words_of
 
 ARRAY_INDEX = """; `job submit --array` adds `index`, unless "{index}" stands in the arguments: '{"x": "{index}"}'"""
 
+EXAMPLES = (3, "text", [0, 1, 2], ["text"], {"key": 3}, True)
+
 
 class Signature:
     """The parameters of a function, with a check for each one whose annotation restricts its values."""
@@ -25,6 +27,7 @@ class Signature:
         self.known = {p.name for p in named}
         self._places = [p.name for p in named if p.kind in (p.POSITIONAL_ONLY, p.POSITIONAL_OR_KEYWORD)]
         self.needed = {p.name for p in named if p.default is p.empty}
+        self._needed_in_order = [p.name for p in named if p.default is p.empty]
         hints = _hints(function)
         self.text = f"{name}({', '.join(_text_of(p, hints) for p in parameters)})"
         self.checks: dict[str, Check] = {}
@@ -34,6 +37,15 @@ class Signature:
             if check is not None:
                 self.checks[parameter.name] = check
                 self.expected[parameter.name] = words_of(hints[parameter.name])
+
+    @property
+    def example(self) -> dict[str, Any]:
+        """A value for each argument that is needed; None where a person has to choose one."""
+        found = {}
+        for name in self._needed_in_order:
+            check = self.checks.get(name)
+            found[name] = next((value for value in EXAMPLES if check is None or check(value)), None)
+        return found
 
     def by_name(self, values: Sequence[Any], arguments: Mapping[str, Any]) -> dict[str, Any]:
         """All arguments by name; `values` were given without one. Raises InvalidArgument."""

@@ -31,7 +31,8 @@ from ...peers.units import Duration, duration_ms
 from .signature import Signature
 
 P = ParamSpec("P")
-R = TypeVar("R")
+# Covariant: a task with `async def` is a Task[P, Async[T]], whatever kind of coroutine its function makes.
+R = TypeVar("R", covariant=True)
 T = TypeVar("T")
 J = TypeVar("J", covariant=True)
 A = TypeVar("A", covariant=True)
@@ -114,6 +115,11 @@ class Task(Generic[P, R]):
             except (ValueError, TypeError) as fault:
                 raise InvalidArgument(f"{self.name}: {fault}") from fault
 
+    @property
+    def queue_options(self) -> dict[str, Any]:
+        """Those of its queue, if a job of the task is the first that needs one."""
+        return {name: value for name, value in self.job_options.items() if name == "max_failures"}
+
     def options(self, **options: Unpack[TaskOptions]) -> TaskSubmitter[P, R]:
         """This task with options for the jobs that are submitted with it: `square.options(delay="10s").submit(...)`.
 
@@ -132,10 +138,11 @@ class Task(Generic[P, R]):
     @overload
     def submit(self, client: AsyncClient, /, *values: P.args, **arguments: P.kwargs) -> Awaitable[AsyncJob[R]]: ...
     @overload
-    def submit(self, client: Submits[J, Any], /, *values: Any, **arguments: Any) -> J: ...
+    def submit(self, client: Submits[J, Any], /, *values: P.args, **arguments: P.kwargs) -> J: ...
     def submit(self, client: Any, /, *values: Any, **arguments: Any) -> Any:
         """Submit one job with these arguments, which are those of the function. With an AsyncClient, await the result.
-        Raises InvalidArgument before anything is sent."""
+        The queue is created if there is none, so the pool may start later. Raises InvalidArgument before anything is
+        sent."""
         return self.options().submit(client, *values, **arguments)
 
     def submit_many(
@@ -144,6 +151,11 @@ class Task(Generic[P, R]):
         """Submit a job for each map of arguments, in order. All are checked before the first is sent. `gather` as in
         `Client.submit_many`."""
         return self.options().submit_many(client, arguments, gather=gather)
+
+    @property
+    def example(self) -> dict[str, Any]:
+        """Arguments that a job of this task may have, to show how it is submitted."""
+        return {} if self._signature is None else self._signature.example
 
     @cached_property
     def _signature(self) -> Signature | None:
@@ -155,7 +167,9 @@ class Task(Generic[P, R]):
 class Submits(Protocol[J, A]):
     """A Client or an AsyncClient: its `submit` returns a job, or an awaitable for one."""
 
-    def submit(self, queue: str, args: Any, *, task: str | None = None, **options: Unpack[JobOptions]) -> J: ...
+    def submit(
+        self, queue: str, args: Any, *, task: str | None = None, once: str | None = None, **options: Unpack[JobOptions]
+    ) -> J: ...
     def submit_many(
         self,
         queue: str,
@@ -172,7 +186,7 @@ class TaskSubmitter(Generic[P, R]):
 
     def __init__(self, task: Task[P, R], options: TaskOptions) -> None:
         self.task = task
-        self._options: dict[str, Any] = {**task.job_options, **options}
+        self._options: dict[str, Any] = {"create": task.queue_options, **task.job_options, **options}
         if options.get("ranks") and not task.collective:
             raise InvalidArgument(
                 f"task {task.name!r} is not collective, so its jobs cannot have ranks={options['ranks']!r}",
@@ -192,7 +206,7 @@ class TaskSubmitter(Generic[P, R]):
     @overload
     def submit(self, client: AsyncClient, /, *values: P.args, **arguments: P.kwargs) -> Awaitable[AsyncJob[R]]: ...
     @overload
-    def submit(self, client: Submits[J, Any], /, *values: Any, **arguments: Any) -> J: ...
+    def submit(self, client: Submits[J, Any], /, *values: P.args, **arguments: P.kwargs) -> J: ...
     def submit(self, client: Any, /, *values: Any, **arguments: Any) -> Any:
         """As `Task.submit`."""
         named = self.task.by_name(values, arguments)

@@ -36,7 +36,10 @@ def on_config(config: MkDocsConfig) -> MkDocsConfig:
     """Each row of the table is a part of the site."""
     table = (ROOT / "README.md").read_text().partition("| I want to ... | read |\n")[2].partition("\n\n")[0]
     rows = re.findall(r"^\| ([\w ]+) \| (.*) \|$", table, re.M)
-    parts = {part: [_target(ROOT, link) for link in re.findall(r"\]\(([^)]+)\)", links)] for part, links in rows}
+    parts = {
+        part: [page for link in re.findall(r"\]\(([^)]+)\)", links) for page in _with_parts(_target(ROOT, link))]
+        for part, links in rows
+    }
     parts["run jobs"].insert(0, "README.md")
     parts["look something up"].insert(0, COMMANDS)
     config.nav = [{part.capitalize(): pages} for part, pages in parts.items()]
@@ -59,6 +62,15 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
 def on_page_markdown(markdown: str, page: Page, config: MkDocsConfig, files: Files) -> str:
     folder = (ROOT / page.file.src_uri).parent
     return re.sub(r"\]\(([^):#]+)\)", lambda link: f"]({_target(folder, link[1])})", markdown)
+
+
+def _with_parts(page: str) -> list[str]:
+    """A page, and those in the folder with its name, in the order of its links."""
+    folder = (ROOT / page).with_suffix("")
+    if not page.endswith(".md") or not folder.is_dir():
+        return [page]
+    links = re.findall(rf"\]\(({folder.name}/[^)#]+)", (ROOT / page).read_text())
+    return [page, *(str((folder.parent / link).relative_to(ROOT)) for link in links)]
 
 
 def _target(folder: Path, link: str) -> str:

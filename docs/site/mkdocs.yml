@@ -29,4 +29,5 @@ validation:   # `make docs` fails if a link or an anchor leads nowhere, or if RE
   links: {not_found: warn, anchors: warn, absolute_links: warn, unrecognized_links: warn}
 not_in_nav: |
   /docs/decisions/
+  /docs/protocol-arguments.md
   /examples/*/

@@ -4,23 +4,30 @@ from __future__ import annotations
 
 import os
 import signal
+import sqlite3
 from contextlib import suppress
+from pathlib import Path
+from shlex import quote
 
 import click
-from shared.local import Local
+from shared.local import Local, seen_from_here
+from shared.options import up_options
 from shared.web import serve
 
 import penstock
 
 from . import drill as drills
 from . import worker as workers
+from .database import SCHEMA, new_database
 from .run import ROLES, USERS, start
 from .service import data_service
 from .workforce import Workforce
 
 port_option = click.option("--port", default=8004, show_default=True)
 window_option = click.option("--window", default=120.0, show_default=True, help="For so many seconds, reads count.")
-most_option = click.option("--most", default=6, show_default=True, help="Workers, the master included.")
+most_option = click.option(
+    "--most", type=click.IntRange(min=2), default=6, show_default=True, help="Workers, the master included."
+)
 
 
 @click.group()
@@ -29,23 +36,27 @@ def cli() -> None:
 
 
 @cli.command()
-@click.option("--nodes", default=1, show_default=True, help="Of the broker: 1, or 3 to survive the loss of one.")
+@up_options(nodes=1)
 @port_option
 @window_option
 @most_option
-def up(nodes: int, port: int, window: float, most: int) -> None:
+def up(nodes: int, folder: Path | None, port: int, window: float, most: int) -> None:
     """Start a broker, the service and the workers on this machine."""
-    with Local(USERS, ROLES, nodes) as local:
+    try:
+        new_database().close()
+    except sqlite3.Error as error:
+        raise click.ClickException(f"{seen_from_here(SCHEMA)}: {error}") from error
+    with Local(USERS, ROLES, nodes, folder) as local:
         start(local, port, window, most)
         url, file = f"127.0.0.1:{port}", local.cluster.folder / "names"
         file.touch(0o600)
-        names = ("rita", "wilma", "otto")
+        names = [name for name in ("rita", "wilma", "otto") if local.has(name)]
         file.write_text(f"URL={url}\n" + "".join(f"{name.upper()}={name}:{local.token(name)}\n" for name in names))
         click.echo("In another terminal, be $RITA, who reads, $WILMA, who writes, or $OTTO, who crashes workers:\n")
-        click.echo(f"    . {file}")
+        click.echo(f"    . {quote(str(file))}")
         click.echo("    curl -u $WILMA $URL/write --json '{\"sql\": \"INSERT INTO riders (name) VALUES (?)\", "
                    "\"values\": [\"ana\"]}'")  # fmt: skip
-        click.echo(f"\nREADME.md goes on from here, and http://{url} has a page to try things. Ctrl-C ends everything.")
+        click.echo(f"\nREADME.md goes on from here, and http://{url} has a page to try things. {local.ending}")
         local.wait()
 
 
@@ -75,6 +86,8 @@ def worker() -> None:
         workers.run()
     except KeyboardInterrupt:
         return
+    except sqlite3.Error as error:  # somebody has changed the schema
+        raise SystemExit(f"the rows that are there do not fit {seen_from_here(SCHEMA)}: {error}") from error
     except penstock.PenstockError as error:
         raise SystemExit(f"worker {os.getpid()} ends: {error}") from error
 

@@ -9,8 +9,9 @@ from __future__ import annotations
 import math
 import sqlite3
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from itertools import chain, count
 from pathlib import Path
 from typing import Any
 
@@ -20,6 +21,7 @@ SCHEMA = Path(__file__).with_name("schema.sql")
 STATEMENT_S = 2.0  # how long one may take
 ANSWER_MAX = 1000  # rows
 VALUE_BYTES = 100_000
+APOSTROPHE = "'"
 
 READ = {sqlite3.SQLITE_SELECT, sqlite3.SQLITE_READ, sqlite3.SQLITE_FUNCTION, sqlite3.SQLITE_RECURSIVE}
 WRITE = READ | {sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE, sqlite3.SQLITE_DELETE}
@@ -39,35 +41,42 @@ class Refused(Exception):
         self.code = code
 
 
+def new_database() -> sqlite3.Connection:
+    """Without rows. Raises sqlite3.Error if the schema is wrong."""
+    db = sqlite3.connect(":memory:", isolation_level=None)
+    db.row_factory = sqlite3.Row
+    db.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, VALUE_BYTES)
+    db.executescript(SCHEMA.read_text())
+    # Triggers write down which rows a statement changes.
+    db.execute("PRAGMA recursive_triggers = ON")  # else a REPLACE would not tell which rows it deletes
+    db.execute("CREATE TEMP TABLE changed (name, id)")
+    for (name,) in db.execute("SELECT name FROM main.sqlite_schema WHERE type = 'table'").fetchall():
+        for event, rows in {"INSERT": ["NEW"], "UPDATE": ["OLD", "NEW"], "DELETE": ["OLD"]}.items():
+            notes = "".join(f"INSERT INTO changed VALUES ({quoted(name, APOSTROPHE)}, {row}.rowid); " for row in rows)
+            trigger = quoted(f"{name}_{event}")
+            db.execute(f"CREATE TEMP TRIGGER {trigger} AFTER {event} ON main.{quoted(name)} BEGIN {notes}END")
+    return db
+
+
 class Database:
     """`watch`: of the table with the rows."""
 
     def __init__(self, watch: penstock.RowWatch) -> None:
         self._watch = watch
-        self._db = db = sqlite3.connect(":memory:", isolation_level=None)
-        db.row_factory = sqlite3.Row
-        db.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, VALUE_BYTES)
-        db.executescript(SCHEMA.read_text())
-        # Triggers write down which rows a statement changes.
-        db.execute("PRAGMA recursive_triggers = ON")  # else a REPLACE would not tell which rows it deletes
-        db.execute("CREATE TEMP TABLE changed (name, id)")
-        for (name,) in db.execute("SELECT name FROM main.sqlite_schema WHERE type = 'table'").fetchall():
-            for event, rows in {"INSERT": ["NEW"], "UPDATE": ["OLD", "NEW"], "DELETE": ["OLD"]}.items():
-                notes = "".join(f"INSERT INTO changed VALUES ('{name}', {row}.rowid); " for row in rows)
-                db.execute(f"CREATE TEMP TRIGGER {name}_{event} AFTER {event} ON main.{name} BEGIN {notes}END")
+        self._db = new_database()
 
     def follow(self) -> None:
         """Make all changes that were confirmed until now."""
         changes, db = self._watch.catch_up(), self._db
         db.execute("BEGIN")
         for change in changes:
-            name, _, id = change.key.partition("/")
+            name, _, id = change.key.rpartition("/")
             if change.kind == "put":
                 row = {"rowid": int(id), **change.value}
-                columns, places = ", ".join(f'"{column}"' for column in row), ", ".join("?" * len(row))
-                db.execute(f"REPLACE INTO {name} ({columns}) VALUES ({places})", [*row.values()])
+                columns, places = ", ".join(map(quoted, row)), ", ".join("?" * len(row))
+                db.execute(f"REPLACE INTO {quoted(name)} ({columns}) VALUES ({places})", [*row.values()])
             elif change.kind == "delete":
-                db.execute(f"DELETE FROM {name} WHERE rowid = ?", [int(id)])
+                db.execute(f"DELETE FROM {quoted(name)} WHERE rowid = ?", [int(id)])
         db.execute("DELETE FROM changed")
         db.execute("COMMIT")
 
@@ -91,14 +100,16 @@ class Database:
             self._db.execute("PRAGMA foreign_keys = OFF")
 
     def _row(self, name: str, id: int) -> Row | None:
-        row = self._db.execute(f"SELECT * FROM {name} WHERE rowid = ?", [id]).fetchone()
+        row = self._db.execute(f"SELECT * FROM {quoted(name)} WHERE rowid = ?", [id]).fetchone()
         return None if row is None else dict(row)
 
     def _execute(self, sql: str, values: Sequence[Any]) -> list[Row]:
-        rows = self._db.execute(sql, values).fetchmany(ANSWER_MAX + 1)
+        found = self._db.execute(sql, values)
+        rows = found.fetchmany(ANSWER_MAX + 1)
         if len(rows) > ANSWER_MAX:
             raise Refused(413, f"the answer has more than {ANSWER_MAX} rows: add a LIMIT")
-        return [{name: _for_json(value) for name, value in dict(row).items()} for row in rows]
+        names = _distinct(column[0] for column in found.description or ())
+        return [dict(zip(names, map(_for_json, row), strict=True)) for row in rows]
 
     @contextmanager
     def _only(self, actions: set[int]) -> Iterator[None]:
@@ -120,6 +131,20 @@ class Database:
         finally:
             self._db.set_authorizer(None)
             self._db.set_progress_handler(None, 0)
+
+
+def quoted(name: str, mark: str = '"') -> str:
+    """A name as SQL has it, also `my table` and `order`."""
+    return mark + name.replace(mark, mark * 2) + mark
+
+
+def _distinct(names: Iterable[str]) -> list[str]:
+    """A join may find two columns `id`, and JSON keeps only one: the other becomes `id:1`, as in SQLite."""
+    found: list[str] = []
+    for name in names:
+        choices = chain([name], (f"{name}:{number}" for number in count(1)))
+        found.append(next(each for each in choices if each not in found))
+    return found
 
 
 def _for_json(value: Any) -> Any:

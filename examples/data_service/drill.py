@@ -28,7 +28,6 @@ def run(seconds: float, riders: int = 4, kill_every_s: float = 3) -> str:
         service = start(local, port, window_s=5, most=4)
         url = f"http://127.0.0.1:{port}"
         reader = WebCaller(url, local.token("rita"))
-        reader.ask("POST", "read", {"sql": "SELECT 1"})  # there is a worker
         end_s = time.monotonic() + seconds
         with ThreadPoolExecutor(riders) as threads:
             trips = [threads.submit(ride, WebCaller(url, local.token("wilma")), n, end_s) for n in range(riders)]

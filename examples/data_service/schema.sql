@@ -1,5 +1,5 @@
 -- The tables of the database. Another schema works as well: each worker runs this file when it starts. A new column
--- needs a default.
+-- needs a default, a column or table with rows must stay, and there is no AUTOINCREMENT.
 CREATE TABLE riders (
     id INTEGER PRIMARY KEY,
     name TEXT NOT NULL UNIQUE,

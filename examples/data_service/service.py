@@ -2,30 +2,46 @@
 
 from __future__ import annotations
 
+import json
 import os
 import signal
+import time
+from hashlib import sha256
 from pathlib import Path
 from typing import Annotated, Any, Literal
 
 from fastapi import FastAPI, Query
 from fastapi.responses import FileResponse, JSONResponse
-from pydantic import BaseModel, Field
+from pydantic import BaseModel, BeforeValidator, Field
+from shared.errors import Refused
 from shared.web import Caller, answer, new_service
 
 import penstock
+from penstock.peers.errors import shown
 
-from .worker import READS, WORKERS, WRITES
+from .database import quoted
+from .worker import READS, WANTED, WORKERS, WRITES, running
 
 PATIENCE = "20s"
+REPLACED_S = 5.0  # how long `crash` waits for a victim: the one before may not be replaced yet
 ROLES = {READS: "worker", WRITES: "master"}
 MANY = 500  # rows that `clear` deletes at once
+
+
+def _single(value: Any) -> Any:
+    if isinstance(value, list | dict):
+        raise ValueError(f"{shown(value)} is no text, number or null")
+    return value
+
+
+Value = Annotated[int | float | str | None, BeforeValidator(_single)]
 
 
 class Statement(BaseModel, extra="forbid"):
     """`values`: for the question marks in `sql`."""
 
     sql: Annotated[str, Field(min_length=1, max_length=100_000)]
-    values: list[int | float | str | None] = []
+    values: list[Value] = []
 
 
 def data_service(address: str) -> FastAPI:
@@ -46,8 +62,8 @@ def data_service(address: str) -> FastAPI:
     def write(
         statement: Statement, client: Caller, request: Annotated[str | None, Query(min_length=1, max_length=200)] = None
     ) -> Any:
-        """Run an INSERT, UPDATE or DELETE. `request`: whoever got no answer can repeat the request with the same text.
-        It is carried out once."""
+        """Run an INSERT, UPDATE or DELETE. `request`: whoever got no answer can repeat the statement with the same text
+        here. It is carried out once."""
         return _reply(_write(client, statement.model_dump(), request))
 
     @app.delete("/rows")
@@ -57,23 +73,26 @@ def data_service(address: str) -> FastAPI:
         deleted = 0
         for table in client.call(READS, {"sql": tables}, timeout=PATIENCE)["rows"]:
             some = "DELETE FROM {name} WHERE rowid IN (SELECT rowid FROM {name} LIMIT {many})"
-            while count := _write(client, {"sql": some.format(**table, many=MANY)})["changed"]:
+            while count := _write(client, {"sql": some.format(name=quoted(table["name"]), many=MANY)})["changed"]:
                 deleted += count
         return {"status": "success", "changed": deleted}
 
     @app.get("/workers")
     def workers(client: Caller) -> dict[str, Any]:
-        """Who is there, by process id."""
-        found = [{"pid": int(row.key), "role": ROLES[row.value]} for row in client.table(WORKERS).scan()]
-        return {"status": "success", "workers": found}
+        """Who is there, by process id: `live` is their number, and `wanted` the one that the reads ask for. The master
+        counts, too."""
+        table = {row.key: row.value for row in client.table(WORKERS).scan()}
+        found = [{"pid": pid, "role": ROLES[queue]} for pid, queue in running(table).items()]
+        return {"status": "success", "live": len(found), "wanted": table.get(WANTED), "workers": found}
 
     @app.post("/crash/{role}")
     def crash(role: Literal["master", "worker"], client: Caller) -> dict[str, Any]:
         """End the master, or the worker with the highest process id, as `kill -9` does."""
-        workers = client.table(WORKERS)
-        pids = [int(row.key) for row in workers.scan() if ROLES[row.value] == role]
-        if not pids:
-            raise penstock.NotFound(f"there is no {role} now", "try again in a moment")
+        workers, end_s = client.table(WORKERS), time.monotonic() + REPLACED_S
+        while not (pids := _pids(workers, role)):
+            if time.monotonic() > end_s:
+                raise Refused(f"there is no {role} now", "try again in a moment", 404)
+            time.sleep(0.1)
         workers.delete(f"{max(pids):08}")  # refused if the caller must not do this
         os.kill(max(pids), signal.SIGKILL)
         return {"status": "success", "pid": max(pids)}
@@ -81,8 +100,16 @@ def data_service(address: str) -> FastAPI:
     return app
 
 
+def _pids(workers: penstock.Table, role: str) -> list[int]:
+    table = {row.key: row.value for row in workers.scan()}
+    return [pid for pid, queue in running(table).items() if ROLES[queue] == role]
+
+
 def _write(client: penstock.Client, statement: dict[str, Any], request: str | None = None) -> dict[str, Any]:
-    job = client.submit(WRITES, statement, id=request, if_exists="return")
+    id = None
+    if request is not None:  # that of another user, or with another statement, is another request
+        id = sha256(json.dumps([client.whoami().user, request, statement]).encode()).hexdigest()
+    job = client.submit(WRITES, statement, id=id, if_exists="return")
     found: dict[str, Any] = job.result(PATIENCE)
     return found
 

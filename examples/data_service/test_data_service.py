@@ -2,18 +2,26 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
+from click.testing import CliRunner
 from fastapi.testclient import TestClient
+from kit.applications import started_twice
 from kit.waiting import wait_until
+from shared.caller import WebCaller
 from shared.local import Local
 
 from . import drill
+from .__main__ import cli
 from .run import ROLES, USERS
 from .service import data_service
-from .worker import READS, create
+from .worker import READS, WORKERS, create
+
+pytestmark = pytest.mark.slow  # quick tests cover its modules, too
 
 WINDOW_S = 1
 MOST = 4
@@ -87,7 +95,7 @@ def test_write_read_and_clear(asks: dict[str, Ask], write: Ask, read: Any) -> No
     assert "syntax" in write("INSERT riders", code=400)["message"]
     assert write("DELETE FROM riders WHERE id = 5")["changed"] == 0
     many = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT ?) SELECT i FROM n"
-    assert "1000 changes" in write(f"INSERT INTO riders (name) {many}", 1001, code=413)["message"]
+    assert "at most 1000 changes" in write(f"INSERT INTO riders (name) {many}", 1001, code=413)["message"]
     write(f"INSERT INTO riders (name) {many}", 700)
     assert asks["wilma"]("DELETE", "/rows")["changed"] == 702
     assert read("SELECT * FROM riders") == []
@@ -97,6 +105,9 @@ def test_a_request_that_is_repeated_writes_once(write: Ask, read: Any) -> None:
     first = write(ADD, "ana", request="17")
     assert write(ADD, "ana", request="17") == first
     assert len(read("SELECT * FROM riders")) == 1
+    assert write("INSERT riders", request="17", code=400)  # another statement is another request
+    write(ADD, "bo", request="17")
+    assert len(read("SELECT * FROM riders")) == 2
 
 
 def test_wrong_requests(asks: dict[str, Ask]) -> None:
@@ -105,6 +116,8 @@ def test_wrong_requests(asks: dict[str, Ask]) -> None:
     assert set(asks["rita"]("POST", "/read", {"values": 5, "colour": "red"}, 400)["fields"]) == {
         "sql", "values", "colour",
     }  # fmt: skip
+    wrong = asks["rita"]("POST", "/read", {"sql": "SELECT ?", "values": [["a"]]}, 400)
+    assert wrong["message"] == "values: ['a'] is no text, number or null"
 
 
 def test_roles(asks: dict[str, Ask]) -> None:
@@ -120,7 +133,6 @@ def test_jobs_that_came_past_the_service(local: Local) -> None:
             assert local.admin.call(queue, wrong, timeout=20)["code"] == 400
 
 
-@pytest.mark.slow
 def test_crashed_workers_are_replaced(asks: dict[str, Ask], write: Ask, read: Any) -> None:
     write(ADD, "ana")
 
@@ -140,22 +152,42 @@ def test_crashed_workers_are_replaced(asks: dict[str, Ask], write: Ask, read: An
         assert read("SELECT trips FROM riders") == [{"trips": 1 if role == "master" else 2}]
 
 
-@pytest.mark.slow
 def test_more_reads_get_more_workers(local: Local, asks: dict[str, Ask]) -> None:
-    def pids() -> list[int]:
-        return [each["pid"] for each in asks["rita"]("GET", "/workers")["workers"]]
+    def has(count: int) -> bool:
+        found = asks["rita"]("GET", "/workers")
+        pids = [each["pid"] for each in found["workers"]]
+        assert (found["live"], pids) == (len(pids), sorted(pids))
+        return found["wanted"] == found["live"] == count
 
     def reads_have_enough() -> bool:
         if local.admin.describe(READS).unfinished == 0:
             local.admin.submit_many(READS, [{"sql": "SELECT 1"}] * 60)
-        return len(pids()) == MOST
+        return has(MOST)
 
     wait_until(reads_have_enough, "workers for 60 reads")
-    assert pids() == sorted(pids())
-    wait_until(lambda: len(pids()) == 2, "fewer workers without reads")
+    wait_until(lambda: has(2), "fewer workers without reads")
 
 
-@pytest.mark.slow
+def test_a_process_with_the_id_of_a_former_worker_is_left_alone(local: Local, asks: dict[str, Ask]) -> None:
+    stranger = f"{os.getpid():08}"  # a worker had this id before the machine stopped
+    local.admin.table(WORKERS).put(stranger, READS)
+    assert os.getpid() not in [each["pid"] for each in asks["rita"]("GET", "/workers")["workers"]]
+    local.admin.table(WORKERS).delete(stranger)
+
+
+def test_one_worker_is_too_few() -> None:
+    """The master answers no reads."""
+    assert "not in the range x>=2" in CliRunner().invoke(cli, ["up", "--temporary", "--most", "1"]).output
+
+
+def test_up_goes_on_with_what_was_there(tmp_path: Path) -> None:
+    for start, names in enumerate(started_twice("data_service", tmp_path / "my data")):
+        rita, wilma = (WebCaller(f"http://{names['URL']}", names[it].partition(":")[2]) for it in ("RITA", "WILMA"))
+        if start == 0:
+            wilma.ask("POST", "write", {"sql": ADD, "values": ["ana"]})
+        assert rita.ask("POST", "read", {"sql": "SELECT name FROM riders"})["rows"] == [{"name": "ana"}]
+
+
 @pytest.mark.long
 def test_drill() -> None:
     assert "none was lost" in drill.run(seconds=6)

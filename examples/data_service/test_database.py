@@ -1,5 +1,6 @@
 """Copies of the database agree, whatever is written, and whenever they follow."""
 
+from pathlib import Path
 from random import Random
 
 import pytest
@@ -54,6 +55,19 @@ def test_copies_agree(broker: Broker, seed: int) -> None:
     newest = Database(table.watch())
     newest.follow()
     assert everything(newest) == everything(master) != [[], []]
+
+
+def test_names_of_all_kinds(broker: Broker, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    schema = tmp_path / "schema.sql"
+    schema.write_text('CREATE TABLE "ana\'s order/s" (id INTEGER PRIMARY KEY, "Größe" TEXT); CREATE TABLE "order" (id)')
+    monkeypatch.setattr("data_service.database.SCHEMA", schema)
+    client = broker.connect()
+    database = Database(client.create_table("rows").watch())
+    write(client, database, """INSERT INTO "ana's order/s" ("Größe") VALUES ('XL')""")
+    write(client, database, 'INSERT INTO "order" VALUES (5)')
+    database.follow()
+    joined = database.read("""SELECT a.*, b.*, 7 AS id FROM "ana's order/s" a, "order" b""")
+    assert joined == [{"id": 1, "Größe": "XL", "id:1": 5, "id:2": 7}]
 
 
 @pytest.mark.parametrize(

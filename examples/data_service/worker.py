@@ -6,21 +6,28 @@ It has nothing to lose: whatever goes wrong, it ends, and `workforce.py` starts 
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Any
 
 import penstock
 
 from .database import Database, Refused
 
 ROWS, WORKERS, LOCKS = "data.rows", "data.workers", "data.locks"  # tables
+WANTED = "wanted"  # a row of WORKERS; the keys of all others are process ids
 READS, WRITES = "data.reads", "data.writes"  # queues; also the roles of workers
 
 LEASE = "10s"  # a worker that hangs is replaced after this time; one that dies, as soon as its connection breaks
 IDLE = "1s"
 READS_MAX = 10  # that a worker takes at once
-TOO_MUCH = penstock.LimitReached, penstock.TooLarge, penstock.QueueFull
+TOO_MUCH = {  # what the broker does not take in one transaction
+    penstock.LimitReached: "a statement makes at most 1000 changes",
+    penstock.TooLarge: "the changed rows are too large together",
+    penstock.QueueFull: "there is no room for more rows",
+}
 
 
 def create(client: penstock.Client) -> None:
@@ -29,6 +36,21 @@ def create(client: penstock.Client) -> None:
         client.create_table(table, exist_ok=True)
     for queue in (READS, WRITES):
         client.create_queue(queue, exist_ok=True)
+
+
+def running(table: Mapping[str, Any]) -> dict[int, str]:
+    """The workers in WORKERS that live, by process id: the queue that each one serves.
+
+    If the whole machine has stopped, the table may still name processes whose ids others have now.
+    """
+    return {int(key): queue for key, queue in sorted(table.items()) if key != WANTED and _is_worker(key)}
+
+
+def _is_worker(pid: str) -> bool:
+    try:
+        return b"data_service\0worker" in Path(f"/proc/{int(pid)}/cmdline").read_bytes()
+    except OSError:
+        return False
 
 
 def run() -> None:
@@ -87,7 +109,7 @@ def refusing(job: penstock.Message) -> Iterator[None]:
         yield
     except Refused as error:
         job.complete({"code": error.code, "message": str(error)})
-    except TOO_MUCH as error:
-        job.complete({"code": 413, "message": error.message})
+    except (*TOO_MUCH,) as error:
+        job.complete({"code": 413, "message": TOO_MUCH[type(error)]})
     except (TypeError, penstock.ProtocolError) as error:  # a job that came past the service may have any arguments
         job.complete({"code": 400, "message": str(error)})

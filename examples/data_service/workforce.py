@@ -12,18 +12,19 @@ import signal
 import subprocess
 import sys
 import time
+from collections import deque
 from contextlib import suppress
 
 import penstock
 
-from .worker import READS, WORKERS, WRITES
+from .worker import READS, WANTED, WORKERS, WRITES, running
 
-READS_EACH = 20  # one more worker for so many reads in a window
+READS_EACH = 20  # one more worker for so many reads in the window
 LOOK_S = 0.2
 
 
 class Workforce:
-    """`window_s`: how long reads are counted; `most`: workers, the master included."""
+    """`window_s`: how long each read counts; `most`: workers, the master included."""
 
     def __init__(self, client: penstock.Client, window_s: float, most: int) -> None:
         self._client, self._window_s, self._most = client, window_s, most
@@ -33,16 +34,17 @@ class Workforce:
 
     def run(self) -> None:
         """Until Ctrl-C or SIGTERM. Then all workers end, too."""
+        # When, and how many reads there had been until then. The queue counts them, whoever asks.
+        seen = deque[tuple[float, int]]()
         try:
-            seen = self._client.describe(READS).next  # the queue counts the reads, whoever asks
-            self._want(0)
             while True:
-                end_s = time.monotonic() + self._window_s
-                while time.monotonic() < end_s:
-                    self._keep()
-                    time.sleep(LOOK_S)
-                before, seen = seen, self._client.describe(READS).next
-                self._want(seen - before)
+                now_s = time.monotonic()
+                seen.append((now_s, self._client.describe(READS).next))
+                while seen[0][0] < now_s - self._window_s:
+                    seen.popleft()
+                self._want(seen[-1][1] - seen[0][1])
+                self._keep()
+                time.sleep(LOOK_S)
         finally:
             self._end(self._pids())
             for child in self._children.values():  # they still need the broker
@@ -52,6 +54,7 @@ class Workforce:
         wanted = min(self._most, 1 + max(1, math.ceil(reads / READS_EACH)))
         if wanted != self._wanted:
             print(f"{reads} reads in {self._window_s:g} s: {wanted} workers, the master included", flush=True)
+            self._client.table(WORKERS).put(WANTED, wanted)
         self._wanted = wanted
 
     def _keep(self) -> None:
@@ -62,13 +65,13 @@ class Workforce:
             command = [sys.executable, "-m", "shared.program", "data_service", "worker"]  # it ends with `up`
             child = subprocess.Popen(command, start_new_session=True)
             self._children[child.pid] = child
-        readers = [pid for pid in pids if self._workers.get(f"{pid:08}") != WRITES]
+        readers = [pid for pid in pids if running(self._workers).get(pid) != WRITES]
         self._end(readers[::-1][: max(0, len(pids) - self._wanted)])
 
     def _pids(self) -> list[int]:
         """The workers that live, and those that are about to start."""
         dead = {pid for pid, child in self._children.items() if child.poll() is not None}
-        return sorted(({int(pid) for pid in self._workers} | self._children.keys()) - dead)
+        return sorted((running(self._workers).keys() | self._children.keys()) - dead)
 
     def _end(self, pids: list[int]) -> None:
         for pid in pids:

@@ -4,20 +4,35 @@ from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
 
 import click
-from shared.local import Local, User
+from shared.errors import Refused, told
+from shared.local import Local, User, seen_from_here
+from shared.options import up_options
+from shared.shells import patience, silent_client
 
 import penstock
+from penstock.client import contexts
 
 from . import drill as drills
 from . import server as processes
-from .shell import Shell
-from .shop import REGRET_S, ROLES, Refused, change_menu, open_shop
+from .shell import Shell, money
+from .shop import REGRET_S, ROLES, change_menu, open_shop
 
 NODES = 3
 PYTHON = os.path.relpath(sys.executable)
 USERS = [User("owner", "admin"), User("shop", "shop"), User("ana", "customer"), User("bob", "customer")]
+
+regret_option = click.option(
+    "--regret",
+    type=click.FloatRange(0),
+    default=REGRET_S,
+    show_default=True,
+    help="Seconds until the kitchen gets an order. So long, the customer can cancel it.",
+)
 
 
 def connect(role: str, patience: str = "1d") -> penstock.Client:
@@ -31,27 +46,32 @@ def cli() -> None:
 
 
 @cli.command()
+@up_options(nodes=NODES)
 @click.option("--servers", default=2, show_default=True)
-def up(servers: int) -> None:
-    """Open the shop on this machine: three nodes of the broker, some servers and a kitchen."""
-    with Local(USERS, ROLES, NODES) as local:
+@regret_option
+def up(nodes: int, folder: Path | None, servers: int, regret: float) -> None:
+    """Open the shop on this machine: the broker, some servers and a kitchen."""
+    with Local(USERS, ROLES, nodes, folder) as local:
         open_shop(local.admin)
         for number in range(1, servers + 1):
-            local.run("shop", "food_orders", "server", f"server-{number}")
+            local.run("shop", "food_orders", "server", f"server-{number}", "--regret", str(regret))
         local.run("shop", "food_orders", "kitchen")
         click.echo("The shop is open. Be a customer in another terminal, in this folder, and another one in a third:\n")
-        for user in ("ana", "bob"):
-            click.echo(f"    PENSTOCK_TOKEN_FILE={local.token_file(user)} {PYTHON} -m food_orders order")
-        click.echo("\nOr be the owner:\n")
-        click.echo(f"    export PENSTOCK_TOKEN_FILE={local.token_file('owner')}")
-        click.echo(f"    {PYTHON} -m food_orders change margherita --price 900 --more 5")
-        click.echo("\nCtrl-C closes the shop.")
+        for user in filter(local.has, ("ana", "bob")):
+            click.echo(
+                f"    PENSTOCK_TOKEN_FILE={seen_from_here(local.token_file(user))} {PYTHON} -m food_orders order"
+            )
+        if local.has("owner"):
+            click.echo("\nOr be the owner:\n")
+            click.echo(f"    export PENSTOCK_TOKEN_FILE={local.token_file('owner').absolute()}")
+            click.echo(f"    {PYTHON} -m food_orders change margherita --price 900 --more 5")
+        click.echo(f"\n{local.ending}")
         local.wait()
 
 
 @cli.command()
 @click.argument("name")
-@click.option("--regret", default=REGRET_S, show_default=True, help="Seconds until the kitchen gets an order.")
+@regret_option
 def server(name: str, regret: float) -> None:
     """Answer customers. Start as many servers as you like."""
     with connect(name) as client:
@@ -65,28 +85,47 @@ def kitchen() -> None:
         processes.cook(client)
 
 
+@contextmanager
+def visiting(role: str) -> Iterator[penstock.Client]:
+    """Somebody comes to the shop, and reads what is wrong in words that he knows."""
+    closed = "the shop does not answer: it is closed, or in trouble. Try again later"
+    unknown = "the shop does not know you: begin with PENSTOCK_TOKEN_FILE=..., as `up` has printed it"
+    if not contexts.load().tokens and not {"PENSTOCK_TOKEN", "PENSTOCK_TOKEN_FILE"} & os.environ.keys():
+        raise click.ClickException(unknown)
+    try:
+        with ExitStack() as stack:
+            stack.enter_context(silent_client())
+            with patience("The shop does not answer yet. I wait up to 25 s ..."):
+                client = stack.enter_context(connect(role, "25s"))
+            yield client
+    except penstock.PenstockError as error:
+        reason = told(error, Timeout=closed, NoQuorum=closed, Unauthenticated=unknown)
+        raise click.ClickException(str(reason)) from error
+    except Refused as refusal:
+        raise click.ClickException(str(refusal)) from refusal
+
+
 @cli.command()
 def order() -> None:
     """Be a customer."""
-    try:
-        with connect("shell", "25s") as client:
-            Shell(client).run()
-    except (penstock.PenstockError, Refused) as error:
-        raise click.ClickException(str(error)) from error
+    with visiting("shell") as client:
+        Shell(client).run()
+
+
+class Cents(click.IntRange):
+    name = "number of cents: write 500 for 5.00"  # click says "'5.00' is not a valid ..."
 
 
 @cli.command()
 @click.argument("product")
-@click.option("--price", type=click.IntRange(0), help="In cents.")
+@click.option("--price", type=Cents(0), metavar="CENTS", help="500 is 5.00.")
 @click.option("--more", default=0, help="How many there are in addition; below 0: how many are gone.")
 @click.option("--new", is_flag=True, help="The product is not on the menu yet. It needs a price.")
 def change(product: str, price: int | None, more: int, new: bool) -> None:
     """Change the menu, as the owner. Customers see it at once."""
-    try:
-        with connect("owner", "25s") as client:
-            change_menu(client, product, price, more, new)
-    except (penstock.PenstockError, Refused) as error:
-        raise click.ClickException(str(error)) from error
+    with visiting("owner") as client:
+        name, price, left = change_menu(client, product, price, more, new)
+        click.echo(f"{name} costs {money(price).strip()}, and {left} are left.")
 
 
 @cli.command()

@@ -10,7 +10,16 @@ from urllib.error import HTTPError
 from urllib.parse import quote
 from urllib.request import urlopen
 
-from pydantic import AfterValidator, BaseModel, StringConstraints, ValidationError, ValidationInfo, field_validator
+from pydantic import (
+    AfterValidator,
+    BaseModel,
+    BeforeValidator,
+    StringConstraints,
+    ValidationError,
+    ValidationInfo,
+    field_validator,
+)
+from shared.errors import wrong_arguments
 
 POSTAL_CODES = {
     "GB": r"[A-Z]{1,2}[0-9][A-Z0-9]? [0-9][A-Z]{2}",
@@ -21,6 +30,7 @@ POSTAL_CODES = {
 CHECK_URL = "POSTCODE_URL"  # such as https://api.zippopotam.us/{country}/{code}: 404 says that there is no such code
 CHECK_S = 2.0
 
+Country = Literal["GB", "DE", "US", "FR"]
 Text = Annotated[str, StringConstraints(strip_whitespace=True, min_length=1, max_length=200)]
 
 
@@ -40,7 +50,7 @@ class Contact(BaseModel):
     last_name: Text
     phone: Phone
     address: Text
-    country: Literal["GB", "DE", "US", "FR"] = "GB"
+    country: Annotated[Country, BeforeValidator(lambda country: str(country).strip().upper())] = "GB"
     postal_code: Text
 
     @field_validator("postal_code")
@@ -49,6 +59,8 @@ class Contact(BaseModel):
         code, country = code.upper(), info.data.get("country")
         if country is None:  # it is wrong itself
             return code
+        if country == "GB":  # people leave out the space
+            code = re.sub(r"\s*([0-9][A-Z]{2})$", r" \1", code)
         if not re.fullmatch(POSTAL_CODES[country], code):
             raise ValueError(f"{code} is no postal code of {country}")
         url = os.environ.get(CHECK_URL)
@@ -62,9 +74,7 @@ def mistake(given: dict[str, str], field: str) -> str | None:
     try:
         Contact.model_validate(given)
     except ValidationError as error:
-        for each in error.errors():
-            if each["loc"] == (field,):
-                return each["msg"].removeprefix("Value error, ")
+        return wrong_arguments(error.errors()).fields.get(field)
     return None
 
 

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Any
 
 from pydantic import ValidationError
+from shared.errors import Refused, wrong_arguments
 
 import penstock
 
@@ -30,21 +31,19 @@ def answer(client: penstock.Client, message: penstock.Message, regret_s: float) 
 
     def work(t: penstock.Transaction) -> None:
         if user is None or name not in shop.known:
-            raise shop.Refused(f"you can ask for {', '.join(shop.known)}")
+            raise Refused(f"you can ask for {', '.join(shop.known)}")
         t.complete(message, {"answer": shop.known[name](shop.Visit(user, client, t, regret_s), **arguments)})
 
     try:
         client.transact(work)
-    except shop.Refused as error:
-        message.complete({"refused": str(error)})
-    except ValidationError as error:  # all arguments that are wrong
-        wrong = [f"{each['loc'][-1]}: {each['msg']}" for each in error.errors()]
-        message.complete({"refused": "; ".join(wrong).replace("Value error, ", "")})
+    except Refused as refusal:
+        message.complete({"refused": refusal.parts})
+    except ValidationError as error:
+        message.complete({"refused": wrong_arguments(error.errors()).parts})
     except penstock.Conflict as error:
         if error.table != shop.STOCK:
             raise
-        row = client.table(shop.STOCK).get(error.key)
-        message.complete({"refused": shop.shortage(error.key, row.value if row else 0)})
+        message.complete({"refused": shop.too_few(error.key, shop.stock(client, error.key)).parts})
 
 
 def cook(client: penstock.Client) -> None:

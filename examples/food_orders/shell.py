@@ -6,19 +6,23 @@ import re
 from typing import Any
 
 import click
+from shared.errors import Refused
 
 import penstock
 
-from .contact import mistake
-from .shop import DELIVERY, REQUESTS, Refused
+from .contact import POSTAL_CODES, mistake
+from .shop import DELIVERY, REQUESTS
 
 ATTEMPTS, WAIT_S = 5, 5
+FIELDS = "first_name", "last_name", "phone", "address", "country", "postal_code"  # in the order of a letter
+DELIVERIES = click.Choice(list(DELIVERY), case_sensitive=False)
 HELP = """\
   2 margherita     have 2 margherita in your cart; 0 margherita: none
   menu             what there is now
+  cart             what you have in your cart
   order            look at your order, and place it
   orders           what you have ordered
-  active           what the kitchen has not begun with
+  active           what the kitchen has not cooked, and how long you can cancel it
   cancel NUMBER    cancel one of these
   contact          who you are, and where you live
   exit"""
@@ -38,7 +42,7 @@ def ask(client: penstock.Client, name: str, **arguments: Any) -> Any:
                 raise
             click.echo(f"The shop does not answer. I ask again ({attempt} of {ATTEMPTS - 1}) ...", err=True)
     if "refused" in answer:
-        raise Refused(answer["refused"])
+        raise Refused(**answer["refused"])
     return answer["answer"]
 
 
@@ -59,17 +63,30 @@ class Shell:
             if not click.confirm("Is that right?", default=True):
                 self.contact(known)
         self.menu()
+        if cart := ask(self.client, "cart"):
+            click.echo(cart_text(cart))
         click.echo(f"What would you like?\n{HELP}")
-        while (words := click.prompt("", default="menu", show_default=False, prompt_suffix="> ").split()) != ["exit"]:
+        while True:
+            try:
+                words = click.prompt("", default="menu", show_default=False, prompt_suffix="> ").split() or ["menu"]
+            except click.Abort:  # Ctrl-C or Ctrl-D
+                words = ["exit"]
+                click.echo()
+            if " ".join(words).lower() in ("exit", "quit"):
+                return
             try:
                 self.obey(words)
             except Refused as refusal:
-                click.secho(f"Sorry: {refusal}.", fg="yellow")
+                click.secho(f"Sorry: {in_short(refusal)}.", fg="yellow")
+            except click.Abort:  # Ctrl-C ends the command and not the visit
+                click.echo()
 
     def obey(self, words: list[str]) -> None:
-        match words:
+        match [words[0].lower(), *words[1:]]:
             case ["menu"]:
                 self.menu()
+            case ["cart"]:
+                click.echo(cart_text(ask(self.client, "cart")))
             case ["order"]:
                 self.order()
             case ["orders"]:
@@ -79,56 +96,84 @@ class Shell:
             case ["contact"]:
                 self.contact(ask(self.client, "contact") or {})
             case ["cancel", number]:
-                click.echo(order_text(ask(self.client, "cancel", number=number)))
-            case [count, product] if count.isdecimal():
-                cart = ask(self.client, "put_in_cart", product=product, count=count)
-                click.echo(f"In your cart: {', '.join(f'{count} {each}' for each, count in cart.items()) or 'nothing'}")
-            case _:
+                click.echo(order_text(ask(self.client, "cancel", number=number.removeprefix("#"))))
+            case [count, *product] if count.isdecimal() and product:
+                click.echo(cart_text(ask(self.client, "put_in_cart", product=" ".join(product), count=count)))
+            case ["help" | "?"]:
                 click.echo(HELP)
+            case _:
+                click.echo(f"This is no command, but these are:\n{HELP}")
 
     def contact(self, known: dict[str, str]) -> None:
-        """Ask for each field until it is valid. The shop checks all of them again."""
-        fields = {"first_name": "", "last_name": "", "phone": "", "address": "", "country": "GB", "postal_code": ""}
-        while True:
-            given: dict[str, str] = {}
-            for name, default in fields.items():
-
-                def check(answer: str, name: str = name, given: dict[str, str] = given) -> str:
-                    if wrong := mistake(given | {name: answer}, name):
-                        raise click.UsageError(wrong)  # click asks again
-                    return answer
-
-                text, proposed = name.replace("_", " ").capitalize(), known.get(name) or default or None
-                given[name] = click.prompt(text, default=proposed, value_proc=check)
-            known = given
+        """Ask for each field until it is valid. The shop checks them again, and may know more about postal codes: only
+        what it refuses is asked again."""
+        given = {"country": "GB"} | known
+        wrong = [*FIELDS]
+        while wrong:
+            for field in wrong:
+                given[field] = self.field(field, given)
             try:
-                click.echo(f"We deliver to {contact_text(ask(self.client, 'register', contact=known))}")
+                click.echo(f"We deliver to {contact_text(ask(self.client, 'register', contact=given))}")
                 return
             except Refused as refusal:
-                click.secho(f"Sorry: {refusal}.", fg="yellow")
+                click.secho(f"Sorry: {in_short(refusal)}.", fg="yellow")
+                refused = [place.rpartition(".")[2] for place in refusal.fields]
+                given = {field: text for field, text in given.items() if field not in refused}
+                wrong = refused or [*FIELDS]
+
+    def field(self, name: str, given: dict[str, str]) -> str:
+        """Ask for one field until it is valid. Who has missed the country may write it before the postal code."""
+
+        def check(answer: str) -> str:
+            country, _, code = answer.strip().partition(" ")
+            if name == "postal_code" and country.upper() in POSTAL_CODES and code:
+                given["country"], answer = country.upper(), code
+            if wrong := mistake(given | {name: answer}, name):
+                if name == "postal_code":
+                    wrong += (
+                        f"; of another country, write {'GB SW1A 1AA' if given.get('country') == 'DE' else 'DE 10115'}"
+                    )
+                raise click.UsageError(wrong)  # click asks again
+            return answer
+
+        text = name.replace("_", " ").capitalize()
+        if name == "country":
+            text += f" ({', '.join(POSTAL_CODES)})"
+        return str(click.prompt(text, default=given.get(name), value_proc=check))
 
     def menu(self) -> None:
-        for product, price, left in ask(self.client, "menu"):
-            click.echo(f"  {product:<12}{money(price)}   {f'{left} left' if left else 'sold out'}")
+        products = ask(self.client, "menu")
+        width = max([12, *(len(product) + 1 for product, _, _ in products)])
+        for product, price, left in products:
+            click.echo(f"  {product:<{width}}{money(price)}   {f'{left} left' if left else 'sold out'}")
 
     def order(self) -> None:
         """Review, and confirm."""
         ask(self.client, "review")  # if the shop refuses it, nobody needs to choose a delivery
         prices = ", ".join(f"{name} {money(price).strip()}" for name, price in DELIVERY.items())
-        delivery = click.prompt(
-            f"Delivery ({prices})", type=click.Choice(list(DELIVERY)), default="standard", show_choices=False
-        )
+        delivery = click.prompt(f"Delivery ({prices})", type=DELIVERIES, default="standard", show_choices=False)
         tip = click.prompt("Tip", default="0", value_proc=cents)
         order = ask(self.client, "review", delivery=delivery, tip=tip)
         click.echo(order_text(order))
         if click.confirm("Do you want to buy this?", default=True):
             bought = {name: order[name] for name in ("number", "delivery", "tip", "total")}
-            ask(self.client, "place_order", **bought)
-            click.secho(f"Thank you! The kitchen begins soon. Until then: cancel {order['number']}", fg="green")
+            left_s = ask(self.client, "place_order", **bought)["cancel_s"]
+            click.secho(
+                f"Thank you! The kitchen begins in {left_s} s. Until then: cancel {order['number']}", fg="green"
+            )
 
     def orders(self, statuses: set[str]) -> None:
         found = [order for order in ask(self.client, "orders") if order["status"] in statuses]
         click.echo("\n".join(map(order_text, found)) or "There are none.")
+
+
+def in_short(refusal: Refused) -> str:
+    """What is wrong, without the names that the shop has for what the customer has typed."""
+    return "; ".join(refusal.fields.values()) or str(refusal)
+
+
+def cart_text(cart: dict[str, int]) -> str:
+    return f"In your cart: {', '.join(f'{count} {product}' for product, count in cart.items()) or 'nothing'}"
 
 
 def money(cents: int) -> str:
@@ -150,6 +195,10 @@ def contact_text(contact: dict[str, str]) -> str:
 def order_text(order: dict[str, Any]) -> str:
     """All lines of an order, with its total."""
     lines = [f"Order {order['number']}, {order['status']}"]
+    if "cancel_s" in order:
+        lines[0] += (
+            f": cancel it within {order['cancel_s']} s" if order["cancel_s"] else ": the kitchen is about to begin"
+        )
     lines += [f"  {f'{count} {product}':<20}{money(count * price)}" for product, count, price in order["items"]]
     lines.append(f"  {order['delivery']:<20}{money(DELIVERY[order['delivery']])}")
     lines += [f"  {'tip':<20}{money(order['tip'])}"] if order["tip"] else []

@@ -7,10 +7,12 @@ Prices and totals are in cents.
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
 from typing import Annotated, Any, Literal
 
 from pydantic import Field, validate_call
+from shared.errors import Refused
 
 import penstock
 
@@ -25,16 +27,12 @@ COOKED = "food.cooked"  # how many of each product the kitchen has made
 ROLES = {"shop": ["push:food.*", "pull:food.*"], "customer": [f"push:{REQUESTS}"]}  # customers reach the requests alone
 MENU = {"margherita": (850, 20), "funghi": (950, 12), "calzone": (1050, 8), "salad": (600, 15), "tiramisu": (450, 1)}
 DELIVERY = {"pickup": 0, "standard": 250, "express": 500}
-REGRET_S = 20.0  # so long after an order the kitchen begins with it; until then the customer can cancel it
+REGRET_S = 60.0  # so long after an order the kitchen begins with it; until then the customer can cancel it
 
 Delivery = Literal["pickup", "standard", "express"]
 Count = Annotated[int, Field(ge=0, le=100)]
 Cents = Annotated[int, Field(ge=0, le=1_000_000)]
 Number = Annotated[int, Field(ge=0, lt=10**12)]
-
-
-class Refused(Exception):
-    """The shop does not do this. The text is for the customer."""
 
 
 class Visit:
@@ -69,24 +67,35 @@ def open_shop(client: penstock.Client) -> None:
                 t.put(STOCK, product, count)
 
 
-def change_menu(client: penstock.Client, product: str, price: int | None, more: int, new: bool) -> None:
-    """For the owner. `new`: the product is not on the menu yet; otherwise it has to be."""
+def change_menu(client: penstock.Client, product: str, price: int | None, more: int, new: bool) -> tuple[str, int, int]:
+    """For the owner. `new`: the product is not on the menu yet; otherwise it has to be. Returns its name, its price
+    and how many are left."""
 
-    def work(t: penstock.Transaction) -> None:
-        if new == (t.get(PRICES, product) is not None):
+    def work(t: penstock.Transaction) -> tuple[str, int, int]:
+        name = on_menu(client, product) or product
+        row = t.get(PRICES, name)
+        if new == (row is not None):
             menu = ", ".join(row.key for row in client.table(PRICES).scan())
-            raise Refused(f"{product} is on the menu" if new else f"there is no {product}, but {menu}; --new adds it")
-        if new and price is None:
-            raise Refused(f"{product} is new and needs a --price")
-        if price is not None:
-            t.put(PRICES, product, price)
-        left = t.get(STOCK, product)
+            raise Refused(f"{name} is on the menu" if new else f"there is no {name}, but {menu}; --new adds it")
+        cost = row.value if row and price is None else price
+        if cost is None:
+            raise Refused(f"{name} is new and needs a --price")
+        t.put(PRICES, name, cost)
+        left = t.get(STOCK, name)
         count = (0 if left is None else left.value) + more
         if count < 0:
-            raise Refused(f"{shortage(product, count - more)}: --more {more} is too much")
-        t.put(STOCK, product, count)
+            raise Refused(f"{shortage(name, count - more)}: --more {more} is too much")
+        t.put(STOCK, name, count)
+        return name, cost, count
 
-    client.transact(work)
+    name, cost, count = client.transact(work)
+    return name, cost, count
+
+
+def on_menu(client: penstock.Client, product: str) -> str | None:
+    """The name of a product as the menu has it. Customers may write it with other capitals."""
+    names = {row.key.casefold(): row.key for row in client.table(PRICES).scan()}
+    return names.get(product.strip().casefold())
 
 
 # -- requests of customers ---------------------------------------------------------------------------------------------
@@ -114,34 +123,42 @@ def register(visit: Visit, /, contact: Contact) -> dict[str, str]:
 
 
 @request
+def cart(visit: Visit, /) -> dict[str, int]:
+    """How many of each product this customer has in the cart."""
+    row = visit.t.get(CARTS, visit.user)
+    return {} if row is None else row.value
+
+
+@request
 def put_in_cart(visit: Visit, /, product: str, count: Count) -> dict[str, int]:
     """Have so many of a product in the cart; 0: none."""
-    left = visit.client.table(STOCK).get(product)
-    if left is None:
+    name = on_menu(visit.client, product)
+    if name is None:
         raise Refused(f"there is no {product} on the menu")
-    if count > left.value:
-        raise Refused(shortage(product, left.value))
-    row = visit.t.get(CARTS, visit.user)
-    cart = ({} if row is None else row.value) | {product: count}
-    cart = {product: count for product, count in cart.items() if count}
-    visit.t.put(CARTS, visit.user, cart)
-    return cart
+    if count > (left := stock(visit.client, name)):
+        raise Refused(shortage(name, left))
+    wanted = {product: count for product, count in (cart(visit) | {name: count}).items() if count}
+    visit.t.put(CARTS, visit.user, wanted)
+    return wanted
 
 
 @request
 def review(visit: Visit, /, delivery: Delivery = "standard", tip: Cents = 0) -> dict[str, Any]:
-    """The order as it would be now."""
+    """The order as it would be now. Refused if there is too little of something."""
     if visit.t.get(CUSTOMERS, visit.user) is None:
         raise Refused("first tell us who you are, and where you live")
-    cart = visit.t.get(CARTS, visit.user)
-    wanted = {} if cart is None else cart.value
+    row = visit.t.get(CARTS, visit.user)
+    wanted = {} if row is None else row.value
     prices = {product: visit.t.get(PRICES, product) for product in wanted}  # None: it is not on the menu any more
     items = [(product, count, prices[product].value) for product, count in wanted.items() if prices[product]]
     if not items:
         raise Refused("your cart is empty")
+    for product, count, _ in items:
+        if count > (left := stock(visit.client, product)):
+            raise too_few(product, left)
     total = sum(count * price for _, count, price in items) + DELIVERY[delivery] + tip
     # The log entry that has changed the cart last is a number that no other order gets.
-    return {"number": cart.version, "items": items, "delivery": delivery, "tip": tip, "total": total, "status": "new"}
+    return {"number": row.version, "items": items, "delivery": delivery, "tip": tip, "total": total, "status": "new"}
 
 
 @request
@@ -150,23 +167,23 @@ def place_order(visit: Visit, /, number: Number, delivery: Delivery, tip: Cents,
     key = order_key(visit.user, number)
     placed = visit.t.get(ORDERS, key)
     if placed is not None:  # the customer did not get our answer, and asks again
-        return placed.value
+        return with_time_left(placed.value)
     order = review(visit, delivery, tip)
     if (order["number"], order["total"]) != (number, total):
         raise Refused("your cart or our prices have changed: look at your order again")
-    order["status"] = "active"
+    order |= {"status": "active", "kitchen_at": time.time() + visit.regret_s}
     for product, count, _ in order["items"]:
         visit.t.add(STOCK, product, -count, low=0)  # many customers can do this at the same time
     visit.t.put(ORDERS, key, order)
     visit.t.delete(CARTS, visit.user)
     visit.t.send(KITCHEN, key, priority=5 if delivery == "express" else 0, delay=visit.regret_s)
-    return order
+    return with_time_left(order)
 
 
 @request
 def orders(visit: Visit, /) -> list[dict[str, Any]]:
     """All orders of this customer, the oldest first."""
-    return [row.value for row in visit.client.table(ORDERS).scan(f"{visit.user}/")]
+    return [with_time_left(row.value) for row in visit.client.table(ORDERS).scan(f"{visit.user}/")]
 
 
 @request
@@ -186,8 +203,26 @@ def cancel(visit: Visit, /, number: Number) -> dict[str, Any]:
     return order
 
 
+def with_time_left(order: dict[str, Any]) -> dict[str, Any]:
+    """For customers, whose clocks may be wrong: in `cancel_s` the kitchen begins with an active order. 0: as soon as it
+    can."""
+    if order["status"] != "active":
+        return order
+    return order | {"cancel_s": max(0, round(order.get("kitchen_at", 0) - time.time()))}
+
+
 def order_key(user: str, number: int) -> str:
     return f"{user}/{number:012}"
+
+
+def stock(client: penstock.Client, product: str) -> int:
+    row = client.table(STOCK).get(product)
+    return 0 if row is None else int(row.value)
+
+
+def too_few(product: str, left: int) -> Refused:
+    """For a customer whose cart has more than there is."""
+    return Refused(shortage(product, left), f"type {left} {product} to go on")
 
 
 def shortage(product: str, left: int) -> str:

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 from pydantic import ValidationError
+from shared.errors import Refused
 from shared.local import Local, User
 
 import penstock
@@ -18,14 +19,28 @@ from food_orders.contact import CHECK_URL, Contact
 from food_orders.shell import ask
 from penstock.cli.local.private_cluster import wait_until
 
-NAMES = ("ana", "bob", "cleo")
+pytestmark = pytest.mark.slow  # quick tests cover its modules, too
+
+NAMES = ("ana", "bob", "cleo", "dan")
 Customer = Callable[..., Any]
 
 
 @pytest.fixture(scope="module")
-def local() -> Iterator[Local]:
-    """A shop whose kitchen begins at once, but does not work yet."""
-    with Local([User("shop", "shop"), *(User(name, "customer") for name in NAMES)], shop.ROLES) as local:
+def local(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Local]:
+    """A shop whose kitchen begins at once, but does not work yet. It was closed for a night, after Dan had come."""
+    users, folder = [User("shop", "shop"), *(User(name, "customer") for name in NAMES)], tmp_path_factory.mktemp("shop")
+    with Local(users, shop.ROLES, folder=folder) as local:
+        shop.open_shop(local.admin)
+        for name, arguments in (
+            ("register", {"contact": drill.CONTACT}),
+            ("put_in_cart", {"product": "Salad", "count": 2}),
+        ):
+            local.admin.transact(
+                lambda t, name=name, arguments=arguments: shop.known[name](
+                    shop.Visit("dan", local.admin, t, 0), **arguments
+                )
+            )
+    with Local(users, shop.ROLES, folder=folder) as local:
         shop.open_shop(local.admin)
         local.admin.pause(shop.KITCHEN)
         local.run("shop", "food_orders", "server", "server-1", "--regret", "0")
@@ -35,11 +50,11 @@ def local() -> Iterator[Local]:
 
 @pytest.fixture(scope="module")
 def customers(local: Local) -> Iterator[dict[str, Customer]]:
-    clients = [penstock.connect(token=local.token(name)) for name in NAMES[1:]]  # ana types
+    clients = [penstock.connect(token=local.token(name)) for name in NAMES[1:3]]  # ana and dan type
     asking = [lambda name, client=client, **arguments: ask(client, name, **arguments) for client in clients]
     for each in asking:
         each("register", contact=drill.CONTACT)
-    yield dict(zip(NAMES[1:], asking, strict=True))
+    yield dict(zip(NAMES[1:3], asking, strict=True))
     for client in clients:
         client.close()
 
@@ -56,8 +71,8 @@ def place(customer: Customer, order: dict[str, Any]) -> Any:
 
 def test_somebody_at_a_terminal_registers_orders_and_cancels(local: Local) -> None:
     runner = CliRunner(env={"PENSTOCK_TOKEN": local.token("ana")})
-    fields = ["Ana", "Berg", "call me", "+44 20 7946 0000", "1 High Street", "GB", "nowhere", "sw1a 1aa"]
-    ordering = ["2 calzone", "1 salad", "1 pasta", "0 salad", "order", "express", "yes", "1.50", "y"]
+    fields = ["Ana", "Berg", "call me", "+44 20 7946 0000", "1 High Street", "GB", "nowhere", "sw1a1aa"]
+    ordering = ["2 calzone", "1 salad", "1 pasta", "0 salad", "order", "Express", "yes", "1.50", "y"]
     result = runner.invoke(cli, ["order"], "\n".join([*fields, *ordering, "active", "exit", ""]))
     assert result.exit_code == 0, result.output
     for wrong in ("call me is no phone number", "NOWHERE is no postal code of GB", "'yes' is no amount"):
@@ -69,11 +84,61 @@ def test_somebody_at_a_terminal_registers_orders_and_cancels(local: Local) -> No
     assert stock(local, "calzone") == 6
     (number,) = re.findall(r"cancel (\d+)", result.output)
 
-    again = runner.invoke(cli, ["order"], "\n".join(["y", f"cancel {number}", "active", "orders", "exit", ""]))
+    again = runner.invoke(
+        cli, ["order"], "\n".join(["y", "cancel it", f"cancel #{number}", "active", "orders", "exit", ""])
+    )
     assert "Welcome back, Ana!" in again.output
+    assert "Sorry: 'it' is no whole number." in again.output
     assert "There are none." in again.output
     assert again.output.count(f"Order {number}, cancelled") == 2
     assert stock(local, "calzone") == 8
+
+
+def type_as(local: Local, user: str, *lines: str) -> str:
+    """What somebody sees who types this."""
+    runner = CliRunner(env={"PENSTOCK_TOKEN": local.token(user)})
+    return runner.invoke(cli, ["order"], "\n".join([*lines, ""])).output
+
+
+def test_the_shop_is_as_it_was_after_a_restart(local: Local) -> None:
+    seen = type_as(local, "dan", "y", "order", "pickup", "0", "n", "quit")
+    assert "Welcome back" in seen
+    assert seen.index("In your cart: 2 salad\n") < seen.index("What would you like?")
+    assert "2 salad" in seen
+
+
+def test_after_a_refused_postal_code_only_that_is_asked_again(
+    local: Local, monkeypatch: pytest.MonkeyPatch, customers: dict[str, Customer]
+) -> None:
+    """The shop knows more than the form: it may ask a service, which the customer cannot reach."""
+    there_is_none = "there is no postal code N1 1AA in GB"
+    refusals = [Refused(f"contact.postal_code: {there_is_none}", fields={"contact.postal_code": there_is_none})]
+
+    def ask_shop(client: penstock.Client, name: str, **arguments: Any) -> Any:
+        if name == "register" and refusals:
+            raise refusals.pop()
+        return ask(client, name, **arguments)
+
+    monkeypatch.setattr("food_orders.shell.ask", ask_shop)
+    fields = ["Dan", "Berg", "020 7946 0000", "1 High Street", "", "N1 1AA", "10115", "de 10115"]
+    seen = type_as(local, "dan", "n", *fields, "exit")
+    assert seen.count("Address") == 1
+    assert f"Sorry: {there_is_none}." in seen
+    assert "10115 is no postal code of GB; of another country, write DE 10115" in seen
+    assert "We deliver to Dan Berg, 1 High Street, 10115 DE" in seen
+
+
+def test_an_order_can_be_cancelled_until_it_is_cooked_and_says_how_long(local: Local) -> None:
+    local.run("shop", "food_orders", "server", "patient", "--regret", "3600")
+    local.programs[0].kill()  # `patient` has all requests now
+    try:
+        seen = type_as(local, "dan", "y", "1 MARGHERITA", "order", "pickup", "0", "y", "active", "exit")
+    finally:
+        local.programs.pop().stop()
+        local.programs[0].start()
+    (number,) = re.findall(r"The kitchen begins in 3[56]\d\d s. Until then: cancel (\d+)", seen)
+    assert re.search(rf"Order {number}, active: cancel it within 3[56]\d\d s", seen)
+    assert f"Order {number}, cancelled" in type_as(local, "dan", "y", f"cancel {number}", "exit")
 
 
 def test_two_want_the_last_one_and_one_reads_sold_out(local: Local, customers: dict[str, Customer]) -> None:
@@ -86,8 +151,10 @@ def test_two_want_the_last_one_and_one_reads_sold_out(local: Local, customers: d
     place(bob, reviewed[0])
     with pytest.raises(shop.Refused, match="tiramisu is sold out"):
         place(cleo, reviewed[1])
-    assert cleo("review") == reviewed[1]  # the cart is still there
-    cleo("put_in_cart", product="tiramisu", count=0)
+    assert cleo("cart") == {"tiramisu": 1}  # it is still there
+    seen = type_as(local, "cleo", "y", "order", "0 tiramisu", "cart", "exit")
+    assert "> order\nSorry: tiramisu is sold out (type 0 tiramisu to go on).\n" in seen  # and no delivery is asked for
+    assert seen.count("In your cart: nothing") == 2
     assert stock(local, "tiramisu") == 0
 
 
@@ -95,7 +162,9 @@ def test_an_order_that_is_placed_twice_is_one_order(local: Local, customers: dic
     bob, before = customers["bob"], stock(local, "salad")
     bob("put_in_cart", product="salad", count=2)
     order = bob("review", delivery="pickup")
-    assert place(bob, order) == place(bob, order) == order | {"status": "active"}
+    first, second = place(bob, order), place(bob, order)
+    assert first == second
+    assert first.items() >= (order | {"status": "active"}).items()
     assert stock(local, "salad") == before - 2
     assert [each["number"] for each in bob("orders")].count(order["number"]) == 1
     for _ in range(2):
@@ -135,7 +204,14 @@ def test_a_shell_asks_five_times_and_ends_with_an_error(local: Local, monkeypatc
         local.admin.resume(shop.REQUESTS)
     assert result.exit_code == 1
     assert result.output.count("The shop does not answer. I ask again") == 4
-    assert "Error: job food.requests" in result.output
+    assert "Error: the shop does not answer" in result.output
+    assert "food.requests" not in result.output
+
+
+def test_a_stranger_is_told_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("PENSTOCK_TOKEN", "PENSTOCK_TOKEN_FILE"):
+        monkeypatch.delenv(name, raising=False)
+    assert "Error: the shop does not know you" in CliRunner().invoke(cli, ["order"]).output
 
 
 def test_the_owner_changes_the_menu_and_mistakes_change_nothing(local: Local) -> None:
@@ -145,8 +221,10 @@ def test_the_owner_changes_the_menu_and_mistakes_change_nothing(local: Local) ->
     assert "there is no nix, but calzone" in change("nix", "--price", "3")
     assert "nix is new and needs a --price" in change("nix", "--new")
     assert "nix" not in {row.key for table in (shop.PRICES, shop.STOCK) for row in local.admin.table(table).scan()}
-    assert change("nix", "--new", "--price", "3", "--more", "5") == change("nix", "--more", "-2") == ""
-    assert "nix is on the menu" in change("nix", "--new", "--price", "4")
+    assert "write 500 for 5.00" in change("nix", "--new", "--price", "5.00")
+    assert change("nix", "--new", "--price", "3", "--more", "5") == "nix costs 0.03, and 5 are left.\n"
+    assert change("nix", "--more", "-2") == "nix costs 0.03, and 3 are left.\n"
+    assert "nix is on the menu" in change("Nix", "--new", "--price", "4")
     assert "only 3 nix left: --more -300 is too much" in change("nix", "--more", "-300", "--price", "4")
     assert stock(local, "nix") == 3
     assert {row.key: row.value for row in local.admin.table(shop.PRICES).scan()}["nix"] == 3
@@ -155,8 +233,10 @@ def test_the_owner_changes_the_menu_and_mistakes_change_nothing(local: Local) ->
 def test_customers_reach_nothing_but_the_requests(local: Local, customers: dict[str, Customer]) -> None:
     with penstock.connect(token=local.token("bob")) as bob, pytest.raises(penstock.PermissionDenied):
         bob.table(shop.STOCK).add("margherita", 1000)
+    cleo = customers["cleo"]
+    cleo("put_in_cart", product="salad", count=1)
     with pytest.raises(shop.Refused, match="no order"):
-        customers["bob"]("cancel", number=customers["cleo"]("orders")[0]["number"])
+        customers["bob"]("cancel", number=place(cleo, cleo("review"))["number"])
     with pytest.raises(shop.Refused, match=r"count: .*100; visit"):
         customers["bob"]("put_in_cart", product="salad", count=101, visit="bob")
     with pytest.raises(shop.Refused, match="you can ask for menu"):
@@ -164,7 +244,8 @@ def test_customers_reach_nothing_but_the_requests(local: Local, customers: dict[
 
 
 @pytest.mark.parametrize(
-    ("country", "code"), [("GB", "sw1a 1aa"), ("DE", "10115"), ("US", "20500-0003"), ("FR", "75001")]
+    ("country", "code"),
+    [("GB", "sw1a 1aa"), ("GB", "SW1A 1AA"), ("DE", "10115"), ("US", "20500-0003"), ("FR", "75001")],
 )
 def test_postal_codes_and_phones(country: str, code: str) -> None:
     fields = drill.CONTACT | {"country": country, "postal_code": code}
@@ -203,6 +284,5 @@ def test_a_service_may_check_postal_codes(monkeypatch: pytest.MonkeyPatch) -> No
         Contact(**drill.CONTACT)
 
 
-@pytest.mark.slow
 def test_the_books_balance_after_kills() -> None:
     assert drill.run(kills=4).endswith("the books balance")

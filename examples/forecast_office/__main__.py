@@ -4,17 +4,25 @@ from __future__ import annotations
 
 import os
 import sys
+from pathlib import Path
 from typing import TextIO
 
 import click
+from shared.errors import told
+from shared.local import seen_from_here
+from shared.options import up_options
+from shared.shells import patience, silent_client
+from shared.web import serve
 
 import penstock
 
 from . import drill as drills
 from . import masterdata as masterdata_service
 from . import queueing as queueing_service
+from .names import PORT
 from .office import Office
 from .shell import Shell, sign_in
+from .web import forecast_office
 
 
 @click.group()
@@ -23,13 +31,18 @@ def cli() -> None:
 
 
 @cli.command()
-@click.option("--nodes", default=3, show_default=True, help="Of the broker. With 3, it survives the loss of one.")
-def up(nodes: int) -> None:
+@up_options(nodes=3)
+@click.option("--port", default=PORT, show_default=True, help="Where the office speaks HTTP.")
+def up(nodes: int, folder: Path | None, port: int) -> None:
     """Start the office on this machine."""
-    with Office(nodes=nodes) as office:
+    with Office(nodes=nodes, folder=folder, port=port) as office:
+        shell = f"{os.path.relpath(sys.executable)} -m forecast_office shell {seen_from_here(office.address_file)}"
         click.echo("The office is open. In another terminal, in this folder, sign in as the administrator:\n")
-        click.echo(f"    {os.path.relpath(sys.executable)} -m forecast_office shell {office.address_file} --user admin")
-        click.echo(f"\nThe password is\n\n    {office.first_password}\n\nCtrl-C ends everything.")
+        click.echo(f"    {shell} --user admin")
+        if office.first_password is not None:
+            click.echo(f"\nThe password is\n\n    {office.first_password}")
+        click.echo(f"\nPrograms use http://127.0.0.1:{port}, and http://127.0.0.1:{port}/docs has all requests.")
+        click.echo(office.ending)
         office.wait()
 
 
@@ -38,18 +51,34 @@ def up(nodes: int) -> None:
 @click.option("--user", prompt=True)
 @click.option("--password", envvar="OFFICE_PASSWORD", help="Without it, you are asked until it is right.")
 def shell(address: TextIO, user: str, password: str | None) -> None:
-    """Sign in, and type commands. ADDRESS: a file with the address of the broker."""
+    """Sign in, and type commands. ADDRESS: the file that `up` names."""
     where = address.read().strip()
-    client = None
-    while client is None:
-        try:
-            client = sign_in(where, user, password or click.prompt("Password", hide_input=True))
-        except penstock.PenstockError as error:
-            if password or not isinstance(error, penstock.Unauthenticated):
-                raise click.ClickException(str(error)) from error
-            click.secho(f"Sorry: {error}", fg="yellow")
-    with client:
+    with silent_client(), signed_in(where, user, password) as client:
         Shell(where, client).cmdloop(f"Hello {user}! `help` lists the commands.")
+
+
+def signed_in(address: str, user: str, password: str | None) -> penstock.Client:
+    """Ask for the password until it is right, unless it was given."""
+    while True:
+        typed = password or click.prompt("Password", hide_input=True)
+        try:
+            with patience("The office does not answer yet. I wait up to 25 s ..."):
+                return sign_in(address, user, typed)
+        except penstock.Unauthenticated as error:
+            wrong = f"the password is wrong, or there is no {user}"
+            if password:
+                raise click.ClickException(wrong) from error
+            click.secho(f"Sorry: {wrong}", fg="yellow")
+        except penstock.PenstockError as error:
+            raise click.ClickException(str(told(error, Timeout="the office is closed: start it with `up`"))) from error
+
+
+@cli.command()
+@click.argument("address")
+@click.option("--port", default=PORT, show_default=True)
+def web(address: str, port: int) -> None:
+    """The office over HTTP. ADDRESS: of its broker."""
+    serve(forecast_office(address), port)
 
 
 @cli.command()

@@ -5,23 +5,33 @@ from __future__ import annotations
 from datetime import UTC, date, datetime, timedelta
 from typing import Annotated, Any, Literal
 
-from pydantic import BaseModel, Field, model_validator
+from pydantic import AfterValidator, BaseModel, Field, model_validator
 from shared.requests import Refused, Request, answering, serve
 
 import penstock
 
-from .names import FORECASTS_DONE, JOBS, MASTERDATA, RESULTS
+from .names import FORECASTS, FORECASTS_DONE, JOBS, MASTERDATA, NO_QUEUE, NUMBERS, RESULTS
 
 DAYS = 10
-Asset = Annotated[int, Field(ge=0, le=100)]
 Status = Literal["in progress", "checked", "done", "cancelled"]
+
+
+def _each_once(assets: list[int]) -> list[int]:
+    twice = sorted({asset for asset in assets if assets.count(asset) > 1})
+    if twice:
+        raise ValueError(f"asset {', '.join(map(str, twice))} came twice")
+    return assets
+
+
+Asset = Annotated[int, Field(ge=0, le=100)]
+Assets = Annotated[list[Asset], Field(min_length=1, max_length=101), AfterValidator(_each_once)]
 
 
 class Job(BaseModel):
     """The row of a job."""
 
     user: str
-    assets: Annotated[list[Asset], Field(min_length=1, max_length=101)]
+    assets: Assets
     created: datetime = Field(default_factory=lambda: datetime.now(UTC))
     first_day: date | None = None  # today
     last_day: date | None = None  # ten days later
@@ -36,20 +46,48 @@ class Job(BaseModel):
         return self
 
 
-def set_status(request: Request, job: str, status: Status, version: int) -> None:
-    """Change the status of a job, if nobody has changed the job since the caller saw this version of it."""
+def new_job(
+    request: Request, queue: int, assets: list[int], first_day: date | None, last_day: date | None
+) -> dict[str, Any]:
+    """Write the row of a new job, with its id."""
+    job = Job(user=request.user, assets=assets, first_day=first_day, last_day=last_day).model_dump(mode="json")
+    id = f"{queue}/{request.client.table(NUMBERS).add(f'jobs of queue {queue}')}"
+    request.t.put(JOBS, id, job, version=0)
+    return {"id": id, **job}
+
+
+def forecast_job(request: Request, job: dict[str, Any]) -> None:
+    """Hand a job to the MPI ranks."""
+    request.t.send(FORECASTS, {"job": job["id"], "assets": job["assets"]})
+
+
+def add_job(request: Request, assets: list[int], first_day: date | None = None, last_day: date | None = None) -> str:
+    """Put a new job into the masterdata, and have it forecast at once. It is in no queue. Returns its id."""
+    job = new_job(request, NO_QUEUE, assets, first_day, last_day)
+    forecast_job(request, job)
+    return str(job["id"])
+
+
+def set_status(request: Request, job: str, status: Status, version: int | None = None) -> None:
+    """Change the status of a job. `version`: only if nobody has changed the job since the caller saw this one. A job
+    that is cancelled stays so, and is not forecast."""
     row = request.t.get(JOBS, job)
     if row is None:
-        raise Refused(f"there is no job {job}")
-    if row.version != version:
-        raise Refused(f"job {job} has changed since you looked at it: it is {row.value['status']}")
+        raise Refused(f"there is no job {job}", code=404)
+    now = row.value["status"]
+    if version not in (None, row.version):
+        raise Refused(f"job {job} has changed since you looked at it: it is {now}", code=409)
+    if now == "cancelled":
+        raise Refused(f"job {job} is cancelled, and stays so", "add a new one", 409)
+    if status == "cancelled" and request.t.get(RESULTS, job) is not None:
+        raise Refused(f"job {job} has its results: it is too late to cancel it", "delete it", 409)
     request.t.put(JOBS, job, row.value | {"status": status})
 
 
 def delete_job(request: Request, job: str) -> None:
     """Delete a job with its results. If it waits in a queue, whoever pulls it leaves it out."""
     if request.t.get(JOBS, job) is None:
-        raise Refused(f"there is no job {job}")
+        raise Refused(f"there is no job {job}", code=404)
     request.t.delete(JOBS, job)
     request.t.delete(RESULTS, job)
 
@@ -59,11 +97,12 @@ def keep_forecast(request: Request) -> None:
     done: dict[str, Any] = request.message.arguments
     row = request.t.get(JOBS, done["job"])
     request.t.ack(request.message)
-    if row is not None:  # else it was deleted meanwhile
-        status = row.value["status"]
-        request.t.put(RESULTS, row.key, done["forecasts"])
-        request.t.put(JOBS, row.key, row.value | {"status": "done" if status == "in progress" else status})
+    if row is None or row.value["status"] == "cancelled":  # since it was pulled
+        return
+    status = row.value["status"]
+    request.t.put(RESULTS, row.key, done["forecasts"])
+    request.t.put(JOBS, row.key, row.value | {"status": "done" if status == "in progress" else status})
 
 
 def run(client: penstock.Client) -> None:
-    serve(client, {FORECASTS_DONE: keep_forecast, MASTERDATA: answering(set_status, delete_job)})
+    serve(client, {FORECASTS_DONE: keep_forecast, MASTERDATA: answering(add_job, set_status, delete_job)})

@@ -4,49 +4,44 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from shared.local import Local, Program, User
+from shared.local import Local, Program, User, check_port
 
-from .names import (
-    ADMINISTRATION,
-    FORECASTS,
-    FORECASTS_DONE,
-    JOBS,
-    MASTERDATA,
-    NUMBERS,
-    QUEUEING,
-    RANKS,
-    RESULTS,
-)
+from .names import ADMINISTRATION, FORECASTS, FORECASTS_DONE, JOBS, MASTERDATA, NUMBERS, QUEUEING, RANKS, RESULTS
+from .people import ROLE_NAMES, ROLES, SERVICE
 
-ROLES = {
-    "office-manager": [f"push:{MASTERDATA}", f"push:{QUEUEING}", f"pull:{JOBS}", f"pull:{RESULTS}"],
-    "office-service": ["push:*", "pull:*", "manage:*"],
-}
-ROLE_NAMES = {"admin": "admin", "manager": "office-manager", "other": "other"}  # the last one may only sign in
+__all__ = ["ROLES", "ROLE_NAMES", "Office"]
 
 
 class Office(Local):
-    """A context manager. `users`: in addition to the administrator, whom the broker makes itself."""
+    """A context manager. `users`: in addition to the administrator, whom the broker makes itself. `port`: where the
+    office speaks HTTP; None: nowhere. `folder`: keeps the data."""
 
-    def __init__(self, *users: User, nodes: int = 1) -> None:
-        super().__init__([User("service", "office-service"), *users], ROLES, nodes)
+    def __init__(self, *users: User, nodes: int = 1, folder: Path | None = None, port: int | None = None) -> None:
+        super().__init__([User(SERVICE, "office-service"), *users], ROLES, nodes, folder)
         self.services: dict[str, Program] = {}
+        self._port = port
 
     def start(self) -> None:
+        if self._port is not None:
+            check_port(self._port)  # the broker takes seconds
         super().start()
         for queue in (MASTERDATA, QUEUEING, ADMINISTRATION):
-            self.admin.create_queue(queue)
+            self.admin.create_queue(queue, exist_ok=True)
         # No forecast is given up, however often its processes are killed.
-        self.admin.create_queue(FORECASTS, result_queue=FORECASTS_DONE, max_failures=None, retry_delay="100ms")
-        self.admin.create_queue(FORECASTS_DONE, max_failures=None, retry_delay="100ms")
+        stubborn = {"max_failures": None, "retry_delay": "100ms", "exist_ok": True}
+        self.admin.create_queue(FORECASTS, result_queue=FORECASTS_DONE, **stubborn)
+        self.admin.create_queue(FORECASTS_DONE, **stubborn)
         for table in (JOBS, RESULTS, NUMBERS):
-            self.admin.create_table(table)
+            self.admin.create_table(table, exist_ok=True)
         pool = ["pool", "start", "--tasks", "forecast_office.forecasts", "--ranks", str(RANKS), "--lease", "3s"]
         self.services = {
-            "masterdata": self.run("service", "forecast_office", "masterdata"),
-            "queueing": self.run("service", "forecast_office", "queueing"),
-            "forecasts": self.run("service", "penstock.cli", *pool),
+            "masterdata": self.run(SERVICE, "forecast_office", "masterdata"),
+            "queueing": self.run(SERVICE, "forecast_office", "queueing"),
+            "forecasts": self.run(SERVICE, "penstock.cli", *pool),
         }
+        if self._port is not None:
+            port = "--port", str(self._port)
+            self.services["web"] = self.run_service(self._port, "forecast_office", "web", self.address, *port)
 
     @property
     def address_file(self) -> Path:
@@ -54,7 +49,7 @@ class Office(Local):
         return self.cluster.folder / "node-1" / "data" / "address"
 
     @property
-    def first_password(self) -> str:
-        """Of the administrator. The node that was the first primary has it, until somebody changes it."""
-        (file,) = self.cluster.folder.glob("node-*/data/admin.login")
-        return file.read_text().strip()
+    def first_password(self) -> str | None:
+        """Of the administrator. None: it was changed. Until then, the node that was the first primary has it."""
+        files = [*self.cluster.folder.glob("node-*/data/admin.login")]
+        return files[0].read_text().strip() if files else None

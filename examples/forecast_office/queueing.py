@@ -9,29 +9,30 @@ from shared.requests import Refused, Request, answering, serve
 
 import penstock
 
-from .masterdata import Job
-from .names import ADMINISTRATION, FORECASTS, JOBS, JOBS_MAX, NUMBERS, QUEUEING, RESULTS, WAITING
+from .masterdata import forecast_job, new_job
+from .names import ADMINISTRATION, JOBS, JOBS_MAX, NUMBERS, QUEUEING, RESULTS, WAITING
 
 
 def add_job(
     request: Request, queue: int, assets: list[int], first_day: date | None = None, last_day: date | None = None
 ) -> str:
     """Put a new job into the masterdata and into a queue. Returns its id."""
-    job = Job(user=request.user, assets=assets, first_day=first_day, last_day=last_day)
-    id = f"{queue}/{request.client.table(NUMBERS).add(f'jobs of queue {queue}')}"
-    request.t.put(JOBS, id, job.model_dump(mode="json"), version=0)
-    request.t.send(f"{WAITING}{queue}", id)
-    return id
+    request.say(NotFound=no_queue(queue), QueueFull=f"queue {queue} is full: pull some of its jobs first")
+    job = new_job(request, queue, assets, first_day, last_day)
+    request.t.send(f"{WAITING}{queue}", job["id"])
+    return str(job["id"])
 
 
 def pull_job(request: Request, queue: int) -> dict[str, Any] | None:
     """Hand the oldest job of a queue to the MPI ranks, and return it. None: the queue is empty."""
+    request.say(NotFound=no_queue(queue))
     while (entry := request.receive(f"{WAITING}{queue}")) is not None:
         request.t.ack(entry)
         row = request.t.get(JOBS, entry.arguments)
-        if row is not None:  # else it was deleted meanwhile
-            request.t.send(FORECASTS, {"job": row.key, "assets": row.value["assets"]})
-            return {"id": row.key, **row.value}
+        if row is not None and row.value["status"] != "cancelled":  # else it was deleted or cancelled meanwhile
+            job = {"id": row.key, **row.value}
+            forecast_job(request, job)
+            return job
     return None
 
 
@@ -42,7 +43,9 @@ def get_queues(request: Request) -> dict[int, list[dict[str, Any]]]:
         if queue.name.startswith(WAITING):
             ids = [entry.arguments for entry in request.client.peek(queue.name, JOBS_MAX)]
             rows = request.client.table(JOBS).get_many(ids) if ids else []
-            found[int(queue.name.removeprefix(WAITING))] = [{"id": row.key, **row.value} for row in rows if row]
+            found[int(queue.name.removeprefix(WAITING))] = [
+                {"id": row.key, **row.value} for row in rows if row and row.value["status"] != "cancelled"
+            ]
     return dict(sorted(found.items()))
 
 
@@ -62,10 +65,14 @@ def delete_queue(request: Request, queue: int) -> None:
         request.client.delete(f"{WAITING}{queue}")
     except penstock.NotFound:
         if request.message.attempt == 1:  # else an earlier attempt has deleted it, and was killed then
-            raise Refused(f"there is no queue {queue}") from None
+            raise Refused(no_queue(queue), code=404) from None
     for table in map(request.client.table, (JOBS, RESULTS)):
         for row in table.scan(f"{queue}/"):
             table.delete(row.key)
+
+
+def no_queue(queue: int) -> str:
+    return f"there is no queue {queue}"
 
 
 def run(client: penstock.Client) -> None:

@@ -2,25 +2,36 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 from cmd import Cmd
+from contextlib import suppress
 from inspect import signature
 from typing import Any, get_args
 
 import click
-from shared.requests import Refused, ask
+from shared import requests
+from shared.errors import Refused, in_words, told
+from shared.shells import patience
 
 import penstock
+from penstock.peers.users.passwords import LENGTH_MIN, check_password
 
+from . import people
 from .masterdata import Status
 from .names import ADMINISTRATION, JOBS, MASTERDATA, QUEUEING, RESULTS
-from .office import ROLE_NAMES
 
 STATUSES: tuple[str, ...] = get_args(Status)
+OTHER_NAMES = {"?": "help", "quit": "exit"}
 
 
 def sign_in(address: str, user: str, password: str) -> penstock.Client:
     return penstock.connect(address, user=user, password=password, name="shell")
+
+
+def ask(client: penstock.Client, service: str, request: str, **arguments: Any) -> Any:
+    with patience("The office does not answer yet. I wait up to a minute; Ctrl-C gives up."):
+        return requests.ask(client, service, request, **arguments)
 
 
 class Shell(Cmd):
@@ -33,20 +44,35 @@ class Shell(Cmd):
         self.user = client.whoami().user or ""
         self.prompt = f"{self.user}> "
 
+    def cmdloop(self, intro: str | None = None) -> None:
+        """Until somebody says exit. Ctrl-C only begins a new line."""
+        while True:
+            try:
+                return super().cmdloop(intro)
+            except KeyboardInterrupt:
+                intro = "\n`exit` signs you out."
+
     def onecmd(self, line: str) -> bool:
         """Carry out a command. Returns whether it was the last one."""
         try:
-            name, *words = shlex.split(line) or ["nothing"]
-            command = getattr(self, f"do_{name}", None)
+            if line == "EOF":  # Ctrl-D
+                click.echo()
+                return self.do_exit()
+            name, *words = split(line) or ["nothing"]
+            command = getattr(self, f"do_{OTHER_NAMES.get(name, name).lower()}", None)
             if command is None:
-                raise Refused(f"there is no command {name}, but: help")
+                raise Refused(f"there is no command {name}", "help lists them")
+            if command == self.do_add_job:  # people write `3, 4`, too
+                words = re.sub(r"\s*,\s*", ",", " ".join(words)).split()
             try:
                 signature(command).bind(*words)
             except TypeError:
                 raise Refused(f"the command is {command.__doc__.partition(': ')[0]}") from None
             return bool(command(*words))
-        except (Refused, ValueError, penstock.PenstockError) as error:
-            click.secho(f"Sorry: {error}", fg="yellow")
+        except penstock.PenstockError as error:
+            click.secho(f"Sorry: {told(error)}", fg="yellow")
+        except Refused as refusal:
+            click.secho(f"Sorry: {refusal}", fg="yellow")
         except (KeyboardInterrupt, click.Abort):  # Ctrl-C ends the command and not the shell
             click.echo()
         return False
@@ -54,7 +80,7 @@ class Shell(Cmd):
     def do_help(self, *_: str) -> None:
         """help: what you read now"""
         for name in self.get_names():
-            if name.startswith("do_") and name not in ("do_EOF", "do_nothing"):
+            if name.startswith("do_") and name != "do_nothing":
                 command, _, text = getattr(self, name).__doc__.partition(": ")
                 click.echo(f"  {command:<46}{text}")
 
@@ -62,42 +88,47 @@ class Shell(Cmd):
         """An empty line: nothing happens"""
 
     def do_exit(self) -> bool:
-        """exit: sign out"""
-        if self.client.whoami().kind == "login":
-            self.client.logout()  # the key of this shell is not valid any more
+        """exit: sign out; so does quit"""
+        text = "The office does not answer, so it cannot end your login, which lasts for some hours. Ctrl-C leaves now."
+        with patience(text), suppress(penstock.PenstockError, KeyboardInterrupt):
+            if self.client.whoami().kind == "login":
+                self.client.logout()  # the key of this shell is not valid any more
         return True
 
-    do_EOF = do_exit  # Ctrl-D
+    # -- colleagues ------------------------------------------------------------------------------------------------
 
-    # -- users: the broker has them --------------------------------------------------------------------------------
-
-    def do_add_user(self, name: str, role: str, password: str = "") -> None:
+    def do_add_user(self, name: str, role: str, *password: str) -> None:
         """add_user NAME admin|manager|other [PASSWORD]: for administrators"""
-        if role not in ROLE_NAMES:
-            raise Refused(f"there is no role {role}, but {', '.join(ROLE_NAMES)}")
-        self.client.users.add(name, password or new_password(), [ROLE_NAMES[role]])
+        people.check_new(self.client, name, role)
+        people.add(self.client, name, role, " ".join(password) or new_password())
         click.echo(f"{name} can sign in.")
 
     def do_get_users(self) -> None:
         """get_users: administrators see all, and others themselves"""
-        who, names = self.client.whoami(), {role: name for name, role in ROLE_NAMES.items()}
-        users = self.client.users.list() if "admin" in who.grants else []
-        for name, roles in [(user.name, user.roles) for user in users] or [(who.user, who.roles)]:
-            click.echo(f"  {name:<12}{', '.join(names.get(role, role) for role in roles)}")
+        for name, role in people.colleagues(self.client).items():
+            click.echo(f"  {name:<11} {role}")
+
+    def do_set_role(self, name: str, role: str) -> None:
+        """set_role NAME admin|manager|other: for administrators"""
+        people.set_role(self.client, name, role)
+        click.echo(f"{name} is {role.lower()} now.")
 
     def do_delete_user(self, name: str) -> None:
-        """delete_user NAME: and all keys of this user"""
-        self.client.users.remove(name)
+        """delete_user NAME: for administrators; the jobs of the user stay"""
+        people.remove(self.client, name)
+        click.echo(f"{name} cannot sign in any more.")
 
-    def do_reset_password(self, name: str, password: str = "") -> None:
+    def do_reset_password(self, name: str, *password: str) -> None:
         """reset_password NAME [PASSWORD]: of somebody who has forgotten it"""
-        self.client.users.set_password(name, password or new_password())
+        people.check_known(self.client, name)
+        people.set_password(self.client, name, " ".join(password) or new_password())
         click.echo(f"{name} has a new password, and has to sign in again.")
 
     def do_change_password(self) -> bool:
         """change_password: your own"""
         present = click.prompt("Present password", hide_input=True)
-        penstock.change_password(self.address, self.user, present, new_password())
+        with in_words(Unauthenticated="this is not your present password"):
+            penstock.change_password(self.address, self.user, present, new_password())
         click.echo("Sign in again.")
         return True
 
@@ -105,10 +136,12 @@ class Shell(Cmd):
 
     def do_add_job(self, assets: str = "", queue: str = "", first_day: str = "", last_day: str = "") -> None:
         """add_job [ASSETS [QUEUE [FIRST [LAST]]]]: such as add_job 3,17,42 1 2025-03-01 2025-03-10"""
-        assets = assets or click.prompt("Assets, from 0 to 100")
+        if first_day.isdecimal():
+            raise Refused("the assets need commas between them", "such as add_job 3,17,42 1")
+        assets = assets or click.prompt("Assets from 0 to 100, such as 3, 17")
         queue = queue or click.prompt("Queue", default="1")
         days = {name: day for name, day in (("first_day", first_day), ("last_day", last_day)) if day}
-        id = ask(self.client, QUEUEING, "add_job", queue=queue, assets=assets.split(","), **days)
+        id = ask(self.client, QUEUEING, "add_job", queue=queue, assets=re.split(r"[,\s]+", assets.strip()), **days)
         click.echo(f"Job {id} waits in queue {queue}.")
 
     def do_pull_job(self, queue: str = "1") -> None:
@@ -126,39 +159,53 @@ class Shell(Cmd):
     def forecast(self, job: dict[str, Any]) -> str:
         """Wait until the MPI ranks have finished a job."""
         id = job["id"]
-        with self.jobs.watch(key=id) as changes:
-            while (result := self.results.get(id)) is None and self.jobs.get(id) is not None:
+        slow = f"Job {id} takes a while. Ctrl-C stops waiting; `get_results {id}` shows it later."
+        with patience(slow), self.jobs.watch(key=id) as changes:
+            while (result := self.results.get(id)) is None:
+                row = self.jobs.get(id)
+                if row is None or row.value["status"] == "cancelled":
+                    return f"Job {id} was {'deleted' if row is None else 'cancelled'}."
                 changes.receive()
         row = self.jobs.get(id)
         return f"Job {id} was deleted." if row is None else f"{job_text(id, row.value)}\n{result_text(result.value)}"
 
-    def do_get_jobs(self, prefix: str = "") -> None:
-        """get_jobs [QUEUE/]: all jobs, the oldest first"""
-        for row in sorted(self.jobs.scan(prefix), key=lambda row: row.created):
-            click.echo(job_text(row.key, row.value))
+    def do_get_jobs(self, queue: str = "") -> None:
+        """get_jobs [QUEUE]: all jobs, the oldest first"""
+        prefix = queue if "/" in queue or not queue else f"{queue}/"
+        rows = sorted(self.jobs.scan(prefix), key=lambda row: row.created)
+        click.echo("\n".join(job_text(row.key, row.value) for row in rows) or "There are no jobs.")
 
     def do_get_results(self, job: str) -> None:
         """get_results JOB: one forecast for each asset"""
         row = self.results.get(job)
+        if row is None and self.jobs.get(job) is None:
+            raise Refused(f"there is no job {job}")
         click.echo(f"Job {job} has no results." if row is None else result_text(row.value))
 
-    def do_set_status(self, job: str, status: str = "") -> None:
+    def do_set_status(self, job: str, *words: str) -> None:
         """set_status JOB [STATUS]: refused if somebody else changes the job meanwhile"""
         row = self.jobs.get(job)
         if row is None:
             raise Refused(f"there is no job {job}")
-        status = status or click.prompt(f"Job {job} is {row.value['status']}. New status", type=click.Choice(STATUSES))
+        status = " ".join(words).lower() or click.prompt(
+            f"Job {job} is {row.value['status']}. New status", type=click.Choice(STATUSES, case_sensitive=False)
+        )
         ask(self.client, MASTERDATA, "set_status", job=job, status=status, version=row.version)
+        click.echo(f"Job {job} is {status}.")
 
     def do_delete_job(self, job: str) -> None:
         """delete_job JOB: with its results"""
         ask(self.client, MASTERDATA, "delete_job", job=job)
+        click.echo(f"Job {job} is deleted.")
 
     # -- queues ----------------------------------------------------------------------------------------------------
 
     def do_get_queues(self) -> None:
         """get_queues: the jobs that wait, in their order"""
-        for queue, jobs in ask(self.client, QUEUEING, "get_queues").items():
+        queues = ask(self.client, QUEUEING, "get_queues")
+        if not queues:
+            click.echo("There are no queues. An administrator creates one: create_queue")
+        for queue, jobs in queues.items():
             click.echo(f"Queue {queue}" if jobs else f"Queue {queue} is empty.")
             for job in jobs:
                 click.echo(job_text(job["id"], job))
@@ -169,16 +216,38 @@ class Shell(Cmd):
 
     def do_delete_queue(self, queue: str) -> None:
         """delete_queue QUEUE: with all of its jobs"""
+        people.only_administrators(self.client)  # before the question
+        if jobs := sum(1 for _ in self.jobs.scan(f"{queue}/")):
+            click.confirm(f"Delete queue {queue} with its {jobs} jobs and their results?", abort=True)
         ask(self.client, ADMINISTRATION, "delete_queue", queue=queue)
+        click.echo(f"Queue {queue} is deleted with its jobs.")
+
+
+def split(line: str) -> list[str]:
+    """The words of a command. Quotes keep several together, such as those of a password."""
+    try:
+        return shlex.split(line)
+    except ValueError as fault:
+        raise Refused("a quotation mark has no partner", "write 'four random words'") from fault
 
 
 def new_password() -> str:
-    return str(click.prompt("New password", hide_input=True, confirmation_prompt=True))
+    """Ask for one until it follows the rule, and only then a second time."""
+
+    def checked(password: str) -> str:
+        try:
+            check_password(password)
+        except penstock.InvalidArgument as error:
+            raise click.UsageError(str(error)) from error  # click asks again
+        return password
+
+    text = f"New password, of at least {LENGTH_MIN} characters"
+    return str(click.prompt(text, hide_input=True, value_proc=checked, confirmation_prompt="The same again"))
 
 
 def job_text(id: str, job: dict[str, Any]) -> str:
     assets = ", ".join(map(str, job["assets"]))
-    return f"  {id:<8}{job['user']:<12}{job['first_day']} to {job['last_day']}  {job['status']:<13}assets {assets}"
+    return f"  {id:<7} {job['user']:<11} {job['first_day']} to {job['last_day']}  {job['status']:<13}assets {assets}"
 
 
 def result_text(result: dict[int, float]) -> str:

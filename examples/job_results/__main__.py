@@ -1,15 +1,23 @@
-"""`python -m job_results`: the service, alone or with a broker of its own."""
+"""`python -m job_results`: all services with a broker of their own, or each alone."""
 
 from __future__ import annotations
 
+from pathlib import Path
+from shlex import quote
+
 import click
-from shared.local import Local, User
+from shared.local import Local
+from shared.options import up_options
 from shared.web import serve
 
+import penstock
+
 from . import drill as drills
+from . import masterdata as records
+from .run import MASTERDATA, PEOPLE, start
 from .service import job_results, read_settings
 
-USERS = User("ada", "admin"), User("max", "manager"), User("olga", "other")
+port_option = click.option("--port", type=int, help="Instead of the one in config.ini.")
 
 
 @click.group()
@@ -18,37 +26,45 @@ def cli() -> None:
 
 
 @cli.command()
-@click.option("--nodes", default=1, show_default=True, help="Of the broker: 1, or 3 to survive the loss of one.")
-def up(nodes: int) -> None:
-    """Start a broker and the service on this machine."""
-    settings = read_settings()
-    with Local(USERS, {}, nodes) as local:
-        local.run_service(settings.port, "job_results", "service", local.address)
-        url, file = f"127.0.0.1:{settings.port}", local.cluster.folder / "names"
+@up_options(nodes=1)
+@port_option
+def up(nodes: int, folder: Path | None, port: int | None) -> None:
+    """Start a broker, the masterdata and the queues on this machine."""
+    port = port or read_settings().port
+    with Local([*PEOPLE, MASTERDATA], {}, nodes, folder) as local:
+        start(local, port)
+        url, file = f"127.0.0.1:{port}", local.cluster.folder / "names"
         file.touch(0o600)
-        file.write_text(
-            f"URL={url}\n" + "".join(f"{name.upper()}={name}:{local.token(name)}\n" for name in local.users)
-        )
+        names = [user.name for user in PEOPLE if local.has(user.name)]
+        file.write_text(f"URL={url}\n" + "".join(f"{name.upper()}={name}:{local.token(name)}\n" for name in names))
         click.echo("In another terminal, be $ADA, an administrator, $MAX, a manager, or $OLGA, who may do nothing:\n")
-        click.echo(f"    . {file}")
+        click.echo(f"    . {quote(str(file))}")
         click.echo('    curl -u $ADA $URL/jobs --json \'{"queue": "risk"}\'')
-        click.echo(f"\nREADME.md goes on from here, and http://{url}/docs has all requests. Ctrl-C ends everything.")
+        click.echo(f"\nREADME.md goes on from here, and http://{url}/docs has all requests. {local.ending}")
         local.wait()
 
 
 @cli.command()
 @click.argument("address")
-@click.option("--port", type=int, help="Instead of the one in config.ini.")
-def service(address: str, port: int | None) -> None:
-    """The service alone, for a broker with users: `penstock address` prints its ADDRESS."""
+@port_option
+@click.option("--masterdata", is_flag=True, help="A masterdata service keeps the records. Without it, this one does.")
+def service(address: str, port: int | None, masterdata: bool) -> None:
+    """The queues alone, for a broker with users: `penstock address` prints its ADDRESS."""
     settings = read_settings()
-    serve(job_results(address, settings), port or settings.port)
+    serve(job_results(address, settings, records.tell if masterdata else records.keep), port or settings.port)
+
+
+@cli.command()
+def masterdata() -> None:
+    """The masterdata alone, for a broker that you have logged in to as a manager."""
+    with penstock.connect() as client:
+        records.run(client)
 
 
 @cli.command()
 @click.option("--jobs", default=1000, show_default=True)
 def drill(jobs: int) -> None:
-    """Kill the service and the primary in turn while jobs are pushed and pulled, then check the books."""
+    """Kill the services and the primary in turn while jobs are pushed and pulled, then check the books."""
     click.echo(drills.run(jobs))
 
 

@@ -1,33 +1,36 @@
-"""Planners push jobs and workers pull them, while the service and the primary are killed in turn. Then the books must
+"""Planners push jobs and workers pull them, while the services and the primary are killed in turn. Then the books must
 balance: each job was handed out once, or it is in the queue with its record."""
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from datetime import UTC, datetime
 from itertools import cycle
 
-from shared.local import Local, Program, User
+from shared.local import Local, Program
 
 from penstock.cli.local.ports import ReservedPorts
 from penstock.cli.local.private_cluster import wait_until
 
 from .client import JobResults
 from .record_queue import WAITING, RecordQueue
+from .run import MASTERDATA, PEOPLE, start
 
 QUEUE = "jobs/drill"
 CALLERS = 3  # planners, and as many workers
 PATIENCE_S = 120
-USER = User("max", "manager")
+USER = PEOPLE[1]
 
 
 def run(jobs: int, kill_every: int = 100, left: int = 50) -> str:
     """`kill_every`: a process is killed whenever so many more jobs were handed out; `left`: how many stay in the
     queue."""
-    with closing(ReservedPorts()) as ports, Local([USER], {}, nodes=3) as local:
-        port = ports.endpoint().rpartition(":")[2]
-        service = local.run_service(int(port), "job_results", "service", local.address, "--port", port)
+    with closing(ReservedPorts()) as ports, Local([USER, MASTERDATA], {}, nodes=3) as local:
+        port = int(ports.endpoint().rpartition(":")[2])
+        queues, masterdata = start(local, port)
+        programs = {"the queues": queues, "the masterdata": masterdata}
         RecordQueue(local.admin, *QUEUE.split("/")).create(limit=100)
         service_at = f"http://127.0.0.1:{port}", local.token(USER.name), PATIENCE_S
         handed: list[str] = []
@@ -38,7 +41,7 @@ def run(jobs: int, kill_every: int = 100, left: int = 50) -> str:
             shares = [len(range(first, jobs - left, CALLERS)) for first in range(CALLERS)]
             workers = [threads.submit(work, JobResults(*service_at), share, handed) for share in shares]
             try:  # in this thread: a node ends with the thread that has started it
-                kill_in_turn(local, service, handed, range(kill_every, jobs - left, kill_every))
+                kill_in_turn(local, programs, handed, range(kill_every, jobs - left, kill_every))
             finally:
                 for each in planners + workers:
                     each.result()
@@ -60,14 +63,14 @@ def work(caller: JobResults, share: int, handed: list[str]) -> None:
         handed.append(job["job_id"])
 
 
-def kill_in_turn(local: Local, service: Program, handed: list[str], marks: range) -> None:
+def kill_in_turn(local: Local, programs: Mapping[str, Program], handed: list[str], marks: range) -> None:
     """Each time that so many jobs were handed out."""
-    for mark, victim in zip(marks, cycle(("the service", "the primary"))):
+    for mark, victim in zip(marks, cycle((*programs, "the primary"))):
         wait_until(lambda mark=mark: len(handed) >= mark, f"{mark} jobs were not handed out", PATIENCE_S)
         print(f"{len(handed)} jobs were handed out: kill -9 of {victim}")
-        if victim == "the service":
-            service.kill()
-            service.start()
+        if victim in programs:
+            programs[victim].kill()
+            programs[victim].start()
         else:
             node = local.cluster.nodes[local.cluster.settle()]
             node.kill()

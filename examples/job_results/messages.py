@@ -1,12 +1,22 @@
-"""What workers and planners send. All fields are required, others are refused, and an error names all wrong ones."""
+"""What workers, planners, queues and masterdata tell each other. All fields are required, others are refused, and an
+error names all wrong ones."""
 
+import re
 from datetime import date
-from typing import Annotated
+from typing import Annotated, Literal
 
-from pydantic import AfterValidator, AwareDatetime, BaseModel, Field
+from pydantic import AfterValidator, AwareDatetime, BaseModel, Field, FiniteFloat, TypeAdapter
+
+
+def _is_name(text: str) -> str:
+    if not re.fullmatch("[A-Za-z0-9_-]{1,50}", text):
+        raise ValueError(f"{text[:50]!r} is no name: take 1 to 50 of a-z, A-Z, 0-9, _ and -")
+    return text
+
 
 Text = Annotated[str, Field(min_length=1, max_length=100)]
-Name = Annotated[str, Field(pattern=r"^[A-Za-z0-9_-]{1,50}$")]  # of a queue
+Name = Annotated[str, AfterValidator(_is_name)]  # of a queue
+Kind = Literal["jobs", "results"]
 Asset = Annotated[int, Field(ge=0)]
 
 
@@ -35,8 +45,52 @@ class Job(Record):
 class Result(Record):
     """`assets`: the result for each asset of the job."""
 
-    assets: Annotated[dict[Asset, float], Field(min_length=1)]
+    assets: Annotated[dict[Asset, FiniteFloat], Field(min_length=1)]
 
 
 class NewQueue(BaseModel, extra="forbid"):
     queue: Name
+
+
+class Envelope(BaseModel, extra="forbid"):
+    """Around each message between the queues and the masterdata. `user`: who has asked the queue; `request`: his id for
+    that. A message that comes again with the same ones changes nothing."""
+
+    queue: Name
+    user: Text
+    request: Text
+
+
+class JobPushed(Envelope):
+    message: Literal["job pushed"] = "job pushed"
+    record: Job
+
+
+class ResultPushed(Envelope):
+    message: Literal["result pushed"] = "result pushed"
+    record: Result
+
+
+class RecordWanted(Envelope):
+    """The user pulls the oldest job or result."""
+
+    message: Literal["record wanted"] = "record wanted"
+    kind: Kind
+
+
+class RecordKept(Envelope):
+    message: Literal["record kept"] = "record kept"
+    job_id: Text
+
+
+class RecordHandedOut(Envelope):
+    """`record`: it is in no queue any more, and the masterdata have deleted it. None: there was none."""
+
+    message: Literal["record handed out"] = "record handed out"
+    record: Job | Result | None
+
+
+ToMasterdata = JobPushed | ResultPushed | RecordWanted
+ToQueue = RecordKept | RecordHandedOut
+to_masterdata: TypeAdapter[ToMasterdata] = TypeAdapter(Annotated[ToMasterdata, Field(discriminator="message")])
+to_queue: TypeAdapter[ToQueue] = TypeAdapter(Annotated[ToQueue, Field(discriminator="message")])

@@ -7,11 +7,25 @@ from uuid import uuid4
 
 from fastapi import Depends, FastAPI, Query
 from pydantic import BaseModel, PositiveInt
+from shared.errors import Refused
 from shared.web import Caller, new_service
 
 import penstock
 
-from .messages import Job, Name, NewQueue, Record, Result, Text
+from .masterdata import Tell, keep
+from .messages import (
+    Job,
+    JobPushed,
+    Kind,
+    Name,
+    NewQueue,
+    Record,
+    RecordHandedOut,
+    RecordWanted,
+    Result,
+    ResultPushed,
+    Text,
+)  # fmt: skip
 from .record_queue import RecordQueue, list_queues
 
 CONFIG = Path(__file__).with_name("config.ini")
@@ -26,7 +40,7 @@ class Settings(BaseModel):
 def read_settings(path: Path = CONFIG) -> Settings:
     """Raises ValidationError, which names all wrong settings."""
     config = ConfigParser()
-    config.read_string(path.read_text(), str(path))
+    config.read_string(path.read_text(encoding="utf-8-sig"), str(path))
     return Settings.model_validate({name: value for section in config.values() for name, value in section.items()})
 
 
@@ -34,27 +48,40 @@ def administrator(client: Caller) -> penstock.Client:
     """The broker lets everybody see the queues that he may use. Here, queues are the business of administrators."""
     who = client.whoami()
     if "admin" not in who.grants:
-        raise penstock.PermissionDenied(f"{who.user} may not manage queues", "only administrators may")
+        raise Refused(f"{who.user} may not manage queues", "only administrators may", 403)
     return client
+
+
+def name_of(client: penstock.Client) -> str:
+    return str(client.whoami().user)
 
 
 Administrator = Annotated[penstock.Client, Depends(administrator)]
 
 
-def job_results(address: str, settings: Settings) -> FastAPI:
-    """`address`: of the broker."""
+def job_results(address: str, settings: Settings, tell: Tell = keep) -> FastAPI:
+    """`address`: of the broker. `tell`: how the queues speak with the masterdata; by default, this service keeps the
+    records itself."""
     app = new_service("job_results", address)
-    add_queues(app, "jobs", Job, settings.limit)
-    add_queues(app, "results", Result, settings.limit)
+    add_queues(app, "jobs", Job, JobPushed, settings.limit, tell)
+    add_queues(app, "results", Result, ResultPushed, settings.limit, tell)
     return app
 
 
-def add_queues(app: FastAPI, kind: str, message: type[Record], limit: int) -> None:
-    """The requests for all queues of one kind, which take such messages."""
+def add_queues(
+    app: FastAPI, kind: Kind, message: type[Record], pushed: type[JobPushed | ResultPushed], limit: int, tell: Tell
+) -> None:
+    """The requests for all queues of one kind, which take such messages. The masterdata are told what was `pushed`."""
 
     @app.get(f"/{kind}")
-    def list_all(client: Administrator) -> dict[str, Any]:
-        return {"status": "success", "queues": list_queues(client, kind)}
+    def list_all(client: Administrator, queue: Annotated[Name | None, Query()] = None) -> dict[str, Any]:
+        """All queues, or only this `queue`: what waits in each, in the order in which it will be pulled."""
+        names = list_queues(client, kind) if queue is None else [queue]
+        contents = {}
+        for name in names:
+            count, records = RecordQueue(client, kind, name).waiting()
+            contents[name] = {"count": count, kind: [{"position": n, **each} for n, each in enumerate(records, 1)]}
+        return {"status": "success", "queues": names, "contents": contents}
 
     @app.post(f"/{kind}", status_code=201)
     def create(new: NewQueue, client: Administrator) -> dict[str, Any]:
@@ -69,13 +96,12 @@ def add_queues(app: FastAPI, kind: str, message: type[Record], limit: int) -> No
 
     @app.put(f"/{kind}/{{queue}}")
     def push(queue: Name, record: message, client: Caller, request: Request) -> dict[str, Any]:
-        caller = client.whoami().user
-        if record.username != caller:
-            raise penstock.PermissionDenied(f"username is {record.username}, but {caller} pushes", "give your own name")
-        RecordQueue(client, kind, queue).push(record.job_id, record.model_dump(mode="json"), request)
+        tell(client, pushed(queue=queue, user=name_of(client), request=request, record=record))
         return {"status": "success"}
 
     @app.get(f"/{kind}/{{queue}}")
     def pull(queue: Name, client: Caller, request: Request) -> dict[str, Any]:
         """The oldest one, which is removed; null: there is none yet, so ask again with the same `request`."""
-        return {"status": "success", kind.removesuffix("s"): RecordQueue(client, kind, queue).pull(request)}
+        found = tell(client, RecordWanted(queue=queue, user=name_of(client), request=request, kind=kind))
+        assert isinstance(found, RecordHandedOut), found
+        return {"status": "success", kind.removesuffix("s"): found.record}

@@ -7,12 +7,22 @@ from typing import Any
 
 import pytest
 from fastapi.testclient import TestClient
+from kit.applications import started_twice
 from pydantic import ValidationError
-from shared.local import Local, User
+from shared.caller import WebCaller
+from shared.errors import Refused
+from shared.local import Local
 
+import penstock
 from job_results import drill
+from job_results.masterdata import MAILBOX, tell
+from job_results.messages import JobPushed, RecordKept, RecordWanted, Result
 from job_results.record_queue import WAITING
+from job_results.run import MASTERDATA, PEOPLE
 from job_results.service import Settings, job_results, read_settings
+from penstock.testing import Broker
+
+pytestmark = pytest.mark.slow  # quick tests cover its modules, too
 
 LIMIT = 3
 JOB = {
@@ -25,7 +35,9 @@ EXAMPLES = {"jobs": JOB, "results": RESULT}
 
 @pytest.fixture(scope="module")
 def local() -> Iterator[Local]:
-    with Local([User("ada", "admin"), User("max", "manager"), User("olga", "other")], {}) as local:
+    with Local([*PEOPLE, MASTERDATA], {}) as local:
+        local.admin.create_queue(MAILBOX)
+        local.run(MASTERDATA.name, "job_results", "masterdata")
         yield local
 
 
@@ -43,8 +55,8 @@ class Caller:
 
 @pytest.fixture(scope="module")
 def callers(local: Local) -> dict[str, Caller]:
-    web = TestClient(job_results(local.address, Settings(port=1, limit=LIMIT)))
-    return {name: Caller(web, name, local.token(name)) for name in local.users}
+    web = TestClient(job_results(local.address, Settings(port=1, limit=LIMIT), tell))
+    return {user.name: Caller(web, user.name, local.token(user.name)) for user in PEOPLE}
 
 
 @pytest.fixture(params=["jobs", "results"])
@@ -73,6 +85,37 @@ def test_what_is_pushed_is_pulled_once_in_order(local: Local, callers: dict[str,
     assert contents(local, kind) == ([], [])
 
 
+def test_the_list_has_all_jobs_in_their_order(callers: dict[str, Caller], kind: str) -> None:
+    for id in ("b", "a", "c"):
+        callers["max"]("PUT", f"/{kind}/risk", EXAMPLES[kind] | {"job_id": id})
+    callers["max"]("GET", f"/{kind}/risk")
+    records = [{"position": n, **EXAMPLES[kind], "job_id": id} for n, id in enumerate(("a", "c"), 1)]
+    found = callers["ada"]("GET", f"/{kind}")
+    assert found == {"status": "success", "queues": ["risk"], "contents": {"risk": {"count": 2, kind: records}}}
+    assert callers["ada"]("GET", f"/{kind}?queue=risk") == found
+    assert callers["ada"]("GET", f"/{kind}?queue=none", code=404)["message"] == "there is no queue none"
+
+
+def test_queues_and_masterdata_check_the_messages_of_each_other(local: Local, callers: dict[str, Caller]) -> None:
+    callers["ada"]("POST", "/jobs", {"queue": "risk"}, 201)
+    with penstock.connect(token=local.token("max")) as max:
+        envelope = {"queue": "risk", "user": "max", "request": "1"}
+        assert tell(max, JobPushed(**envelope, record=JOB)) == RecordKept(**envelope, job_id="a")
+        with pytest.raises(Refused, match="max speaks for ada"):
+            tell(max, RecordWanted(**envelope | {"user": "ada"}, kind="jobs"))
+        wrong = {"message": "job pushed", "queue": "risk", "user": "max", "record": JOB | {"assets": []}}
+        refused = max.call(MAILBOX, wrong, timeout=20)["refused"]
+        assert {field.removeprefix("job pushed.") for field in refused["fields"]} == {"request", "record.assets"}
+    with Broker() as broker, broker.connect() as client, ThreadPoolExecutor(1) as thread:
+        client.create_queue(MAILBOX)
+        told = thread.submit(tell, client, RecordWanted(**envelope, kind="jobs"))
+        client.consumer(MAILBOX).receive(timeout=20).complete({"message": "record handed out", "record": JOB})
+        with pytest.raises(ValidationError, match="queue"):
+            told.result()
+    assert contents(local, "jobs") == (["a"], ["a"])
+    callers["ada"]("DELETE", "/jobs/risk")
+
+
 def test_a_request_that_is_repeated_changes_nothing(local: Local, callers: dict[str, Caller], kind: str) -> None:
     max, first = callers["max"], EXAMPLES[kind] | {"job_id": "first"}
     for _ in range(2):
@@ -84,6 +127,16 @@ def test_a_request_that_is_repeated_changes_nothing(local: Local, callers: dict[
     assert contents(local, kind) == (["a"], ["a"])
     assert callers["ada"]("GET", f"/{kind}/risk?request=pull-{kind}")[kind[:-1]] == EXAMPLES[kind]  # another user
     assert all(row.expires for row in local.admin.table(f"{kind}.risk").scan("pulled/"))
+
+
+def test_the_same_request_with_another_job_or_queue_is_another_one(local: Local, callers: dict[str, Caller]) -> None:
+    for kind, message in EXAMPLES.items():
+        callers["ada"]("POST", f"/{kind}", {"queue": "risk"}, 201)
+        for id in ("a", "b"):
+            callers["max"]("PUT", f"/{kind}/risk?request=both", message | {"job_id": id})
+        assert contents(local, kind) == (["a", "b"], ["a", "b"])
+    for kind in EXAMPLES:
+        callers["ada"]("DELETE", f"/{kind}/risk")
 
 
 def test_a_request_that_comes_several_times_at_once_gets_one_job(local: Local, callers: dict[str, Caller]) -> None:
@@ -111,7 +164,7 @@ def test_a_push_that_is_refused_leaves_no_record(local: Local, callers: dict[str
     assert "already" in max("PUT", f"/{kind}/risk", message, 409)["message"]
     for id in ("b", "c"):
         max("PUT", f"/{kind}/risk", message | {"job_id": id})
-    assert "at most 3" in max("PUT", f"/{kind}/risk", message | {"job_id": "d"}, 429)["message"]
+    assert "queue risk is full" in max("PUT", f"/{kind}/risk", message | {"job_id": "d"}, 429)["message"]
     assert "olga" in max("PUT", f"/{kind}/risk", message | {"job_id": "d", "username": "olga"}, 403)["message"]
     assert contents(local, kind) == (["a", "b", "c"], ["a", "b", "c"])
 
@@ -125,6 +178,9 @@ def test_all_wrong_fields_are_named_at_once(callers: dict[str, Caller]) -> None:
         assert set(callers["max"]("PUT", f"/{kind}/risk", wrong, 400)["fields"]) == set(wrong)
         assert set(callers["max"]("PUT", f"/{kind}/risk", {}, 400)["fields"]) == set(EXAMPLES[kind])
     assert set(callers["ada"]("POST", "/jobs", {"queue": "a/b", "limit": 5}, 400)["fields"]) == {"queue", "limit"}
+    assert "'für Köln' is no name: take" in callers["ada"]("POST", "/jobs", {"queue": "für Köln"}, 400)["message"]
+    with pytest.raises(ValidationError, match="finite"):  # JSON would have null for it
+        Result.model_validate(EXAMPLES["results"] | {"assets": {"3": float("nan")}})
 
 
 def test_roles(callers: dict[str, Caller], kind: str) -> None:
@@ -133,8 +189,7 @@ def test_roles(callers: dict[str, Caller], kind: str) -> None:
         callers[name]("POST", f"/{kind}", {"queue": "mine"}, 403)
         callers[name]("DELETE", f"/{kind}/risk", code=403)
     callers["olga"]("PUT", f"/{kind}/risk", EXAMPLES[kind] | {"username": "olga"}, 403)
-    assert callers["olga"]("GET", f"/{kind}/risk", code=403)["message"] == f"olga may not pull from {kind}.risk"
-    assert callers["ada"]("GET", f"/{kind}")["queues"] == ["risk"]
+    assert callers["olga"]("GET", f"/{kind}/risk", code=403)["message"] == "olga may not do this"
 
 
 def test_every_request_needs_a_user_and_a_token(local: Local) -> None:
@@ -142,6 +197,16 @@ def test_every_request_needs_a_user_and_a_token(local: Local) -> None:
     for request in ("GET /jobs", "POST /jobs", "DELETE /jobs/x", "PUT /jobs/x", "GET /jobs/x"):
         for auth in (None, ("ada", token), ("max", "wrong")):
             assert web.request(*request.split(), auth=auth).status_code == 401
+
+
+def test_a_service_without_masterdata_keeps_the_records_itself(local: Local, callers: dict[str, Caller]) -> None:
+    alone = TestClient(job_results(local.address, Settings(port=1, limit=LIMIT)))
+    max = Caller(alone, "max", local.token("max"))
+    callers["ada"]("POST", "/jobs", {"queue": "risk"}, 201)
+    max("PUT", "/jobs/risk", JOB)
+    assert contents(local, "jobs") == (["a"], ["a"])
+    assert max("GET", "/jobs/risk")["job"] == JOB
+    callers["ada"]("DELETE", "/jobs/risk")
 
 
 def test_queues_are_deleted_with_their_records(local: Local, callers: dict[str, Caller]) -> None:
@@ -170,6 +235,15 @@ def test_the_configuration(tmp_path: Path) -> None:
     assert {each["loc"][0] for each in wrong.value.errors()} == {"port", "limit"}
 
 
-@pytest.mark.slow
+def test_up_goes_on_with_what_was_there(tmp_path: Path) -> None:
+    for start, names in enumerate(started_twice("job_results", tmp_path / "my data")):
+        ada, max_ = (WebCaller(f"http://{names['URL']}", names[it].partition(":")[2]) for it in ("ADA", "MAX"))
+        if start == 0:
+            ada.ask("POST", "jobs", {"queue": "risk"})
+            max_.ask("PUT", "jobs/risk", JOB)
+        else:
+            assert max_.ask("GET", "jobs/risk")["job"] == JOB
+
+
 def test_drill() -> None:
-    assert drill.run(jobs=60, kill_every=20, left=10).startswith("60 jobs: 50 were handed out once, 10 are")
+    assert drill.run(jobs=60, kill_every=15, left=10).startswith("60 jobs: 50 were handed out once, 10 are")

@@ -3,16 +3,28 @@ at `client.py`."""
 
 from .client import Client
 from .consumer import Consumer
-from .errors import LogQueueError, Mismatch, NoSuchConsumer, NoSuchProducer, NoSuchTopic
+from .errors import (
+    Invalid,
+    LogQueueError,
+    Mismatch,
+    NoBroker,
+    NoSuchConsumer,
+    NoSuchProducer,
+    NoSuchTopic,
+    Stopped,
+)
 from .producer import Producer
 
 __all__ = [
     "Client",
     "Consumer",
+    "Invalid",
     "LogQueueError",
     "Mismatch",
+    "NoBroker",
     "NoSuchConsumer",
     "NoSuchProducer",
     "NoSuchTopic",
     "Producer",
+    "Stopped",
 ]

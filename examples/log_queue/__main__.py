@@ -1,8 +1,13 @@
 """`python -m log_queue up`: the log queue over HTTP."""
 
+from pathlib import Path
+
 import click
 from shared.local import Unguarded
+from shared.options import up_options
 from shared.web import serve
+
+import penstock
 
 from .client import Client
 from .service import log_queue
@@ -13,19 +18,33 @@ def cli() -> None:
     """A log queue over HTTP. Start with `up`."""
 
 
-@cli.command()
-@click.option("--port", default=8001, show_default=True)
-@click.option("--broker", help="HOST:PORT of a broker that runs. Without it, this starts one, whose data ends with it.")
-def up(port: int, broker: str | None) -> None:
-    """Serve the log queue until Ctrl-C."""
+def serve_broker(context: click.Context, _: click.Parameter, broker: str | None) -> None:
+    """The broker has its own data, so this comes before `up` looks for some."""
     if broker is not None:
-        with Client(broker) as client:
-            serve(log_queue(client), port)
-    else:
-        with Unguarded() as local:
-            (endpoint,) = local.cluster.endpoints
-            local.run_service(port, "log_queue", "up", "--port", str(port), "--broker", endpoint)
-            local.wait()
+        try:
+            with Client(broker) as client:
+                serve(log_queue(client), context.params["port"])
+        except penstock.PenstockError as error:
+            raise click.ClickException(str(error)) from error
+        context.exit()
+
+
+@cli.command()
+@click.option("--port", default=8001, show_default=True, is_eager=True)
+@click.option(
+    "--broker",
+    callback=serve_broker,
+    expose_value=False,
+    metavar="HOST:PORT",
+    help="Serve a broker that runs. Without it, this starts one.",
+)
+@up_options(nodes=1)
+def up(port: int, nodes: int, folder: Path | None) -> None:
+    """Serve the log queue until Ctrl-C."""
+    with Unguarded(nodes, folder) as local:
+        local.run_service(port, "log_queue", "up", "--port", str(port), "--broker", ",".join(local.cluster.endpoints))
+        click.echo(f"README.md goes on from here, and http://127.0.0.1:{port}/docs has all requests. {local.ending}")
+        local.wait()
 
 
 if __name__ == "__main__":

@@ -2,45 +2,85 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import wraps
 from types import TracebackType
-from typing import Self
+from typing import Concatenate, ParamSpec, Self, TypeVar
 
 import penstock
 
-from .errors import LogQueueError, NoSuchConsumer, NoSuchProducer, NoSuchTopic
+from .errors import Invalid, LogQueueError, NoBroker, NoSuchConsumer, NoSuchProducer, NoSuchTopic, Stopped
 from .registry import RESERVED, Registry
 
+BROKER = "127.0.0.1:7470"  # where `penstock up` starts one
 LEASE = "10s"  # `dequeue` acks at once
 DELIVERY_S = 30.0  # the longest wait for a message that the broker has, or that a killed consumer still has
+ODD = "backslashreplace"  # what is no text: other programs may send bytes to the same topic
+
+P = ParamSpec("P")
+R = TypeVar("R")
+ClientT = TypeVar("ClientT", bound="Client")
+
+
+def asking(method: Callable[Concatenate[ClientT, P], R]) -> Callable[Concatenate[ClientT, P], R]:
+    """A method that asks the broker. Without an answer, it raises NoBroker, and Stopped after `close`."""
+
+    @wraps(method)
+    def ask(self: ClientT, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        try:
+            return method(self, *args, **kwargs)
+        except LogQueueError:
+            raise
+        except penstock.Timeout as error:
+            raise NoBroker(f"no broker answers at {self.broker}", "`penstock up` starts one") from error
+        except penstock.Closed as error:
+            raise Stopped(f"this {type(self).__name__.lower()} was stopped", "make a new one") from error
+
+    return ask
 
 
 class Client:
     """A connection to the broker. `broker`: "host:port", or an endpoint of Penstock ("tcp://...", "ipc://...")."""
 
-    def __init__(self, broker: str = "127.0.0.1:7470") -> None:
-        self._client = penstock.connect(broker if "://" in broker else f"tcp://{broker}")
+    stopped = False
+
+    @asking
+    def __init__(self, broker: str = BROKER) -> None:
+        self.broker = broker
+        try:
+            self._client = penstock.connect(broker if "://" in broker else f"tcp://{broker}")
+        except penstock.InvalidArgument as error:
+            raise Invalid(f"{broker!r} is no address of a broker", f"give HOST:PORT, such as {BROKER}") from error
         self._producer_ids = Registry(self._client, "producer", NoSuchProducer)
         self._consumer_ids = Registry(self._client, "consumer", NoSuchConsumer)
         self._producers: dict[str, penstock.Producer] = {}
         self._consumers: dict[int, penstock.Consumer] = {}
 
+    @asking
     def create_topic(self, topic: str) -> bool:
-        """True: the topic is new. False: it existed. Raises NoSuchTopic if a queue has this name."""
+        """True: the topic is new. False: it existed. Raises Invalid, and NoSuchTopic if a queue has this name."""
+        if str(topic).startswith(RESERVED):
+            raise Invalid(f"names that begin with {RESERVED!r} are taken", "choose another one")
         try:
             self._client.create_topic(topic, ordered_by="key")
         except penstock.AlreadyExists:
             self._check_topic(topic)
             return False
+        except penstock.InvalidArgument as error:
+            raise Invalid(f"no topic can have the name {topic!r}", error.hint) from error
         return True
 
+    @asking
     def list_topics(self) -> list[str]:
         return [info.name for info in self._client.list_topics() if not info.name.startswith(RESERVED)]
 
+    @asking
     def register_producer(self, topic: str) -> int:
         """The id of a new producer. Creates the topic if it does not exist. Raises as `create_topic`."""
         self.create_topic(topic)
         return self._producer_ids.register(topic)
 
+    @asking
     def register_consumer(self, topic: str) -> int:
         """The id of a new consumer, which will see all messages of the topic. Raises NoSuchTopic."""
         self._check_topic(topic)
@@ -48,18 +88,22 @@ class Client:
         self._client.create_group(topic, _group(id))
         return id
 
+    @asking
     def enqueue(self, topic: str, producer_id: int, message: str) -> None:
-        """Append a message; it is durable when this returns. Raises NoSuchTopic, NoSuchProducer, Mismatch."""
+        """Append a message; it is durable when this returns. Raises NoSuchTopic, NoSuchProducer, Mismatch, Invalid."""
+        if not isinstance(message, str):
+            raise Invalid(f"the message is of type {type(message).__name__}", "give a text")
         self._check(self._producer_ids, topic, producer_id)
         producer = self._producers.get(topic)
         if producer is None:
             producer = self._producers[topic] = self._client.producer(topic)
         try:
             # All have the same key: then nobody gets the next one while a killed consumer still has this one.
-            producer.send(message.encode(), key="log").wait()
+            producer.send(message.encode(errors=ODD), key="log").wait()
         except penstock.NotFound as error:
             raise NoSuchTopic(f"there is no topic {topic!r} any more") from error
 
+    @asking
     def dequeue(self, topic: str, consumer_id: int) -> str | None:
         """The next message for this consumer; None: it has seen all. Raises as `size`."""
         if not self.size(topic, consumer_id):
@@ -68,8 +112,9 @@ class Client:
         if message is None:  # another process with the same consumer id got it
             return None
         message.ack().wait()
-        return message.body.decode()
+        return message.body.decode(errors=ODD)
 
+    @asking
     def size(self, topic: str, consumer_id: int) -> int:
         """How many messages this consumer has not seen. Raises NoSuchTopic, NoSuchConsumer, Mismatch."""
         self._check(self._consumer_ids, topic, consumer_id)
@@ -82,12 +127,13 @@ class Client:
         """Does the topic exist, so that a message would be accepted now?"""
         try:
             self._check_topic(topic)
-        except NoSuchTopic:
+        except (LogQueueError, penstock.PenstockError):
             return False
         return True
 
     def close(self) -> None:
-        """Wait until all requests are answered, and disconnect. Ids stay valid."""
+        """Wait until all requests are answered, and disconnect. Ids stay valid. Twice does nothing."""
+        self.stopped = True
         self._client.close()
 
     def __enter__(self) -> Self:

@@ -9,7 +9,9 @@ from pydantic import BaseModel, Field
 from shared.web import answer, new_service
 
 from .client import Client
-from .errors import LogQueueError, Mismatch
+from .errors import Invalid, LogQueueError, Mismatch, NoBroker
+
+STATUS: dict[type[LogQueueError], int] = {Invalid: 400, Mismatch: 409, NoBroker: 503}
 
 
 class Topic(BaseModel):
@@ -31,7 +33,7 @@ def log_queue(client: Client) -> FastAPI:
 
     @app.exception_handler(LogQueueError)
     def refused(request: object, error: LogQueueError) -> JSONResponse:
-        return answer(409 if isinstance(error, Mismatch) else 404, str(error))
+        return answer(STATUS.get(type(error), 404), str(error))
 
     @app.get("/status")
     def status() -> dict[str, Any]:

@@ -1,12 +1,24 @@
 """The conformance cases of the SDK, against a real daemon."""
 
 from collections.abc import Iterator
+from functools import partial
 from itertools import count
 
 import pytest
 
 import penstock
-from log_queue import Client, Consumer, Mismatch, NoSuchConsumer, NoSuchProducer, NoSuchTopic, Producer
+from log_queue import (
+    Client,
+    Consumer,
+    Invalid,
+    Mismatch,
+    NoBroker,
+    NoSuchConsumer,
+    NoSuchProducer,
+    NoSuchTopic,
+    Producer,
+    Stopped,
+)
 from penstock.cli.local.private_daemon import PrivateDaemon
 
 _numbers = count()
@@ -69,6 +81,20 @@ def test_the_list_shows_what_was_created_and_nothing_of_ours(client: Client, top
     assert not [name for name in client.list_topics() if name.startswith("log-queue.")]
 
 
+@pytest.mark.parametrize("name", ["my topic", "", "log-queue.producers"])
+def test_a_name_that_no_topic_can_have_is_refused(client: Client, broker: str, name: str) -> None:
+    for use in (client.create_topic, client.register_producer, lambda name: Producer(broker, [name])):
+        with pytest.raises(Invalid, match="name"):
+            use(name)
+
+
+def test_producers_and_consumers_are_clients(broker: str, missing: str) -> None:
+    for kind in (Producer, Consumer):
+        with kind(broker) as member:
+            assert member.create_topic(f"{missing}-{kind.__name__}") is True
+            assert f"{missing}-{kind.__name__}" in member.list_topics()
+
+
 # -- registration ------------------------------------------------------------------------------------------------------
 
 
@@ -91,6 +117,13 @@ def test_register_producer_existing_topic(client: Client, topic: str) -> None:
 def test_register_producer_missing_topic(client: Client, missing: str) -> None:
     client.register_producer(missing)
     assert missing in client.list_topics()
+
+
+def test_a_text_is_one_topic(broker: str, missing: str) -> None:
+    producer, consumer = Producer(broker, missing), Consumer(broker, missing)
+    assert [*producer.topic_id_map] == [*consumer.topic_id_map] == [missing]
+    producer.stop()
+    consumer.stop()
 
 
 # -- enqueue -----------------------------------------------------------------------------------------------------------
@@ -130,11 +163,54 @@ def test_enqueue_mismatch(producer: Producer, client: Client, topic: str, other:
     assert client.size(topic, reader) == 0
 
 
+def test_a_topic_without_registration_is_named(broker: str, topic: str) -> None:
+    with Producer(broker) as producer, Consumer(broker) as consumer:
+        assert producer.send(topic, "hello") is False
+        assert isinstance(producer.error, NoSuchProducer)
+        assert f"not registered for {topic!r}" in str(producer.error)
+        for read in (consumer.dequeue, consumer.size):
+            with pytest.raises(NoSuchConsumer, match=f"not registered for {topic!r}"):
+                read(topic)
+        assert consumer.get_next() is None
+
+
+def test_only_text_is_sent_and_everything_is_read(producer: Producer, broker: str, topic: str) -> None:
+    assert producer.send(topic, 5) is False  # type: ignore[arg-type]
+    assert isinstance(producer.error, Invalid)
+    with penstock.connect(f"tcp://{broker}") as other, other.producer(topic) as bytes_of_others:
+        bytes_of_others.send(b"caf\xe9", key="log").wait()
+    with Consumer(broker, topic) as consumer:
+        assert consumer.get_next() == "caf\\xe9"
+
+
 def test_a_producer_that_was_stopped_sends_nothing(producer: Producer, topic: str) -> None:
     producer.stop()
     producer.stop()
     assert producer.can_send() is False
     assert producer.send(topic, "hello") is False
+    assert isinstance(producer.error, Stopped)
+    with pytest.raises(Stopped, match="this producer was stopped"):
+        producer.register(topic)
+
+
+@pytest.mark.slow
+def test_a_broker_that_is_gone_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("penstock.connect", partial(penstock.connect, retry_for="0.5s"))
+    with PrivateDaemon() as daemon:
+        producer, consumer = Producer(daemon.endpoint, "news"), Consumer(daemon.endpoint, "news")
+        daemon.kill()
+        assert producer.can_send() is False
+        assert producer.send("news", "hello") is False
+        assert str(producer.error).startswith(f"no broker answers at {daemon.endpoint}")
+        for use in (consumer.get_next, consumer.list_topics, partial(Client, daemon.endpoint)):
+            with pytest.raises(NoBroker, match=daemon.endpoint):
+                use()
+
+
+@pytest.mark.parametrize("broker", ["127.0.0.1", "http://127.0.0.1:8001"])
+def test_a_wrong_address_is_explained(broker: str) -> None:
+    with pytest.raises(Invalid, match="give HOST:PORT, such as 127"):
+        Client(broker)
 
 
 # -- dequeue -----------------------------------------------------------------------------------------------------------

@@ -1,6 +1,5 @@
 """The SDK's conformance cases once more, over HTTP, and what happens to the processes of `up`."""
 
-import os
 import signal
 import subprocess
 import sys
@@ -78,34 +77,36 @@ def test_requests_that_are_refused_say_why(web: Web) -> None:
     assert refusals("none", producer, reader) == [(404, "there is no topic 'none'")] * 3
     assert {code for code, _ in refusals("one", 99, 99)} == {404}
     assert {code for code, _ in refusals("two", producer, reader)} == {409}
+    assert web.post("/topics", topic="my topic")[0] == 400
     assert set(web.post("/producer/produce", topic="")[1]["fields"]) == {"topic", "producer_id", "message"}
 
 
-@pytest.mark.parametrize(("number", "code"), [(signal.SIGKILL, -signal.SIGKILL), (signal.SIGHUP, 0)])
 @pytest.mark.slow
-def test_up_starts_its_broker_again_and_leaves_no_process(number: signal.Signals, code: int, tmp_path: Path) -> None:
+def test_up_keeps_the_data_however_it_ends_and_leaves_no_process(tmp_path: Path) -> None:
     with closing(ReservedPorts()) as ports:
         port = ports.endpoint().rpartition(":")[2]
-        command = [sys.executable, "-m", "log_queue", "up", "--port", port]
-        up = psutil.Popen(
-            command,
-            cwd=EXAMPLES,
-            env=os.environ | {"TMPDIR": str(tmp_path)},
-            stdout=subprocess.DEVNULL,
-            # `nohup make test` would hand down that SIGHUP is ignored, and `up` respects that.
-            preexec_fn=lambda: signal.signal(signal.SIGHUP, signal.SIG_DFL),
-        )
-        try:
-            web = WebCaller(f"http://127.0.0.1:{port}", "")
-            web.ask("POST", "topics", {"topic": "kept"})
-            (broker,) = [each for each in up.children() if "serve" in each.cmdline()]
-            broker.kill()
-            assert web.ask("GET", "topics")["topics"] == ["kept"]
-            started = up.children()
-        finally:
-            up.send_signal(number)
-        assert up.wait(30) == code
-        wait_until(lambda: not any(map(runs, started)), f"a process of {started} stays", 30)
+        web = WebCaller(f"http://127.0.0.1:{port}", "")
+        kept: list[str] = []
+        for number, code in ((signal.SIGKILL, -signal.SIGKILL), (signal.SIGHUP, 0)):
+            up = psutil.Popen(
+                [sys.executable, "-m", "log_queue", "up", "--port", port, "--data", str(tmp_path / "data")],
+                cwd=EXAMPLES,
+                stdout=subprocess.DEVNULL,
+                # `nohup make test` would hand down that SIGHUP is ignored, and `up` respects that.
+                preexec_fn=lambda: signal.signal(signal.SIGHUP, signal.SIG_DFL),
+            )
+            try:
+                assert sorted(web.ask("GET", "topics")["topics"]) == sorted(kept)
+                kept.append(number.name)
+                web.ask("POST", "topics", {"topic": number.name})
+                (broker,) = [each for each in up.children() if "serve" in each.cmdline()]
+                broker.kill()  # `up` starts it again
+                assert sorted(web.ask("GET", "topics")["topics"]) == sorted(kept)
+                started = up.children()
+            finally:
+                up.send_signal(number)
+            assert up.wait(30) == code
+            wait_until(lambda started=started: not any(map(runs, started)), f"a process of {started} stays", 30)
 
 
 def runs(process: psutil.Process) -> bool:

@@ -9,13 +9,13 @@ from typing import Any
 from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
+from .errors import Refused
+
+__all__ = ["Refused", "WebCaller"]
+
 ANSWER_S = 30  # the service itself looks for a broker for 25 s
 PAUSE_S = 0.1
 LATER = 429, 503  # the service cannot answer now
-
-
-class Refused(Exception):
-    """The service has refused a request. The text is its message."""
 
 
 class WebCaller:
@@ -41,7 +41,7 @@ class WebCaller:
             if code < 300:
                 return answer
             if code not in LATER or time.monotonic() > deadline:
-                raise Refused(answer["message"])
+                raise Refused(answer["message"], answer.get("hint", ""), code, answer.get("fields"))
             time.sleep(PAUSE_S)
 
 

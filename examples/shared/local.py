@@ -14,14 +14,18 @@ import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
+from typing import Self
+from urllib.parse import quote
 
 import penstock
 from penstock.cli.local.node_folder import node_token
 from penstock.cli.local.private_cluster import PrivateCluster, wait_until
 from penstock.cli.local.private_daemon import START_S
 from penstock.cli.local.processes import Started, stop
+from penstock.peers.durable_file import write_durably
 
 from .program import UP_PID
+from .shells import patience
 
 EXAMPLES = Path(__file__).parents[1]  # where `python -m APPLICATION` finds it
 Roles = Mapping[str, Sequence[str]]  # the grants of each role, such as "push:orders"
@@ -60,6 +64,20 @@ class Program:
             stop(self.process)
 
 
+def seen_from_here(path: Path) -> str:
+    """For commands that people copy: short, if the path lies below the current folder."""
+    path, here = path.absolute(), Path.cwd()
+    return str(path.relative_to(here) if path.is_relative_to(here) else path)
+
+
+def check_port(port: int) -> None:
+    """Ends this program if another one has the port, or there is no such port."""
+    if not 0 < port < 2**16:
+        raise SystemExit(f"there is no port {port}: choose one from 1 to 65535")
+    if _listens(port):
+        raise SystemExit(f"port {port} is in use: stop the other program, or choose another port")
+
+
 def _listens(port: int) -> bool:
     with socket.socket() as probe:
         return probe.connect_ex(("127.0.0.1", port)) == 0
@@ -72,20 +90,28 @@ def _end(number: int, _frame: object) -> None:
 
 
 class Unguarded(Started):
-    """A context manager: a broker without users, and programs. `nodes`: of the broker. `folder`: keeps the data;
-    without one it is gone at the end."""
+    """A context manager: a broker without users, and programs. `folder`: keeps the data, also for the next start;
+    without one they are gone at the end. `nodes`: of the broker, for a new folder."""
 
     def __init__(self, nodes: int = 1, folder: Path | None = None, settings: str = "") -> None:
-        self.cluster = PrivateCluster(nodes, settings, folder)
+        try:
+            self.cluster = PrivateCluster(nodes, settings, folder)
+        except penstock.AlreadyExists as error:
+            hint = "if `up` runs in another terminal, go on there, or stop it, or take another folder"
+            raise penstock.AlreadyExists(f"another program uses {folder}, or its ports", hint) from error
+        self._is_temporary = folder is None
         self.programs: list[Program] = []
+
+    def __enter__(self) -> Self:
+        with patience("Starting. On a busy machine that takes a while ..."):
+            return super().__enter__()
 
     def start(self) -> None:
         self.cluster.start()
 
     def run_service(self, port: int, module: str, *arguments: str) -> Program:
         """Start an HTTP service, which has only the rights of its callers, and wait until it listens on this port."""
-        if _listens(port):
-            raise SystemExit(f"port {port} is in use: stop the other program, or choose another port")
+        check_port(port)
         service = self._run("", module, *arguments)
         wait_until(lambda: _listens(port), f"{module} does not listen on port {port}", START_S)
         return service
@@ -99,6 +125,13 @@ class Unguarded(Started):
         for program in reversed(self.programs):
             program.stop()
         self.cluster.close()
+
+    @property
+    def ending(self) -> str:
+        """What `up` says of its end."""
+        if self._is_temporary:
+            return "Ctrl-C ends everything, and nothing is kept."
+        return f"Ctrl-C ends everything. The next `up` goes on with the data in {seen_from_here(self.cluster.folder)}."
 
     def wait(self) -> None:
         """Until Ctrl-C, SIGTERM or the end of the terminal. Programs and nodes that end before are started again."""
@@ -128,15 +161,28 @@ class Local(Unguarded):
         self._roles = roles
 
     def start(self) -> None:
-        """Start the broker, and add the roles and users that it does not have yet."""
+        """Start the broker. With new data, add the users: whoever is removed later stays away."""
         super().start()
         self.admin = penstock.connect(token=self._admin_token())
         for name, grants in self._roles.items():
             self.admin.users.set_role(name, grants)
-        known = {user.name for user in self.admin.users.list()}
-        for user in self.users.values():
-            if user.name not in known:
-                self.admin.users.add(user.name, user.password, user.roles)
+        if not self._tokens.exists():
+            for user in self.users:
+                self._ensure(user)
+            self._tokens.mkdir(mode=0o700)
+
+    @property
+    def _tokens(self) -> Path:
+        return self.cluster.folder / "tokens"
+
+    def has(self, user: str) -> bool:
+        """Whether there is such a user now."""
+        return any(each.name == user for each in self.admin.users.list())
+
+    def _ensure(self, name: str) -> None:
+        if not self.has(name):
+            user = self.users[name]
+            self.admin.users.add(name, user.password, user.roles)
 
     def _admin_token(self) -> str:
         """The key of a node, whose owner may do everything."""
@@ -150,18 +196,24 @@ class Local(Unguarded):
         return (self.cluster.folder / "node-1" / "data" / "address").read_text().strip()
 
     def token(self, user: str, *scope: str) -> str:
-        """A token for a program that acts as this user."""
-        return self.admin.users.add_token(f"{user} {time.time_ns()}", scope=scope or None, user=user)
+        """A token for a program that acts as this user. It stays the same as long as it is valid."""
+        return self.token_file(user, *scope).read_text()
 
-    def token_file(self, user: str) -> Path:
-        """A file with a token, by which somebody at another terminal acts as this user: PENSTOCK_TOKEN_FILE."""
-        file = self.cluster.folder / user
-        file.touch(0o600)
-        file.write_text(self.token(user))
+    def token_file(self, user: str, *scope: str) -> Path:
+        """The file with this token, by which somebody at another terminal acts as this user: PENSTOCK_TOKEN_FILE."""
+        name = " ".join((user, *scope))
+        file = self._tokens / quote(name, safe=" ")
+        known = any(each.name == name for each in self.admin.users.tokens(user))
+        if not known or not file.exists():
+            if known:  # its text was not written
+                self.admin.users.revoke_token(name, user)
+            write_durably(file, self.admin.users.add_token(name, scope=scope or None, user=user).encode())
         return file
 
     def run(self, user: str, module: str, *arguments: str) -> Program:
-        """Start a program of the application, which acts as this user."""
+        """Start a program of the application, which acts as this user. The user is there again if somebody has removed
+        him, since the application needs him."""
+        self._ensure(user)
         return self._run(self.token(user), module, *arguments)
 
     def close(self) -> None:

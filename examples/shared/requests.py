@@ -18,6 +18,10 @@ from pydantic import ValidationError, validate_call
 
 import penstock
 
+from .errors import Refused, told, wrong_arguments
+
+__all__ = ["Refused", "Request", "answering", "ask", "serve"]
+
 LEASE = "2s"  # if a service dies, others get its request after this time,
 TAKEN = "1s"  # and what it had received for that is back in its queue before
 PATIENCE = "1m"
@@ -25,15 +29,11 @@ TOLD = penstock.AlreadyExists, penstock.InvalidArgument, penstock.NotFound, pens
 log = logging.getLogger(__name__)
 
 
-class Refused(Exception):
-    """A request that has changed nothing. The text says why."""
-
-
 def ask(client: penstock.Client, service: str, request: str, /, **arguments: Any) -> Any:
     """Let a service carry out a request. Raises Refused, and Timeout if it was not carried out."""
     answer = client.call(service, {"request": request, "arguments": arguments}, timeout=PATIENCE)
     if "refused" in answer:
-        raise Refused(answer["refused"])
+        raise Refused(**answer["refused"])
     return answer["answer"]
 
 
@@ -45,6 +45,12 @@ class Request:
     ) -> None:
         self.client, self.message, self.t = client, message, t
         self._stack = stack
+        self.words: dict[str, str] = {}
+
+    def say(self, **words: str) -> None:
+        """What the caller is told if the broker refuses this request, also at the end of the transaction: by the name
+        of the error, such as NotFound="there is no queue 9"."""
+        self.words |= words
 
     @property
     def user(self) -> str:
@@ -80,23 +86,26 @@ def serve(client: penstock.Client, work: Mapping[str, Callable[[Request], None]]
     """Do the work of each queue, without end. Start as many such processes as you like."""
     with client.consumer([*work], prefetch=0, lease=LEASE) as messages:
         for message in messages:
+            request = None
             try:
                 with ExitStack() as stack, client.transaction() as t:
-                    work[message.queue](Request(client, message, t, stack))
+                    request = Request(client, message, t, stack)
+                    work[message.queue](request)
             except Exception as error:
                 if message.lost:  # the caller has given up, or this process was stopped for too long
                     log.info("%s belongs to nobody or to another process now", message.id)
-                elif (reason := refusal(error)) is not None:
-                    message.complete({"refused": reason})
+                elif (reason := refusal(error, request.words if request else {})) is not None:
+                    message.complete({"refused": reason.parts})
                 else:  # it comes again, and after five times the caller gets JobFailed
                     if not isinstance(error, penstock.Conflict):  # somebody else has changed the same rows
                         log.exception("%s", message.id)
                     message.nack(error=error)
 
 
-def refusal(error: Exception) -> str | None:
+def refusal(error: Exception, words: Mapping[str, str]) -> Refused | None:
     """What the caller is told. None: trying again may help."""
-    if isinstance(error, ValidationError):  # it names all arguments that are wrong
-        wrong = [": ".join([*map(str, each["loc"]), each["msg"]]) for each in error.errors()]
-        return "; ".join(wrong).replace("Value error, ", "")
-    return str(error.args[0]) if isinstance(error, (Refused, *TOLD)) else None
+    if isinstance(error, ValidationError):
+        return wrong_arguments(error.errors())
+    if isinstance(error, TOLD):
+        return told(error, **words)
+    return error if isinstance(error, Refused) else None

@@ -7,39 +7,34 @@ so the broker decides who may do what.
     def order(order: Order, client: Caller) -> ...:
         client.submit("orders", order.model_dump())
 
-Errors of the broker become answers with a fitting status, and {"status": "error", "message", "hint"}.
+Errors become answers with a fitting status, and {"status": "error", "message", "hint"}: see `errors.py`. The page /docs
+has all requests, and works without the internet.
 """
 
 from __future__ import annotations
 
+import logging
 import sys
 from collections import OrderedDict
+from pathlib import Path
 from threading import Lock
 from typing import Annotated, Any
 
 import uvicorn
 from fastapi import Depends, FastAPI, Request
 from fastapi.exceptions import RequestValidationError
-from fastapi.responses import JSONResponse
+from fastapi.responses import FileResponse, JSONResponse
 from fastapi.security import HTTPAuthorizationCredentials, HTTPBasic, HTTPBasicCredentials, HTTPBearer
 from pydantic import BaseModel
 from starlette.exceptions import HTTPException
+from starlette.routing import Match
 
 import penstock
 
+from .errors import Refused, in_words, told, wrong_arguments
+
 CONNECTIONS_MAX = 200  # the one that was used longest ago is closed
-STATUS: dict[type[penstock.PenstockError], int] = {
-    penstock.InvalidArgument: 400,
-    penstock.Unauthenticated: 401,
-    penstock.PermissionDenied: 403,
-    penstock.NotFound: 404,
-    penstock.AlreadyExists: 409,
-    penstock.Conflict: 409,
-    penstock.TooLarge: 413,
-    penstock.LimitReached: 429,
-    penstock.QueueFull: 429,
-}
-OTHER = 503  # try again: the broker cannot be reached, or the service has lost a lease
+log = logging.getLogger(__name__)
 
 
 class Connections:
@@ -59,7 +54,7 @@ class Connections:
         try:
             client = penstock.connect(token=token, name="web service")
         except penstock.InvalidArgument as fault:  # it is no token at all
-            raise penstock.Unauthenticated(fault.message, fault.hint) from fault
+            raise Refused("this is no token", "log in to get one", 401) from fault
         with self._lock:
             first = self._clients.setdefault(token, client)  # another request may have been quicker
             closing = [client] if first is not client else []
@@ -89,11 +84,10 @@ def _token(
     if bearer is not None:
         return bearer.credentials
     if basic is None:
-        raise penstock.Unauthenticated(
-            "the request has no token", "log in, and send Authorization: Bearer TOKEN, or use curl -u USER:TOKEN"
-        )
+        hint = "log in, and send Authorization: Bearer TOKEN, or use curl -u USER:TOKEN"
+        raise Refused("the request has no token", hint, 401)
     if connections.client(basic.password).whoami().user != basic.username:
-        raise penstock.Unauthenticated(f"this is no token of {basic.username}", "give the user who has logged in")
+        raise Refused(f"this is no token of {basic.username}", "give the user who has logged in", 401)
     return basic.password
 
 
@@ -121,42 +115,63 @@ class Login(BaseModel):
 
 def new_service(title: str, address: str | None = None) -> FastAPI:
     """An application that answers errors as described above. `address`: of the broker; with it, users can log in."""
-    app = FastAPI(title=title, default_response_class=Line)
+    # With redirects, curl would say nothing of a path that ends with a slash, and send nothing.
+    app = FastAPI(title=title, default_response_class=Line, docs_url=None, redoc_url=None, redirect_slashes=False)
+
+    @app.get("/docs", include_in_schema=False)
+    @app.get("/redoc", include_in_schema=False)
+    def documents() -> FileResponse:
+        return FileResponse(Path(__file__).with_name("docs.html"))
+
+    @app.exception_handler(Refused)
+    def refused(request: Request, error: Refused) -> JSONResponse:
+        fields = {"fields": error.fields} if error.fields else {}
+        return answer(error.code, error.message, hint=error.hint, **fields)
 
     @app.exception_handler(penstock.PenstockError)
-    def refused(request: Request, error: penstock.PenstockError) -> JSONResponse:
-        return answer(STATUS.get(type(error), OTHER), error.message, hint=error.hint)
+    def failed(request: Request, error: penstock.PenstockError) -> JSONResponse:
+        reason = told(error)
+        if reason.code >= 500:  # whoever runs the service wants to know more
+            log.warning("%s %s: %s", request.method, request.url.path, error)
+        return refused(request, reason)
 
     @app.exception_handler(RequestValidationError)
     def invalid(request: Request, error: RequestValidationError) -> JSONResponse:
         """All fields that are wrong, at once."""
-        wrong = {
-            ".".join(map(str, each["loc"][1:])) or "body": each["msg"].removeprefix("Value error, ")
+        mistakes = [
+            # A place begins with where it is: in the path, the query or the body.
+            each | {"loc": ("body",) if each["type"] == "json_invalid" else each["loc"][1:] or ("body",)}
             for each in error.errors()
-        }
-        return answer(400, "; ".join(f"{field}: {what}" for field, what in wrong.items()), fields=wrong)
+        ]
+        return refused(request, wrong_arguments(mistakes))
 
     @app.exception_handler(HTTPException)
     def unknown(request: Request, error: HTTPException) -> JSONResponse:
         """There is no such page, or not with this method."""
         headers, message = dict(error.headers or {}), f"{request.method} {request.url.path}: {error.detail}"
-        if "Allow" in headers:
-            message += f", use {headers['Allow']}"
-        reply = answer(error.status_code, message)
+        if error.status_code == 405:  # the error itself names the methods of one function only, which may be DELETE
+            fitting = [each for each in app.routes if each.matches(request.scope)[0] is not Match.NONE]
+            methods = {method for each in fitting for method in getattr(each, "methods", None) or ()}
+            headers["Allow"] = ", ".join(sorted(methods, key=lambda method: (method == "DELETE", method)))
+            message += f", use {headers['Allow'].replace(', ', ' or ')}"
+        reply = answer(error.status_code, message, hint="the page /docs has all requests")
         reply.headers.update(headers)
         return reply
 
     if address is not None:
 
-        @app.post("/login")
+        @app.post("/login", tags=["Login"])
         def login(login: Login) -> dict[str, Any]:
-            """The answer has a token for all other requests."""
-            return {"status": "success", "token": penstock.login(address, login.user, login.password)}
+            """Log in: the answer has a token for all other requests."""
+            with in_words(Unauthenticated="the user or the password is wrong"):
+                return {"status": "success", "token": penstock.login(address, login.user, login.password)}
 
-        @app.post("/logout")
+        @app.put("/login", tags=["Login"])
+        @app.post("/logout", tags=["Login"])
         def logout(token: BearerToken) -> dict[str, Any]:
-            """The token is not valid any more."""
-            connections.client(token).logout()
+            """Log out: the token is not valid any more."""
+            with in_words(InvalidArgument="this token comes from no login: an administrator can revoke it"):
+                connections.client(token).logout()
             connections.drop(token)
             return {"status": "success"}
 

@@ -15,6 +15,7 @@ from typing import Any, NamedTuple, get_type_hints
 import msgpack
 
 from ..entry import CorruptEntry, Entry, UnknownCommand, decode, encode, verify
+from ..errors import PenstockError
 from ..limits import NESTING_MAX
 from ..raft.messages import (
     AppendEntries,
@@ -28,14 +29,23 @@ from ..raft.messages import (
     TimeoutNow,
 )
 from ..received import unpack
-from .messages import DiskReport, EntryCopy, IdentityMessage, RequestEntry, SnapshotChunk, SnapshotChunkAck
+from .messages import (
+    DiskReport,
+    EntryCopy,
+    IdentityMessage,
+    MemberList,
+    RequestEntry,
+    SnapshotChunk,
+    SnapshotChunkAck,
+    unpack_members,
+)
 
 MAGIC = b"PP2"
 SMALL = 4096
 NUMBER_MAX = 2**63 - 1
 HEADER_MAX = 1 << 20  # bytes: enough for the sizes of 200,000 entries. Decoding a larger one could take seconds
 
-PeerMessage = RaftMessage | SnapshotChunk | SnapshotChunkAck | RequestEntry | EntryCopy
+PeerMessage = RaftMessage | SnapshotChunk | SnapshotChunkAck | RequestEntry | EntryCopy | MemberList
 AnyMessage = PeerMessage | IdentityMessage  # the transport handles identities itself
 Encode = Callable[[Entry], bytes]
 
@@ -53,6 +63,7 @@ KINDS: dict[int, type[Any]] = {
     11: EntryCopy,
     12: IdentityMessage,
     13: NodeProtocol,
+    14: MemberList,
 }
 CODES: dict[type[Any], int] = {kind: code for code, kind in KINDS.items()}
 ENTRIES = tuple[Entry, ...]
@@ -155,6 +166,11 @@ def decode_message(header: Header, frames: Sequence[bytes]) -> tuple[AnyMessage,
         return message._replace(entries=_entries(message, raws)), raws
     if type(message) is SnapshotChunk and not message.is_sound:
         raise BadFrames(f"the checksum of piece {message.number} does not match")
+    if type(message) is MemberList:
+        try:
+            unpack_members(message)
+        except (PenstockError, TypeError, ValueError) as fault:
+            raise BadFrames(f"this is no list of members: {fault}") from fault
     if type(message) is EntryCopy:
         try:
             verify(message.index, message.raw)

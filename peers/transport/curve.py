@@ -16,12 +16,13 @@ from zmq.utils import z85
 
 from ..durable_file import write_durably
 from ..errors import AlreadyExists, InvalidArgument
+from ..texts.decoding import text_of
+from ..texts.secret_files import mode_if_open
 from .refusals import REMOVED, UNLISTED
 
 DOMAIN = b"penstock"
 ZAP_ENDPOINT = "inproc://zeromq.zap.01"  # fixed by RFC 27
 NO_ROOM = 500  # the status of ZAP if a user may have no further connection now; libzmq tells it to the client
-OPEN_TO_OTHERS = 0o077
 NO_KEY = (
     "a new node gets one from `penstock init`. A node that has been a member needs the old file: put it back, or let "
     "the node join anew under a new id"
@@ -68,14 +69,13 @@ def make_keys(path: Path) -> KeyPair:
 def read_keys(path: Path) -> KeyPair:
     """Read a pair from the file with its secret key. Raises InvalidArgument, also if other users may read the file."""
     try:
-        with path.open(encoding="ascii") as file:
-            mode = os.fstat(file.fileno()).st_mode
-            if mode & OPEN_TO_OTHERS:
+        with path.open("rb") as file:
+            if mode := mode_if_open(os.fstat(file.fileno())):
                 raise InvalidArgument(
-                    f"other users can read the secret key {path} (mode {mode & 0o777:04o})",
+                    f"other users can read the secret key {path} (mode {mode})",
                     f"run: chmod 600 {path}; if somebody may have read it, give the node a new key",
                 )
-            secret = file.read().strip()
+            secret = text_of(file.read(), str(path)).strip()
         return pair_of(secret)
     except OSError as fault:
         raise InvalidArgument(f"cannot read the secret key {path}: {fault.strerror}", NO_KEY) from fault

@@ -1,10 +1,18 @@
-"""The messages between nodes that do not belong to Raft: identities, snapshots and copies of damaged entries."""
+"""The messages between nodes that do not belong to Raft: identities, members, snapshots and copies of damaged
+entries."""
 
 from __future__ import annotations
 
 import struct
 import zlib
+from collections.abc import Mapping
 from typing import NamedTuple
+
+import msgpack
+
+from ..commands import Address
+from ..limits import NESTING_MAX
+from ..received import unpack
 
 STRANGER, MEMBER, REMOVED = range(3)  # values of IdentityMessage.standing
 _POSITION = struct.Struct(">QQQ?")  # what the checksum of a chunk covers besides the payload
@@ -82,6 +90,29 @@ class EntryCopy(NamedTuple):
     sender: int
     index: int  # type: ignore[assignment]
     raw: bytes
+
+
+class MemberList(NamedTuple):
+    """Who belongs to the cluster since log entry `index`, by the log of the sender. `payload`: the addresses and keys
+    of these nodes, see `pack_members`."""
+
+    sender: int
+    index: int  # type: ignore[assignment]
+    checksum: int
+    payload: bytes
+
+
+def pack_members(sender: int, index: int, addresses: Mapping[int, Address]) -> MemberList:
+    payload = msgpack.packb([(node, *address) for node, address in addresses.items()])
+    return MemberList(sender, index, zlib.crc32(payload), payload)
+
+
+def unpack_members(told: MemberList) -> dict[int, Address]:
+    """Raises ProtocolError, TypeError or ValueError if the list is damaged."""
+    if told.checksum != zlib.crc32(told.payload):
+        raise ValueError("the checksum does not match")
+    rows = unpack(told.payload, "the list of members", False, NESTING_MAX)
+    return {int(node): Address(*map(str, address)) for node, *address in rows}
 
 
 def make_chunk(

@@ -52,6 +52,11 @@ class Refusals:
         self.reasons.pop(node, None)
         self._closed.pop(node, None)
 
+    def not_found(self, node: int, endpoint: str, reason: str) -> None:
+        """The name of its host leads nowhere."""
+        self.reasons[node] = reason
+        self._log(f"no connection to node {node} at {endpoint}: {reason}")
+
     def handshake_failed(self, node: int, endpoint: str, event: int, status: int) -> None:
         """This node tried to connect to another one. `event`, `status`: those of libzmq's socket monitor."""
         if event == CLOSED:  # `status` is an errno

@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-import errno
 from dataclasses import dataclass
 
 import zmq
 
-from ..errors import InvalidArgument
 from .curve import DOMAIN, KeyPair
 
 Socket = zmq.Socket[bytes]
 Context = zmq.Context[Socket]
 
 LINGER_MS = 200
+SILENT_MAX = 2  # election time-outs for which a connection may take nothing
 RECONNECT_MS, RECONNECT_MAX_MS = 50, 200  # short, so that a node that returns can take part in the next election
 
 
@@ -39,6 +38,9 @@ class Sockets:
             # Without a time-out the kernel repeats an unanswered SYN after longer and longer pauses. After a network
             # partition, nodes would stay disconnected for minutes.
             (zmq.CONNECT_TIMEOUT, self.election_ms),
+            # While data are unacknowledged, Linux sends no keep-alives, and repeats the data for a quarter of an hour.
+            # All that is sent meanwhile would wait in this process, for a node that is dead or frozen.
+            (zmq.TCP_MAXRT, SILENT_MAX * self.election_ms),
             *self._heartbeats(kind),
         ):  # fmt: skip
             socket.setsockopt(option, value)
@@ -66,22 +68,3 @@ class Sockets:
                     (zmq.TCP_KEEPALIVE_CNT, 2)]  # fmt: skip
         return [(zmq.HEARTBEAT_IVL, max(self.election_ms // 4, 1)), (zmq.HEARTBEAT_TIMEOUT, self.election_ms),
                 (zmq.HEARTBEAT_TTL, self.election_ms)]  # fmt: skip
-
-
-def bind(socket: Socket, endpoint: str) -> str:
-    """Listen at `endpoint`. Returns it, with the port if the system has chosen one. Raises InvalidArgument."""
-    try:
-        socket.setsockopt(zmq.IPV6, int("[" in endpoint))
-        try:
-            socket.bind(endpoint)
-        except zmq.ZMQError as fault:
-            if fault.errno != errno.ENODEV:
-                raise
-            # libzmq looks up names of hosts only to connect. The host listens on all of its addresses then.
-            socket.bind(f"tcp://*:{endpoint.rpartition(':')[2]}")
-    except zmq.ZMQError as fault:
-        raise InvalidArgument(
-            f"cannot listen for other nodes on {endpoint}: {fault.strerror}",
-            "see whether another daemon uses this address, and whether it belongs to this machine",
-        ) from fault
-    return socket.getsockopt_string(zmq.LAST_ENDPOINT) if endpoint.endswith(":*") else endpoint

@@ -33,19 +33,21 @@ from .curve import KeyPair, ZapAuthenticator
 from .entry_cache import EntryCache
 from .handshake_guard import HandshakeGuard
 from .incoming import IncomingConnections
+from .listening import as_asked, bind
 from .message_filter import MessageFilter
 from .messages import IdentityMessage
+from .named_hosts import NamedHosts
 from .node_identity import NodeIdentities, Objection
 from .refusals import AUTH, FAILURES, PROTOCOL, Refusals
-from .sockets import Context, Socket, Sockets, bind
+from .sockets import Context, Socket, Sockets
 
 BROADCASTS_MAX = 1000  # waiting for one peer; further ones are dropped, and the peer fetches the entries
 QUEUE_MAX = 256  # the same for messages to one peer alone
 MESSAGES_MAX = 1024  # of one `receive`: bounds a turn, and so the time to the next heartbeat
 BYTES_MAX = 16 << 20  # of one `receive`
 FRAME_MAX = 80 << 20
-# libzmq looks up the name of a host in the thread that serves the connection, and that can take many seconds if the
-# host is down. So each peer has a thread of its own, as far as there are enough; thread 0 serves those that connect.
+# Each peer has a thread of libzmq of its own, as far as there are enough; thread 0 serves those that connect. So what
+# takes long for one of them delays no other, such as a lookup for a `publish` with a host name of its own.
 THREADS = 10
 UNANSWERED_MAX = 3  # questions to a peer, an election time-out apart; then the connection to it is made anew
 ZERO_COPY = 64 << 10  # bytes; copying a smaller frame costs less than keeping the original for libzmq
@@ -91,7 +93,7 @@ class PeerTransport:
         entry_cache: EntryCache | None = None,
         keys: KeyPair | None = None,
     ) -> None:
-        """Open the sockets. Raises InvalidArgument if an endpoint cannot be bound.
+        """Open the sockets. Raises CannotListen.
 
         `peers` may contain the node itself, which is ignored. `election_ms`: a peer that answers no heartbeat of ZeroMQ
         for so long counts as lost. `frame_max`: bytes; a connection with a larger frame is closed. `keys`: encrypt, and
@@ -120,6 +122,7 @@ class PeerTransport:
         self._left: list[int] = []  # peers that have removed this node: without keys they cannot end all connections
         self._incoming = IncomingConnections()
         self.refusals = Refusals(node, keys is not None)
+        self._hosts = NamedHosts()
         self._authenticator: ZapAuthenticator | None = None
         self._guard = HandshakeGuard(context, election_ms)
         try:
@@ -136,8 +139,7 @@ class PeerTransport:
                 self._guard.watch(self._router)
                 self._guard.watch(self._pub)
                 self._guard.start()
-            endpoints = bind(self._router, listen), bind(self._pub, publish)
-            self.address = PeerAddress(*endpoints, keys.public if keys is not None else "")
+            self.address = self._listen(listen, publish, keys)
             self._watch(self._router, self._read_router)
             self._watch(self._pub, self._read_subscription)
             for peer, address in peers.items():
@@ -145,6 +147,11 @@ class PeerTransport:
         except BaseException:
             self.close()  # an open socket would keep the context, and so the process, from ending
             raise
+
+    def _listen(self, listen: str, publish: str, keys: KeyPair | None) -> PeerAddress:
+        has_keys, key = keys is not None, "" if keys is None else keys.public
+        bound = bind(self._router, listen, has_keys), bind(self._pub, publish, has_keys)
+        return PeerAddress(as_asked(listen, bound[0]), as_asked(publish, bound[1]), key)
 
     # -- peers --------------------------------------------------------------------------------------------------------
 
@@ -166,8 +173,11 @@ class PeerTransport:
         monitors = dealer.get_monitor_socket(CONNECTED | DISCONNECTED | FAILURES), sub.get_monitor_socket(FAILURES)
         self._peers[node] = _Peer(dealer, sub, monitors, thread)
         for socket, endpoint in ((sub, address.publish), (dealer, address.listen)):
+            place = self._hosts.place_of(endpoint, address.listen)
             try:
-                socket.connect(endpoint)
+                if place is not None:  # otherwise `receive` connects anew when it is known
+                    socket.setsockopt(zmq.IPV6, int("[" in place))
+                    socket.connect(place)
             except zmq.ZMQError as fault:
                 self.remove_peer(node)
                 raise InvalidArgument(
@@ -285,6 +295,8 @@ class PeerTransport:
             raise self._guard.fault
         if self._given_up:
             self._connect_anew()
+        if len(self._connected) < len(self.addresses):
+            self._follow_names()
         if self._authenticator is None and time.monotonic() >= self._ask_s:
             self._ask_silent_peers()
         while self._left:
@@ -413,6 +425,14 @@ class PeerTransport:
             self._connected.discard(node)
             self._lost.append(node)
 
+    def _follow_names(self) -> None:
+        missing = {node: address.listen for node, address in self.addresses.items() if node not in self._connected}
+        for node in self._hosts.look(missing):
+            self.add_peer(node, self.addresses[node])
+        for node, listen in missing.items() if self._hosts.reasons else ():
+            if listen in self._hosts.reasons:
+                self.refusals.not_found(node, listen, self._hosts.reasons.pop(listen))
+
     def _connect_anew(self) -> None:
         now_s = time.monotonic()
         for node in [node for node, due_s in self._given_up.items() if now_s >= due_s]:
@@ -427,6 +447,7 @@ class PeerTransport:
             if socket is not None:
                 with contextlib.suppress(zmq.ZMQError):
                     socket.close()
+        self._hosts.close()
         self._guard.close()
         if self._authenticator is not None:
             self._authenticator.socket.close()

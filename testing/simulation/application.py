@@ -14,8 +14,8 @@ from types import ModuleType
 from typing import Any
 
 from ...client import Message, connect
-from ...compute.dispatch.job_source import QueueSource
 from ...compute.pool.pool import create_queues
+from ...compute.pool.queue_source import QueueSource
 from ...compute.tasks.task import Task
 from ...peers.errors import InvalidArgument
 from ..run_tasks import run_ready, tasks_for

@@ -21,6 +21,7 @@ from ...client.connection.socket import NodeSocket
 from ...client.session.request import Request
 from ...peers.errors import Closed, LimitReached, Unauthenticated
 from ...peers.operations import OPERATIONS
+from ...peers.transport.shared_context import ContextShare
 from .event_loop import EventLoop
 from .process import NOW_MS, Process, current_process, here
 from .turn_thread import NotSimulated
@@ -113,6 +114,18 @@ class Calls:
             self._process.call()
 
 
+class OfProcess(ContextShare):
+    """Each socket gets the process instead of a context: see `patches.py`."""
+
+    def __init__(self, process: Process) -> None:
+        super().__init__()
+        self._process = process
+
+    @property
+    def context(self) -> Any:
+        return self._process
+
+
 class InWorld(BaseConnection):
     """What both kinds have in common. They belong to the process that has made them, and reach the simulated cluster
     whatever endpoints and credentials are given."""
@@ -122,8 +135,7 @@ class InWorld(BaseConnection):
     def _join(self) -> None:
         self.process = current_process()
         self.lock: Any = Calls(self.process)
-        self._io_loop.context.term()
-        self._io_loop.context = self.process  # type: ignore[assignment]  # each socket gets it: see `patches.py`
+        self._io_loop.context_share = OfProcess(self.process)
         self.process.connections.append(self)
 
     def _note(self, request: Request) -> None:

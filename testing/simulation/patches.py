@@ -22,6 +22,7 @@ from unittest.mock import patch
 
 from ...client import factory
 from ...client.connection import io_loop
+from ...client.messages import at_exit
 from .connection import SimulatedAsyncConnection, SimulatedConnection, SimulatedSocket
 from .event_loop import EventLoop
 from .lock import Lock
@@ -122,6 +123,7 @@ def simulated(world: World) -> Iterator[None]:
         (asyncio, "new_event_loop", _inside(lambda w: EventLoop(), asyncio.new_event_loop)),
         (factory, "resolve", _endpoints),
         (factory, "_default_name", lambda: current_process().name),
+        (at_exit, "unfinished", set()),  # a simulated process has its end in the simulation
         (io_loop, "NodeSocket", lambda process, endpoint, *_: SimulatedSocket(process, endpoint)),
     ]
     state = random.getstate()

@@ -22,6 +22,11 @@ def add(x: int, y: int) -> int:
 
 
 @app.task
+def echo(*values: Any) -> list[Any]:
+    return [*values]
+
+
+@app.task
 def total(numbers: Any) -> int:
     return int(sum(numbers))
 

@@ -6,13 +6,16 @@ import os
 import signal
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 import pytest
+from kit.examples import all_code
 from kit.waiting import wait_until
 
 import penstock
@@ -105,6 +108,61 @@ def test_a_group_that_has_no_room_is_refused_and_harms_no_later_one(tasks: Any) 
         assert client.describe("narrow").ready == 5
 
 
+def test_an_eta_without_a_time_zone_is_utc(tasks: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("TZ", "America/New_York")
+    time.tzset()
+    try:
+        soon = datetime.now(UTC) + timedelta(minutes=1)
+        for eta in (soon, soon.replace(tzinfo=None), soon.replace(tzinfo=None).isoformat()):
+            tasks.app.send_task("later", eta=eta, queue="later")
+    finally:
+        monkeypatch.undo()
+        time.tzset()
+    with tasks.app.connection() as connection:
+        client = connection.default_channel.connection.penstock
+        dues_ms = [client.job(f"later/{offset}").describe().due_ms for offset in range(3)]
+    assert dues_ms == [pytest.approx(soon.timestamp() * 1000, abs=1)] * 3
+
+
+def test_who_waits_for_a_task_that_has_expired_learns_it(tasks: Any, tmp_path: Path) -> None:
+    late = tasks.add.apply_async((1, 1), expires=0.1, queue="late")
+    parts = [tasks.add.s(1, 1).set(expires=0.1, queue="late"), tasks.add.s(2, 2).set(queue="late")]
+    whole = celery.chord(parts, tasks.total.s().set(queue="late"))()
+    expired_s = time.time() + 0.1
+    wait_until(lambda: time.time() > expired_s, "they have expired")
+    with worker_at(tmp_path / "log", "-P", "solo", "-Q", "late", "-n", "late"):
+        with pytest.raises(celery.exceptions.TaskRevokedError):
+            late.get(LIMIT_S)
+        with pytest.raises(celery.exceptions.ChordError):
+            whole.get(LIMIT_S, follow_parents=False)
+
+
+def test_who_waits_for_a_task_that_the_broker_has_ended_learns_it(tasks: Any) -> None:
+    with tasks.app.connection() as connection:
+        client = connection.default_channel.connection.penstock
+    client.create_queue("nobody", max_failures=1)
+    one, other = (tasks.add.apply_async((1, 1), queue="nobody") for _ in range(2))
+    last = celery.chain(tasks.add.s(1, 1), tasks.add.s(1)).apply_async(queue="nobody")
+    whole = celery.chord([tasks.add.s(1, 1).set(queue="nobody")] * 2, tasks.total.s())()
+    client.job("nobody/0").cancel()
+    client.job_array("nobody/2-4").cancel()
+    with client.consumer("nobody", prefetch=0) as consumer:
+        consumer.receive().nack(error="it has killed its worker")
+    with pytest.raises(celery.exceptions.TaskRevokedError, match="cancelled"):
+        one.get(LIMIT_S)
+    with pytest.raises(celery.exceptions.WorkerLostError, match="too often"):
+        other.get(LIMIT_S)
+    with pytest.raises(celery.exceptions.TaskRevokedError):
+        last.get(LIMIT_S)
+    with pytest.raises(celery.exceptions.ChordError):
+        whole.get(LIMIT_S, follow_parents=False)
+
+
+def test_file_names_that_are_no_utf_8_can_be_sent(tasks: Any, log: Path) -> None:
+    name = os.fsdecode(b"caf\xe9.txt")
+    assert tasks.echo.delay(name, {"of": name}).get(LIMIT_S) == [name, {"of": name}]
+
+
 def test_results_of_failed_tasks_have_a_time_of_their_own(tasks: Any) -> None:
     url = tasks.app.conf.result_backend
     app = celery.Celery(broker=url, backend=url, set_as_current=False)
@@ -180,3 +238,13 @@ def test_a_worker_with_another_pool(tasks: Any, tmp_path: Path, pool: str) -> No
     with worker_at(tmp_path / "log", "-P", pool, "-c", "4", "-Q", pool, "-n", pool):
         results = [tasks.add.apply_async((number, 1), queue=pool) for number in range(20)]
         assert [result.get(LIMIT_S) for result in results] == [*range(1, 21)]
+
+
+@pytest.mark.usefixtures("tasks")
+def test_the_python_of_the_page_sends_a_task(cluster: PrivateCluster) -> None:
+    names: dict[str, Any] = {"Celery": celery.Celery}
+    url = f"{cluster.endpoints[0].replace('tcp', 'penstock')}/page"
+    exec("".join(all_code("celery.md")).replace("penstock://host:7470", url), names)
+    names["app"].send_task("shop.invoice", [np.arange(3)])
+    with penstock.connect(cluster.endpoints) as client:
+        assert client.describe("page.celery").ready == 1

@@ -1,7 +1,6 @@
 """Stand-ins for qsub, qselect, qstat and qdel: they run scripts on this machine, at once. The first argument is the
 folder with what they know, the second one says which of them this is."""
 
-import json
 import os
 import re
 import signal
@@ -23,22 +22,26 @@ if program == "qsub":
     script = sys.stdin.read()
     if "-q nowhere" in script:
         sys.exit("qsub: Unknown queue")
-    options = dict(re.findall(r"^#PBS (-N|-o) (\S+)$", script, re.MULTILINE))
-    with Path(options["-o"]).open("w") as output:
-        process = subprocess.Popen(
-            ["bash", "-c", script],
-            stdin=subprocess.DEVNULL,
-            stdout=output,
-            stderr=output,
-            env={"HOME": str(folder), "PATH": os.defpath},
-            start_new_session=True,
-        )
-    (folder / f"{len(jobs)}.pbs").write_text(f"{process.pid} {options['-N']}")
+    (name,) = re.findall(r"^#PBS -N (\S+)$", script, re.MULTILINE)
+    process = subprocess.Popen(
+        ["bash", "-c", script],
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.DEVNULL,
+        stderr=subprocess.DEVNULL,
+        env={"HOME": str(folder), "PATH": os.defpath},
+        start_new_session=True,
+    )
+    (folder / f"{len(jobs)}.pbs").write_text(f"{process.pid} {name}")
     sys.stdout.write(f"{len(jobs)}.pbs\n")
 elif program == "qselect":
-    sys.stdout.write("\n".join(id for id, (pid, _) in jobs.items() if is_alive(pid)))
+    wanted = words[words.index("-N") + 1] if "-N" in words else ""
+    alive = [id for id, (pid, name) in jobs.items() if is_alive(pid) and wanted in ("", name)]
+    sys.stdout.write("\n".join(alive))
 elif program == "qstat":
-    sys.stdout.write(json.dumps({"Jobs": {id: {"Job_Name": jobs[id][1], "job_state": "R"} for id in words[3:]}}))
+    for id in words[1:]:
+        if not is_alive(jobs[id][0]):
+            sys.exit(f"qstat: {id} Job has finished, use -x or -H to obtain historical job information")
+        sys.stdout.write(f"Job Id: {id}\n    Job_Name = {jobs[id][1]}\n    job_state = R\n\n")
 elif program == "qdel":
     for id in words:
         os.killpg(int(jobs[id][0]), signal.SIGTERM)

@@ -17,10 +17,11 @@ from penstock.alloc import agent
 from penstock.alloc.agent import connected, run_agent
 from penstock.alloc.allocator import Allocator
 from penstock.alloc.manager import ManagerFailed, ManagerTimedOut
+from penstock.alloc.reasons import reasons
 from penstock.alloc.records import Records
 from penstock.client import Client
 from penstock.peers.access import ALLOCATORS
-from penstock.peers.errors import Closed, Conflict, NoQuorum
+from penstock.peers.errors import Closed, Conflict, InvalidArgument, NoQuorum
 from penstock.testing import Broker
 from penstock.testing.fixtures import broker as broker
 
@@ -130,6 +131,33 @@ def test_a_wrong_row_stops_its_own_allocator_only(client: Client, slurm: FakeSlu
     assert f"table {ALLOCATORS} has no settings" in faults["bad"]
 
 
+def test_options_that_are_refused_today_can_still_be_removed(client: Client, slurm: FakeSlurm) -> None:
+    records = Records(client)
+    settings = replace(records.get("sim").settings, options=("--clusters=other",))
+    records.add("sim", settings, replace=True)
+    turn(client)
+    assert slurm.alive == []
+    assert "SLURM_CLUSTERS" in records.agent(agent._now_ms())[0]["faults"]["sim"]
+    records.add("sim", replace(settings, state="removed"), replace=True)
+    turn(client)
+    assert records.names() == []
+
+
+def test_an_allocation_that_no_list_has_counts_as_long_as_nobody_says_that_it_has_ended(
+    client: Client, slurm: FakeSlurm, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(slurm, "squeue", lambda words, stdin: "")  # not even for its id
+    for minutes in range(0, 50, 5):
+        with monkeypatch.context() as patch:
+            pass_time(patch, minutes * 60_000)
+            turn(client)
+            found = Records(client).get("sim")
+            why = reasons(found, Records(client).seen(found, agent._now_ms()), {}, True)
+    assert len(slurm.jobs) <= MAX_NODES
+    (text, *_) = [each.text for each in why if each.code == "not_listed"]
+    assert re.match(r"slurm has not listed sim/\w+ for \d+ min, but does not say that its job \d has ended", text), text
+
+
 @pytest.mark.slow
 def test_an_agent_that_dies_at_any_moment_leaves_nothing_behind_that_the_next_one_does_not_find(
     client: Client, slurm: FakeSlurm, monkeypatch: pytest.MonkeyPatch
@@ -165,7 +193,7 @@ def test_an_agent_that_dies_at_any_moment_leaves_nothing_behind_that_the_next_on
             check(client, slurm)
             assert len(slurm.alive) == MAX_NODES
             for each in slurm.jobs.values():
-                each[1] = "CANCELLED"
+                each[1] = "PREEMPTED"
     assert step > 10
 
 
@@ -236,6 +264,36 @@ def test_an_agent_waits_for_its_broker(caplog: pytest.LogCaptureFixture) -> None
     assert [record.getMessage() for record in caplog.records] == ["waits: no daemon answers", "waits: no primary"]
     stopping.set()
     assert connected(connect, stopping) is None
+
+
+def test_an_allocation_that_is_refused_leaves_no_token(
+    client: Client, slurm: FakeSlurm, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    tokens: set[str] = set()
+
+    def add_token(client: Client, endpoints: object, settings: object, tag: str) -> dict[str, str]:
+        tokens.add(tag)
+        return {"PENSTOCK_TOKEN": "..."}
+
+    def refuse(when: str) -> None:
+        if when == "before sbatch":
+            assert tokens
+            raise ManagerFailed("sbatch failed: no such account")
+
+    monkeypatch.setattr(agent, "connection_of", add_token)
+    monkeypatch.setattr(agent, "withdraw_token", lambda client, tag: tokens.remove(tag))
+    slurm.hook = refuse
+    turn(client)
+    assert not tokens
+    assert [each.reason for each in Records(client).get("sim").allocations] == ["refused"]
+
+
+@pytest.mark.parametrize("name", ["jobs", "allocator", "allocatorsx", "lab.allocators", ""])
+def test_a_table_that_managers_may_change_holds_no_allocators(client: Client, name: str) -> None:
+    with pytest.raises(InvalidArgument, match="managers could change it") as caught:
+        Records(client, name)
+    assert "allocators.gpu" in caught.value.hint
+    assert Records(client, "allocators.gpu").names() == []
 
 
 def test_a_resumed_allocator_forgets_its_failures_and_turns_without_news_write_nothing(

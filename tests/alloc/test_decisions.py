@@ -19,6 +19,7 @@ from penstock.alloc.allocation import (
     FAILED,
     FAILED_START,
     IDLE,
+    LOST_MS,
     MISSING_MS,
     PREEMPTED,
     REFUSED,
@@ -295,7 +296,6 @@ def test_a_pool_that_ends_unused_before_anybody_sees_it_free_has_not_taken_the_j
     [
         (demand(1, settled=5), ""),  # the pool has done those that waited then
         (demand(1, leased=1), ""),
-        (demand(1), CANCELLED),
         (demand(1), PREEMPTED),
     ],
 )
@@ -324,6 +324,7 @@ def test_jobs_that_other_pools_run_are_no_reason_for_an_allocation() -> None:
 
 # -- one allocation ----------------------------------------------------------------------------------------------------
 
+FORGOTTEN = Listed("5", ENDED, is_forgotten=True)
 RUNS, WAITS = Listed("5", STARTING), Listed("5", WAITING, "others are before it")
 
 
@@ -350,9 +351,12 @@ RUNS, WAITS = Listed("5", STARTING), Listed("5", WAITING, "others are before it"
         (allocation(state=STARTING), {"t": Listed("5", ENDED, failed=True)}, [], 0, ENDED, FAILED_START),
         (allocation(state=WAITING), {"t": Listed("5", ENDED)}, [], 0, ENDED, IDLE),  # while no agent ran
         (allocation(), {}, [pool()], HOUR_MS, WORKING, ""),
-        (allocation(missing_ms=NOW_MS), {}, [], MISSING_MS - 1, WORKING, ""),
-        (allocation(missing_ms=NOW_MS), {}, [], MISSING_MS, ENDED, IDLE),
-        (allocation(state=WAITING, missing_ms=NOW_MS), {}, [], MISSING_MS, ENDED, UNKNOWN),
+        (allocation(missing_ms=NOW_MS), {}, [], LOST_MS - 1, WORKING, ""),  # a list may leave out what lives
+        (allocation(missing_ms=NOW_MS), {}, [], LOST_MS, WORKING, UNKNOWN),  # is cancelled, and so it ends
+        (allocation(missing_ms=NOW_MS, reason=CANCELLED), {}, [], MISSING_MS - 1, WORKING, CANCELLED),
+        (allocation(missing_ms=NOW_MS, reason=CANCELLED), {}, [], MISSING_MS, ENDED, CANCELLED),
+        (allocation(missing_ms=NOW_MS), {"t": FORGOTTEN}, [], 0, ENDED, IDLE),
+        (allocation(state=WAITING), {"t": FORGOTTEN}, [], 0, ENDED, UNKNOWN),
         (allocation(state=ENDED, reason=UNKNOWN), {"t": WAITS}, [], 0, WAITING, ""),  # it was there all the time
         (allocation(state=ENDED, reason=UNKNOWN), {}, [pool()], 0, WORKING, ""),
         (allocation(state=ENDED, reason=IDLE), {}, [pool("stopping")], 0, ENDED, IDLE),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 import threading
 from pathlib import Path
@@ -10,7 +11,7 @@ import pytest
 from kit.waiting import wait_until
 
 from penstock.alloc import agent
-from penstock.alloc.allocation import ENDED, IDLE, MISSING_MS, REFUSED, STARTING, WAITING, Allocation, Listed
+from penstock.alloc.allocation import ENDED, IDLE, REFUSED, STARTING, WAITING, Allocation, Listed
 from penstock.alloc.allocator import Allocator
 from penstock.alloc.check import check
 from penstock.alloc.manager import ManagerFailed, ManagerTimedOut, run_program
@@ -60,7 +61,7 @@ def double(number: int) -> int:
     ],
 )
 def test_what_slurm_lists(line: str, expected: Listed) -> None:
-    assert MANAGERS["slurm"].listing(lambda words: f"{line}\n") == {"penstock-a": expected}
+    assert MANAGERS["slurm"].listing(lambda words: f"{line}\n", {"penstock-a": "7"}) == {"penstock-a": expected}
 
 
 @pytest.mark.parametrize("manager", MANAGERS)
@@ -74,6 +75,17 @@ def test_a_script_quotes_what_people_write(manager: str) -> None:
     assert "export PENSTOCK_TOKEN='a;b'" in lines
     assert any(line.endswith(" '--comment=a b'") for line in lines)
     assert lines[-1].endswith("--ranks 4 --name sim/t --queue a=3 --queue b --idle 5m --save 1m --allow 'x y'")
+
+
+def test_the_end_of_an_allocation_is_known_whatever_format_of_times_its_user_has(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "squeue").write_text('#!/bin/sh\ndate -d @1900000000 +"$SLURM_TIME_FORMAT"\n')
+    (tmp_path / "squeue").chmod(0o755)
+    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+    monkeypatch.setenv("SLURM_TIME_FORMAT", "%d.%m. %H:%M")
+    ends = MANAGERS["slurm"].ends(Allocator(manager="slurm", queues=("a",), time_ms=3_600_000))
+    assert run_program(["sh", "-c", f"echo {ends}"]) == "1900000000\n"
 
 
 @pytest.mark.parametrize(
@@ -134,8 +146,6 @@ def test_an_allocation_in_pbs_from_its_submission_to_its_end(tmp_path: Path, mon
         assert job.result(60) == 8
         wait_until(lambda: not run_program(["qselect"]).strip(), "the pool to end")
         turn()
-        later_ms = agent._now_ms() + MISSING_MS
-        monkeypatch.setattr(agent, "_now_ms", lambda: later_ms)
         done = next(each for each in turn() if each.reason != REFUSED)
         assert (done.state, done.reason) in ((ENDED, IDLE), (ENDED, "unknown"))
         assert "there was no job for 0.5 s" in str(records.output("sim", done.tag))

@@ -2,16 +2,24 @@
 
 from __future__ import annotations
 
+import json
+import re
+import shlex
+from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from kit.viewer import Viewer
 from kit.world import START_MS, Client, Reply, World
+from zmq.utils import z85
 
+from penstock.broker.daemon.client_access import ClientAccess
 from penstock.broker.node import checkpoint
 from penstock.broker.node.node import Turn
 from penstock.broker.node.turn_context import Limits
 from penstock.broker.requests.permissions import OTHERS, OWN, PARENTS
+from penstock.broker.storage.late_files import LateFiles
 from penstock.broker.storage.recovery import load_state_machine
 from penstock.peers import commands as cmd
 from penstock.peers import wire
@@ -117,7 +125,67 @@ def test_the_right_to_pull_is_enough_to_save_what_a_job_has_done(office: Office)
     about = {"queue": "q", "offset": 0, "name": "charge"}
     assert token.do("job_save", wire.pack_payload([b"1"]), lease=lease, **about).ok == {}
     assert token.do("job_saved", **about).bodies == [b"1"]
-    assert "may not pull from q" in denied(office["pia"].do("job_saved", **about))
+    assert "pia may not read q" in denied(office["pia"].do("job_saved", **about))
+
+
+def test_who_may_read_sees_the_jobs_of_others_and_changes_nothing(office: Office) -> None:
+    office.admin.do("role_set", name="reader", grants=["read:q"])
+    office.admin.do("user_set", name="olga", roles=["reader"])
+    olga, about = office["olga"], {"queue": "q", "offset": 0}
+    office["pia"].append("q", b"secret")
+    assert olga.do("peek", name="q").bodies == [b"secret"]
+    assert olga.do("job_info", **about).ok["submitter"] == "pia"
+    assert olga.do("job_status", queue="q", offsets=[0]).ok
+    assert [job["offset"] for job in olga.do("jobs", queue="q").ok["jobs"]] == [0]
+    assert olga.do("job_explain", **about).ok["reasons"]
+    before = office.admin.do("describe", name="q").ok
+    changes = {"job_cancel": about, "job_retry": about, "purge": {"name": "q"}, "job_forget": about}
+    for op, args in changes.items():
+        assert denied(olga.do(op, **args))
+    assert denied(olga.append("q", b"a"))
+    assert denied(olga.pull("q"))
+    assert office.admin.do("describe", name="q").ok == before
+    assert denied(olga.do("peek", name="q2"))
+
+
+def test_a_refusal_names_the_smallest_right_that_helps(office: Office) -> None:
+    """Not one that lets people submit jobs, or take messages away."""
+    office["pia"].append("q", b"a")
+    about = {"queue": "q", "offset": 0}
+    reads = {
+        "jobs": {"queue": "q"}, "job_info": about, "job_result": about, "job_explain": about, "peek": {"name": "q"},
+        "outcomes": {"queue": "q", "after": 0}, "rows_scan": {"table": "q"}, "rows_get": {"rows": [["q", "a"]]},
+    }  # fmt: skip
+    for op, args in reads.items():
+        assert "an admin can add read:q to" in denied(office["mona"].do(op, **args)), op
+    assert "an admin can add see:q to" in denied(office["olga"].do("describe", name="q"))
+    assert "an admin can add push:q to" in denied(office["mona"].append("q", b"a"))
+    assert "an admin can add pull:q to" in denied(office["mona"].pull("q"))
+
+
+def test_the_role_of_the_manual_lets_a_team_work(office: Office) -> None:
+    """docs/security.md: it submits to `forecast`, and does everything with queues of its own."""
+    page = (Path(__file__).parents[2] / "docs" / "security.md").read_text()
+    (line,) = re.findall("penstock role set forecasters (.*)", page)
+    office.admin.do("role_set", name="forecasters", grants=shlex.split(line))
+    office.admin.do("create", name="forecast", kind="queue")
+    office.admin.do("user_set", name="olga", roles=["forecasters"])
+    olga = office["olga"]
+    assert olga.append("forecast", b"a").ok
+    assert denied(olga.pull("forecast"))
+    assert olga.do("create", name="forecast-lab.test", kind="queue").ok
+    assert olga.append("forecast-lab.test", b"a").ok
+    assert olga.pull("forecast-lab.test").bodies == [b"a"]
+    assert olga.do("delete", name="forecast-lab.test").ok == {}
+
+
+def test_events_name_clients_only_to_those_who_may_list_them(office: Office) -> None:
+    Client(office, "script.py on secret-host:7", key=key("pia"))
+    opened = {"patterns": ["session.opened"]}
+    assert "secret-host" in str(office.admin.do("watch", **opened).ok["events"])
+    seen = office["mona"].do("watch", **opened).ok["events"]
+    assert seen
+    assert all(event.keys() == {"cursor", "index", "type", "at_ms", "session"} for event in seen)
 
 
 def test_only_who_manages_a_name_creates_and_deletes_queues(office: Office) -> None:
@@ -274,6 +342,76 @@ def test_a_pool_starts_while_its_queue_exists_and_is_told_what_is_missing_otherw
     )
 
 
+# -- keys that belong to others ----------------------------------------------------------------------------------------
+
+
+def test_nobody_takes_the_key_of_a_node(office: Office) -> None:
+    """It is in the address, which everybody may know."""
+    office.node.around.node_keys.add(key("node"))
+    removed = z85.encode(key("removed")).decode()
+    office.node.context.state.addresses = {7: cmd.Address("tcp://a:1", "tcp://a:2", "tcp://a:3", removed)}
+    for name in ("node", "removed"):
+        for who in (office["olga"], office.admin):
+            args = {"public": key(name), "kind": "token", "name": "mine", "expires_ms": 1}
+            assert "the key of a node" in denied(who.do("key_add", **args))
+    assert office["node"].do("whoami").ok["kind"] == "node"
+
+
+def test_a_key_that_a_user_had_before_a_node_is_that_of_the_node(office: Office) -> None:
+    """Earlier versions let users take it, and the key of a node that joins later may be known before."""
+    olga = office["olga"]
+    assert olga.do("key_add", public=key("node"), kind="token", name="mine", expires_ms=1).ok
+    office.node.around.node_keys.add(key("node"))
+    node = office["node"]
+    assert node.do("whoami").ok["kind"] == "node"
+    assert office.node.requests.connections.payer(node.route) == node.route
+    (listed,) = [item for item in node.do("clients").ok["items"] if item["client"] == "node"]
+    assert (listed["user"], listed["kind"], listed["token"]) == (None, "node", None)
+
+
+def test_the_door_lets_a_node_in_whatever_users_have_done_with_its_key(office: Office, tmp_path: Path) -> None:
+    """Pools of the daemon, and the way back after a lost password, need that key."""
+    own = key("node")
+    assert office["olga"].do("key_add", public=own, kind="token", name="mine", expires_ms=1).ok
+    door = SimpleNamespace(keys=None, caller_of=None)
+    client_socket: Any = SimpleNamespace(door=door, cut=lambda names: None)
+    ClientAccess(office.node, client_socket, z85.encode(own).decode(), LateFiles(tmp_path)).look()
+    assert door.keys[own] is None, "it never expires"
+    assert door.caller_of(own) is None, "and has the limits of no user"
+    assert door.caller_of(key("olga")).name == "olga"
+
+
+def test_the_answers_to_the_requests_of_everybody_belong_to_no_manager(office: Office) -> None:
+    office.admin.do("role_set", name="all", grants=["push:*", "pull:*", "manage:*", "manage:penstock.*"])
+    office.admin.do("user_set", name="gil", roles=["all"])
+    first = office["pia"].do("append", wire.pack_payload([b"a"]), queue="q", count=1, once="order 7").ok
+    for op in ("purge", "delete", "configure"):
+        assert "belongs to the daemon" in denied(office["gil"].do(op, name="penstock.once"))
+    again = office["pia"].do("append", wire.pack_payload([b"a"]), queue="q", count=1, once="order 7").ok
+    assert again == {**first, "repeated": True}
+    assert office["gil"].do("describe", name="penstock.once").ok["rows"] == 1
+    assert office.admin.do("purge", name="penstock.once").ok == {"purged": 1}
+
+
+@pytest.mark.parametrize("op", ["key_add", "key_remove"])
+def test_a_password_that_a_user_guesses_by_its_key_ends(office: Office, op: str) -> None:
+    """Else he could try thousands in a second. At the daemon's door, he has to wait."""
+    assert office.admin.do("key_add", user="pia", public=key("password of pia"), kind="password").ok
+    more = {"kind": "login"} if op == "key_add" else {}
+    for guess in ("123456", "letmein"):
+        assert office["olga"].do(op, public=key(guess), **more).status in ("ok", "NotFound")
+    assert Client(office, "pia 1", key=key("password of pia")).do("whoami").ok["user"] == "pia"
+    assert denied(office["olga"].do(op, public=key("password of pia"), **more))
+    office.node.around.keys[b"thief"] = key("password of pia")
+    office.turn([(b"thief", wire.request("hello", 0, {"version": 1}))])
+    assert office.replies[b"thief"][-1].status == "Unauthenticated"
+    records = [json.loads(line) for line in office.admin.do("audit", ops=["key_remove"]).ok["lines"]]
+    ended = [each for each in records if each["outcome"] == "ok"]
+    assert [(each["user"], each["args"]["user"], each["args"]["kind"]) for each in ended] == [
+        ("olga", "pia", "password")
+    ]
+
+
 # -- what is one's own -------------------------------------------------------------------------------------------------
 
 
@@ -297,6 +435,26 @@ def test_submitters_see_and_change_their_own_jobs_only(office: Office) -> None:
     assert pia.do("job_cancel", queue="q", offset=0, count=2).ok["cancelled"] == 2
     assert pia.do("job_forget", queue="q", offset=0).ok == {"forgotten": 1}
     assert denied(paul.do("job_forget", queue="q", offset=1))
+
+
+@pytest.mark.parametrize("read_only", [False, True])
+def test_jobs_that_are_forgotten_do_not_open_those_behind_them(office: Office, read_only: bool) -> None:
+    pia, paul, lea = office["pia"], office["paul"], office["lea"]
+    paul.append("q", b"0", b"1", b"2", b"3")
+    lease = lea.pull("q", 3).ok["lease"]
+    for ranges in ([[0, 2]], [[2, 1]]):
+        assert lea.do("reject", lease=lease, ranges=ranges, reason="secret").ok
+    assert paul.do("job_forget", queue="q", offset=0, count=2).ok == {"forgotten": 2}
+    office.turn()
+    assert office.node.context.state.queues["q"].first_known() == 2
+    if read_only:
+        pia.call("hello", 0, {"version": 1, "read_only": True})
+    for offsets in ([0, 2], [1, 3], [2], [3], [0, 1, 2, 3]):
+        assert denied(pia.call("job_status", -99, {"queue": "q", "offsets": offsets}))
+    assert len(pia.call("job_status", -99, {"queue": "q", "offsets": [-1, 0, 1, 99]}).ok["jobs"]) == 4
+    assert [job["status"] for job in paul.do("job_status", queue="q", offsets=[0, 2, 3]).ok["jobs"]] == [
+        "expired", "dead", "queued",
+    ]  # fmt: skip
 
 
 def test_a_job_gets_only_the_results_that_its_submitter_may_read(office: Office) -> None:
@@ -502,10 +660,44 @@ def test_a_schedule_runs_as_its_owner_and_pauses_when_the_owner_may_not_push(off
     assert pia.do("job_info", queue="q", offset=0).ok["submitter"] == "pia (schedule tick)"
     office.restart(clean=True)
     office.admin = office["admin"]
-    assert office.admin.do("user_set", name="pia", disabled=True).ok["disabled"]
-    office.advance(60_000)
+    stopped = office.admin.do("user_set", name="pia", disabled=True).ok
+    assert (stopped["disabled"], stopped["stopped_schedules"]) == (True, ("tick",))
     info = office.admin.do("schedule", name="tick").ok
     assert (info["fired"], info["paused"], info["reason"]) == (1, True, "its owner may no longer push to q")
+    assert office.admin.do("status").ok["stopped_schedules"] == ("tick",)
+    assert "schedule.paused" in [event["type"] for event in events_of(office.admin)]
+
+
+def events_of(client: Client) -> Any:
+    return client.do("watch", patterns=["*"]).ok["events"]
+
+
+def test_a_schedule_goes_on_when_its_owner_may_push_again(office: Office) -> None:
+    add_schedule(office["pia"])
+    take = {"role_set": {"name": "pusher", "grants": ["see:q"]}, "user_set": {"name": "pia", "roles": []}}
+    give = {"role_set": {"name": "pusher", "grants": ["push:q"]}, "user_set": {"name": "pia", "roles": ["pusher"]}}
+    for op, args in take.items():
+        assert office.admin.do(op, **args).ok["stopped_schedules"] == ("tick",)
+        assert "stopped_schedules" not in office.admin.do(op, **give[op]).ok
+        assert office.admin.do("schedule", name="tick").ok["paused"] is False
+    assert office["pia"].do("schedule_pause", name="tick").ok["reason"] == ""
+    assert "stopped_schedules" not in office.admin.do("role_remove", name="pusher").ok
+    office.admin.do("role_set", name="pusher", grants=["push:q"])
+    office.admin.do("user_set", name="pia", roles=["pusher"])
+    assert office.admin.do("schedule", name="tick").ok["paused"], "somebody wants that"
+
+
+def test_a_schedule_whose_owner_is_gone_goes_on_as_that_of_another_user(office: Office) -> None:
+    add_schedule(office["pia"])
+    assert office.admin.do("user_remove", name="pia").ok == {"stopped_schedules": ("tick",)}
+    assert denied(office["max"].do("schedule_give", name="tick", user="max"))
+    for user, why in {"nobody": "there is no user 'nobody'", "lea": "lea may not push to q, where"}.items():
+        assert why in office.admin.do("schedule_give", name="tick", user=user).body["message"]
+    assert office.admin.do("schedule", name="tick").ok["paused"]
+    info = office.admin.do("schedule_give", name="tick", user="paul").ok
+    assert (info["user"], info["paused"]) == ("paul", False)
+    office.advance(60_000)
+    assert office["paul"].do("job_info", queue="q", offset=0).ok["submitter"] == "paul (schedule tick)"
 
 
 def test_a_schedule_belongs_to_who_added_it(office: Office) -> None:
@@ -688,7 +880,7 @@ def test_a_connection_without_a_key_may_do_nothing(office: Office) -> None:
 def test_the_session_of_another_user_cannot_be_resumed(office: Office) -> None:
     """31"""
     pia = office["pia"]
-    office.node.keys[b"paul"] = key("paul")
+    office.node.around.keys[b"paul"] = key("paul")
     frames = wire.request("hello", 0, {"version": 1, "session": pia.session})
     office.turn([(b"paul", frames)])
     assert office.replies[b"paul"][-1].status == "SessionExpired"
@@ -826,7 +1018,7 @@ def test_all_logins_of_a_user_end_at_once_and_tokens_remain(office: Office) -> N
 
 
 def test_the_key_of_a_node_may_do_everything(office: Office) -> None:
-    office.node.node_keys.add(key("node"))
+    office.node.around.node_keys.add(key("node"))
     node = office["node"]
     assert node.do("whoami").ok["kind"] == "node"
     assert node.do("user_set", name="new", create=True).ok
@@ -890,7 +1082,8 @@ def test_the_first_user_ends_all_sessions_and_gets_what_was_there() -> None:
     assert before.do("users").body["message"] == "this daemon has no users"
     assert world.node.accepted_keys() == {}
     world.node.first_user = cmd.Secure(REALM, "admin", key("password"))
-    assert world.turn().access_changed
+    world.turn()
+    assert [*world.node.accepted_keys()] == [key("password")]
     assert before.do("ping").status == "SessionExpired"
     assert Client(world, "p", key=key("password")).do("key_add", public=key("admin"), kind="login").ok
     admin = Client(world, "admin", key=key("admin"))
@@ -901,7 +1094,7 @@ def test_the_first_user_ends_all_sessions_and_gets_what_was_there() -> None:
 
 def test_a_local_read_obeys_the_same_rights(office: Office) -> None:
     """27"""
-    office.node.keys[b"reader"] = key("pia")
+    office.node.around.keys[b"reader"] = key("pia")
     office.turn([(b"reader", wire.request("hello", 0, {"version": 1, "read_only": True}))])
     for op, args, status in (
         ("describe", {"name": "q"}, "ok"), ("describe", {"name": "q2"}, "PermissionDenied"),
@@ -986,7 +1179,7 @@ def test_a_stolen_token_shuts_nobody_out_by_making_others(
     assert password.do("key_add", public=key("new login"), kind="login").ok
     own = issue(office["new login"], "own")
     assert own.status == ("LimitReached" if scope is None else "ok")
-    office.node.node_keys.add(key("node"))
+    office.node.around.node_keys.add(key("node"))
     node = office["node"]
     for number in range(3):
         assert issue(node, f"rescue {number}", user="admin").ok

@@ -147,6 +147,7 @@ def test_extending_a_lease_many_times_at_once_extends_it_once(ana: Client) -> No
     assert len(ana.world.node.context.state.timers) <= timers + 1
 
 
+@pytest.mark.slow
 def test_a_long_reason_is_not_repeated_for_each_of_many_jobs(ana: Client) -> None:
     """It is longer where the answer is about one job. Dead letters have it in their headers: they count as well."""
     reason = "\N{EURO SIGN}" * REASON_MAX

@@ -45,7 +45,7 @@ class Office(World):
         self.seen = len(self.records())
 
     def connect_from(self, host: str) -> None:
-        self.node.requests.recorder.host_of = lambda route: host
+        self.node.around.host_of = lambda route: host
 
     def skip(self, ms: int) -> None:
         """Much time passes in a single turn."""
@@ -167,7 +167,7 @@ def test_nobody_hides_a_refused_request_for_admins_behind_others(office: Office)
 
 def test_refused_handshakes_are_summed_up_and_many_addresses_share_a_record(office: Office) -> None:
     refused = ["10.1.1.1"] * 5 + [f"10.2.0.{last}" for last in range(2 * SENDERS_MAX)]
-    office.node.requests.recorder.take_refused = lambda: [refused.pop() for _ in range(len(refused))][::-1]
+    office.node.around.take_refused = lambda: [refused.pop() for _ in range(len(refused))][::-1]
     records = office.new()
     assert len(records) == SENDERS_MAX + 1
     assert (records[0]["op"], records[0]["address"], records[0]["count"]) == ("handshake", "10.1.1.1", 5)
@@ -252,7 +252,7 @@ def test_old_records_make_room_for_new_ones(office: Office, monkeypatch: pytest.
     assert log.bytes == sum(map(len, log.lines(0))) <= size
     assert log.first > 9
     office.restart(clean=True)
-    cells = [cell for cell in office.disk.cell_rows if cell.startswith(audit.AUDIT)]
+    cells = [cell for cell in office.disk.tables["cells"] if cell.startswith(audit.AUDIT)]
     log = office.node.context.state.audit
     assert len(cells) == log.next - log.first
     monkeypatch.setattr(audit, "KEPT_MS", HOUR_MS)
@@ -265,11 +265,11 @@ def test_old_records_make_room_for_new_ones(office: Office, monkeypatch: pytest.
 
 def test_what_changes_queues_or_users_is_recorded_and_an_operation_is_not_forgotten() -> None:
     assert sorted(RECORDED) == [
-        "client_kick", "cluster_add", "cluster_remove", "configure", "create", "delete", "group_create", "group_delete",
-        "group_retry", "group_seek", "job_cancel", "job_forget", "job_retry", "job_retry_dead", "key_add", "key_remove",
-        "move", "passwords_allow", "pause", "purge", "restore", "restore_answers", "resume", "role_remove",
-        "role_set", "schedule_add", "schedule_pause", "schedule_remove", "schedule_resume", "schedule_run", "trim",
-        "user_remove", "user_set",
+        "client_kick", "cluster_add", "cluster_remove", "configure", "create", "delete", "group_create",
+        "group_delete", "group_retry", "group_seek", "job_cancel", "job_forget", "job_retry", "job_retry_dead",
+        "key_add", "key_remove", "move", "passwords_allow", "pause", "purge", "restore", "restore_answers",
+        "resume", "role_remove", "role_set", "schedule_add", "schedule_give", "schedule_pause",
+        "schedule_remove", "schedule_resume", "schedule_run", "trim", "user_remove", "user_set",
     ]  # fmt: skip
 
 

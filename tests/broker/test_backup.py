@@ -1,15 +1,20 @@
 """Backups: a copy shows one moment, is checked, and has a disk number of its own."""
 
+import errno
+import os
 import stat
 import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
+import lmdb
 import pytest
 from kit.world import World
 
 from penstock.broker.node.checkpoint import Writes
+from penstock.broker.offline import backup
 from penstock.broker.offline.backup import back_up
 from penstock.broker.storage.data_folder import StartError
 from penstock.broker.storage.store import Store
@@ -18,6 +23,13 @@ from penstock.peers.entry import Entry
 
 MIB = 1 << 20
 DIES = "import lmdb, os, sys; env = lmdb.open(sys.argv[1], readonly=True, max_dbs=16); txn = env.begin(); os._exit(9)"
+
+
+GROWS = """
+import lmdb, sys
+with lmdb.open(sys.argv[1], map_size=64 << 20, max_dbs=16) as env, env.begin(write=True) as txn:
+    txn.put(b"large", bytes(20 << 20), db=env.open_db(b"cells", txn=txn))
+"""
 
 
 def run_process(*words: str) -> int:
@@ -102,3 +114,36 @@ def test_a_killed_reader_does_not_keep_pages_from_being_reused(tmp_path: Path) -
     store.commit(world.node.close(world.now_ms).writes)  # with a checkpoint
     assert len(store._env.readers().splitlines()) == noted - 1
     store.close()
+
+
+def test_a_file_that_grows_when_the_copy_begins_is_copied(
+    data: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """LMDB refuses a reader that has mapped less than was written since."""
+    right = lmdb.open
+
+    def open_and_grow(path: str, **options: Any) -> lmdb.Environment:
+        env = right(path, **options)
+        if options.get("readonly"):
+            assert run_process("-c", GROWS, path) == 0
+        return env
+
+    monkeypatch.setattr(lmdb, "open", open_and_grow)
+    backup._copy(data, tmp_path)
+    assert (tmp_path / "data.mdb").stat().st_size > 20 * MIB
+
+
+def test_a_pid_that_the_daemon_has_in_another_container_is_no_obstacle(
+    data: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    right, tried = backup._copy, tmp_path / "tried"
+
+    def copy(source: Path, target: Path) -> None:
+        if not tried.exists():  # the copy runs in a child process
+            tried.touch()
+            raise lmdb.LockError(f"mdb_txn_begin: {os.strerror(errno.EAGAIN)}")
+        right(source, target)
+
+    monkeypatch.setattr(backup, "_copy", copy)
+    assert back_up(data, tmp_path / "copy").entries == 2
+    assert tried.exists()

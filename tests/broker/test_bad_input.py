@@ -255,8 +255,8 @@ def test_what_many_jobs_share_does_not_multiply_on_disk(verb: str) -> None:
     world.node.context.limits.checkpoint_entries = 1
     made = world.turn().writes.checkpoint
     assert made is not None
-    stored = msgpack.packb([made.job_records, made.extents, made.steps])
-    assert 60_000 < len(stored) < 16 << 20
+    stored = [packed or b"" for table in ("job_records", "extents", "steps") for packed in made.rows[table].values()]
+    assert 60_000 < sum(map(len, stored)) < 16 << 20
     assert ana.do("job_info", queue="jobs", offset=1_999).ok["error"] == b"e" * 60_000
     if verb == "reject":
         found = ana.do("job_result", queue="jobs", offset=0)

@@ -7,7 +7,7 @@ from penstock.broker.commands import dependencies, endings
 from penstock.broker.node import housekeeping
 from penstock.broker.node.turn_context import Limits
 from penstock.broker.queues.leases import Lease
-from penstock.broker.requests import job_reads
+from penstock.broker.requests import job_outcomes
 from penstock.peers import commands as cmd
 from penstock.peers import wire
 
@@ -226,8 +226,8 @@ def test_when_a_job_ends_nobody_looks_at_all_leases_for_those_who_wait_for_other
     for offset in range(50):
         ben.ask("job_result", queue="jobs", offset=offset, wait_ms=60_000)
     made: list[int] = []
-    original = job_reads.Jobs
-    monkeypatch.setattr(job_reads, "Jobs", lambda *args: made.append(1) or original(*args))
+    original = job_outcomes.Jobs
+    monkeypatch.setattr(job_outcomes, "Jobs", lambda *args: made.append(1) or original(*args))
     ana.do("complete", wire.pack_payload([b"r"]), lease=lease, ranges=[[7, 1]])
     assert [reply.ok["status"] for reply in ben.heard()] == ["done"]
     assert len(made) == 1

@@ -12,7 +12,7 @@ from kit.waiting import wait_until
 from kit.world import START_MS, Client, World
 
 from penstock import connect
-from penstock.broker.daemon.clock import ClockLog
+from penstock.broker.daemon.clock import Clock, ClockLog
 from penstock.broker.node.checkpoint import Writes
 from penstock.broker.node.log_time import AWAY_MAX_MS
 from penstock.broker.node.turn_context import Limits
@@ -205,7 +205,7 @@ def test_an_interval_does_not_follow_the_wall_clock() -> None:
     add_schedule(client, every_ms=10 * SECOND_MS)
     for by_ms in (0, HOUR_MS, -YEAR_MS // 2):
         set_clock(world, by_ms)
-        world.advance(10 * SECOND_MS)
+        world.advance(10 * SECOND_MS + (by_ms < 0))  # a due time that could come again is 1 ms later
         (due_ms,) = due_times(client)
         assert due_ms == client.do("ping").ok["now_ms"]
 
@@ -256,6 +256,17 @@ main()
 """
 
 
+def test_the_clock_tells_for_how_long_the_machine_was_suspended(monkeypatch: pytest.MonkeyPatch) -> None:
+    clocks_ns = {time.CLOCK_BOOTTIME: 5 * 10**9, time.CLOCK_MONOTONIC: 2 * 10**9}
+    monkeypatch.setattr(time, "clock_gettime_ns", clocks_ns.__getitem__)
+    clock = Clock()
+    for awake_ms, asleep_ms, slept_ms in ((500, 0, 0), (500, 600_000, 600_000), (60_000, 0, 0), (0, 2, 0)):
+        for which, passed_ms in ((time.CLOCK_BOOTTIME, awake_ms + asleep_ms), (time.CLOCK_MONOTONIC, awake_ms)):
+            clocks_ns[which] += passed_ms * 1_000_000
+        clock.check(clock.now_ms())
+        assert clock.slept_ms == slept_ms
+
+
 @pytest.mark.slow
 def test_a_daemon_follows_its_wall_clock_and_warns_of_its_steps(tmp_path: Path) -> None:
     ahead = tmp_path / "ahead"
@@ -282,3 +293,18 @@ def test_a_clock_before_1970_delays_no_message_without_a_due_time() -> None:
     set_clock(world, -START_MS - DAY_MS)
     assert client.do("append", pack_payload([b"x"]), queue="jobs", count=1, priority=5).status == "ok"
     assert client.pull("jobs").offsets == [0]
+
+
+@pytest.mark.slow
+def test_no_two_jobs_of_an_interval_have_the_same_due_time() -> None:
+    """The clock is set back by a multiple of the interval."""
+    world, client = made()
+    add_schedule(client, every_ms=HOUR_MS)
+    dues = []
+    for _ in range(3):
+        world.advance(3 * HOUR_MS)
+        delivery = client.pull("jobs", 10)
+        dues += [header["penstock-due"] for header in delivery.headers]
+        client.do("ack", lease=delivery.body["lease"], ranges=[[offset, 1] for offset in delivery.offsets])
+        set_clock(world, -2 * HOUR_MS)
+    assert len(dues) == len(set(dues)) > 6

@@ -5,6 +5,7 @@ import logging
 import pytest
 
 from penstock.broker.node.turn_context import Counters
+from penstock.broker.state.job_figures import BOUNDS_S
 from penstock.broker.storage import commit_stats
 from penstock.broker.storage.commit_stats import SLOW_MS, WARN_S, CommitStats
 
@@ -30,7 +31,8 @@ def test_commits_are_made_once_and_counted_with_the_longest_and_the_slow_ones(mo
         stats.commit(txn)
     assert txn.commits == counters.commits == 4
     assert (counters.slow_commits, counters.commit_max_ms) == (2, SLOW_MS + 50.0)
-    assert counters.commit_times.counts[:6] == [1, 1, 0, 0, 0, 2]
+    counts = counters.commit_times.counts
+    assert {BOUNDS_S[at]: count for at, count in counts.items()} == {0.001: 1, 0.00313: 1, 0.271: 1, 0.319: 1}
     assert counters.commit_times.sum_ms == pytest.approx(2 * SLOW_MS + 64)
 
 

@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from penstock.broker.config import Config, Peer, Pool, load, override, parse, reloadable
+from penstock.broker.config import Config, Peer, Pool, reloadable
+from penstock.broker.config_file import load, override, parse
 from penstock.broker.config_values import reachable
 from penstock.peers.errors import InvalidArgument
 
@@ -75,7 +76,7 @@ def test_listen_takes_one_endpoint_or_a_list_of_them() -> None:
         ('[node]\nlog_level = "loud"', "node.log_level", '"debug", "info", "warning" or "error"'),
         ("[node]\nlisten = []", "node.listen", "at least one endpoint"),
         ("[node]\nlisten = [1]", "node.listen", "a text or a list of texts"),
-        ('[node]\nlisten = "127.0.0.1:7470"', "node.listen", "tcp://HOST:PORT"),
+        ('[node]\nlisten = "127.0.0,1:7470"', "node.listen", "tcp://HOST:PORT"),
         ('[node]\nlisten = "tcp://127.0.0.1"', "node.listen", "tcp://HOST:PORT"),
         ('[node]\nlisten = "tcp://127.0.0.1:70000"', "node.listen", "tcp://HOST:PORT"),
         ('[node]\nlisten = "inproc://x"', "node.listen", "ipc://PATH"),
@@ -155,6 +156,15 @@ def test_a_node_in_a_container_listens_everywhere_and_clients_know_it_by_another
     text = CURVE + peer(1, public_key=KEYS[0], client="tcp://node1:710") + peer(2, public_key=KEYS[1])
     assert parse('[node]\nlisten = "tcp://0.0.0.0:710"\n' + text, "x").has_users
     assert "node.listen is tcp://0.0.0.0:711" in refusal('[node]\nlisten = "tcp://0.0.0.0:711"\n' + text)
+
+
+@pytest.mark.parametrize(("key", "port"), [("listen", 711), ("publish", 712)])
+def test_with_keys_other_nodes_may_connect_to_all_addresses_of_a_node(key: str, port: int) -> None:
+    everywhere = f'[cluster]\n{key} = "tcp://[::]:{port}"\n'
+    config = parse(everywhere + CURVE + peer(1, public_key=KEYS[0]) + peer(2, public_key=KEYS[1]), "x")
+    assert getattr(config.cluster, key) == f"tcp://[::]:{port}"
+    assert getattr(config.cluster.peers[0], key) == f"tcp://127.0.0.1:{port}"
+    assert f"cluster.{key} is tcp://[::]:{port}: other machines can reach it" in refusal(everywhere + THREE)
 
 
 def peer(node: int, **changed: str | int) -> str:

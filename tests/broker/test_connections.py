@@ -93,6 +93,7 @@ time.sleep(60)
 """
 
 
+@pytest.mark.slow
 def test_the_messages_of_a_killed_consumer_go_to_another_one_within_3_s(daemon: PrivateDaemon) -> None:
     with penstock.connect(daemon.endpoint) as client:
         client.create_queue("left")
@@ -372,7 +373,7 @@ def test_who_sends_faster_than_the_daemon_can_write_fills_no_memory(impatient: P
 @pytest.mark.parametrize(("endpoint", "host"), [("tcp://127.0.0.1:*", "127.0.0.1"), ("ipc://*", "ipc")])
 def test_where_a_client_was_is_known_when_it_has_left(endpoint: str, host: str) -> None:
     """The audit log has it."""
-    server = ClientSocket([endpoint], 1 << 20, Limits(), Counters(), set())
+    server = ClientSocket([endpoint], 1 << 20, Limits(), Counters())
     with zmq.Context() as context, context.socket(zmq.DEALER) as client:
         client.connect(server.endpoints[0])
         client.send(b"the only request")

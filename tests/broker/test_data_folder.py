@@ -8,6 +8,9 @@ import os
 import shutil
 import signal
 import stat
+import struct
+import subprocess
+import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from random import Random
@@ -22,6 +25,7 @@ from penstock.broker.offline.check import check_folder
 from penstock.broker.storage import data_file, data_folder
 from penstock.broker.storage.data_folder import StartError
 from penstock.broker.storage.disk_reserve import DiskReserve
+from penstock.broker.storage.rows import TABLES
 from penstock.broker.storage.store import Store
 from penstock.peers.durable_file import write_durably
 
@@ -274,3 +278,36 @@ def test_a_power_cut_may_leave_a_part_of_a_page_at_the_end(data: Path) -> None:
     with (data / "data.mdb").open("ab") as file:
         file.write(b"x" * 512)
     open_and_close(data)
+
+
+def test_new_files_have_the_format_that_all_versions_read(tmp_path: Path) -> None:
+    """Whatever the environment of the process prefers."""
+    code = "import sys; from pathlib import Path; from penstock.broker.storage.store import Store; "
+    code += "[Store(Path(sys.argv[1]), 1 << 24).close() for _ in range(2)]"
+    environment = os.environ | {"LMDB_DEFAULT_LIB_VERSION": "1"}
+    subprocess.run([sys.executable, "-c", code, str(tmp_path / "data")], env=environment, check=True)
+    with (tmp_path / "data" / "data.mdb").open("rb") as raw:
+        assert data_file._read_metas(raw)[0] == 1
+
+
+@pytest.mark.skipif(data_file.engines() != (0, 1), reason="this py-lmdb has no LMDB 1.0")
+def test_a_file_in_the_format_of_lmdb_1_opens_and_one_of_an_unknown_format_is_not_called_damaged(
+    data: Path, tmp_path: Path
+) -> None:
+    newer = tmp_path / "newer"
+    with (
+        lmdb.open(str(data), max_dbs=16, readonly=True) as source,
+        lmdb.open(str(newer), max_dbs=16, map_size=64 * MIB, lib_version=1) as target,
+    ):
+        for table in TABLES:
+            rows, copy = source.open_db(table, create=False), target.open_db(table)
+            with source.begin(db=rows) as reading, target.begin(write=True, db=copy) as writing:
+                writing.cursor().putmulti([*reading.cursor()])
+    open_and_close(newer)
+    raw = bytearray((newer / "data.mdb").read_bytes())
+    assert raw[24:32] == struct.pack("=II", data_file.MAGIC, 3)
+    raw[28] = 4
+    (newer / "data.mdb").write_bytes(raw)
+    with pytest.raises(StartError, match="format 4 of LMDB") as unknown:
+        open_and_close(newer)
+    assert "restore" not in unknown.value.hint

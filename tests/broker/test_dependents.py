@@ -7,10 +7,14 @@ from random import Random
 import pytest
 from kit.world import Client, World
 
+from penstock.broker.commands.state_machine import StateMachine
+from penstock.broker.node import checkpoint
 from penstock.broker.node.turn_context import Limits
-from penstock.broker.queues.cells import AWAITED, WAITING_BATCH
 from penstock.broker.queues.dependents import Child, Dependents, ParentEnd
+from penstock.broker.rows.cells import AWAITED, WAITING_BATCH
+from penstock.broker.rows.row_store import RowStore
 from penstock.peers import wire
+from penstock.testing.memory_disk import MemoryDisk
 
 OFFSETS = 5_000
 WIDTHS = (1, 1, 1, 2, 700, 3_000)
@@ -32,18 +36,23 @@ class Plain:
         return ends
 
 
-def restored(dependents: Dependents, disk: dict[bytes, bytes], at: int = 0) -> Dependents:
+def dependents_on(disk: MemoryDisk) -> tuple[Dependents, RowStore]:
+    store = RowStore(disk)
+    return Dependents(store, 1), store
+
+
+def restored(dependents: Dependents, store: RowStore, at: int = 0) -> Dependents:
     """The dependents after a checkpoint and a restart; the jobs before `at` have ended."""
-    for key, value in dependents.awaited.take_changes(b"").items():
-        if value is None:
-            disk.pop(key, None)
-        else:
-            disk[key] = value
-    again = Dependents()
-    again.awaited.restore(sorted(disk.items()))
-    again.restored(lambda first, end: end - max(at, first))
+    save(store)
+    again = Dependents(store, 1)
+    again.restore(lambda first, end: end - max(at, first))
     assert again.awaited.pack() == dependents.awaited.pack()
     return again
+
+
+def save(store: RowStore) -> None:
+    made = checkpoint.take(StateMachine(store.disk), checkpoint.Consensus(0, 0, []))
+    store.disk.save(made._replace(rows=store.take()))
 
 
 def counted(ends: list[ParentEnd]) -> dict[Child, int]:
@@ -56,7 +65,8 @@ def counted(ends: list[ParentEnd]) -> dict[Child, int]:
 @pytest.mark.parametrize("seed", range(20))
 def test_each_parent_is_counted_once_for_each_child_also_after_restarts(seed: int) -> None:
     dice = Random(seed)
-    dependents, plain, disk = Dependents(), Plain(), dict[bytes, bytes]()
+    disk, plain = MemoryDisk(), Plain()
+    dependents, store = dependents_on(disk)
     at = 0
     while at < OFFSETS:
         for _ in range(dice.randrange(6)):
@@ -71,20 +81,20 @@ def test_each_parent_is_counted_once_for_each_child_also_after_restarts(seed: in
         assert counted(dependents.ended(at, stop, "done")) == plain.ended(at, stop)
         at = stop
         if dice.randrange(3) == 0:
-            dependents = restored(dependents, disk, at)
+            dependents = restored(dependents, store, at)
     assert not dependents
-    restored(dependents, disk)
-    assert not disk
+    restored(dependents, store)
+    assert not disk.tables["cells"]
 
 
 def test_children_hear_of_a_range_once_and_of_each_failure() -> None:
-    dependents = Dependents()
+    dependents, store = dependents_on(MemoryDisk())
     children = [(1, number) for number in range(50)]
     for child in children:
         dependents.add(0, 1_000, child, 1_000)
-    dependents.awaited.take_changes(b"")
+    store.take()
     assert [dependents.ended(at, at + 1, "done") for at in range(500)] == [[]] * 500
-    assert not dependents.awaited.take_changes(b""), "nothing is done for each of them, and nothing written"
+    assert not store.take(), "nothing is done for each of them, and nothing written"
     assert dependents.ended(500, 510, "dead") == [ParentEnd(*child, 510, True) for child in children]
     assert dependents.ended(510, 999, "done") == []
     assert dependents.ended(999, 1_000, "done") == [ParentEnd(*child, 490, False) for child in children]
@@ -92,18 +102,18 @@ def test_children_hear_of_a_range_once_and_of_each_failure() -> None:
 
 
 def test_a_long_range_needs_no_more_memory_than_a_short_one() -> None:
-    dependents = Dependents()
+    dependents, _ = dependents_on(MemoryDisk())
     dependents.add(1, 10**12, (1, 1), 10**12 - 1)
     assert dependents.ended(10**11, 10**11 + 1, "dead") == [ParentEnd(1, 1, 1, True)]
     assert sum(len(buckets) for buckets in dependents._buckets.values()) <= 2
 
 
 def test_a_restored_node_resolves_children_in_the_same_order() -> None:
-    dependents = Dependents()
+    dependents, store = dependents_on(MemoryDisk())
     for child in ((2, 7), (1, 9), (2, 3), (1, 1)):
         dependents.add(0, 10, child, 10)
         dependents.add(4, 5, child, 1)
-    again = restored(dependents, {})
+    again = restored(dependents, store)
     assert dependents.ended(0, 10, "dead") == again.ended(0, 10, "dead") != []
 
 
@@ -122,7 +132,9 @@ def test_a_checkpoint_writes_only_changed_dependencies() -> None:
         made = world.turn().writes.checkpoint
         world.node.context.limits.checkpoint_entries = 10**6
         assert made is not None
-        kinds = [[value for key, value in made.cells.items() if key[:1] == kind] for kind in (WAITING_BATCH, AWAITED)]
+        kinds = [
+            [value for key, value in made.rows["cells"].items() if key[:1] == kind] for kind in (WAITING_BATCH, AWAITED)
+        ]
         return [(len(values) - values.count(None), values.count(None)) for values in kinds]
 
     assert written() == [(200, 0), (200, 0)]
@@ -133,7 +145,7 @@ def test_a_checkpoint_writes_only_changed_dependencies() -> None:
     ana.do("delete", name="jobs")
     world.advance(100)
     written()
-    assert not [key for key in world.disk.cell_rows if key[:1] in (WAITING_BATCH, AWAITED)]
+    assert not [key for key in world.disk.tables["cells"] if key[:1] in (WAITING_BATCH, AWAITED)]
 
 
 def test_a_parent_that_is_named_often_is_awaited_once() -> None:

@@ -8,11 +8,11 @@ import msgpack
 from kit.world import Client, World
 
 from penstock.broker.node.checkpoint import Writes
-from penstock.broker.queues.cells import SUBMITTERS
 from penstock.broker.queues.dependents import AwaitedRange, ParentEnd, WaitingBatch
 from penstock.broker.queues.message_ranges import Extent, JobRecord, Outcome, Span
 from penstock.broker.queues.pending_chunks import FIELDS
 from penstock.broker.queues.queue_row import GroupRow
+from penstock.broker.rows.cells import SUBMITTERS
 from penstock.broker.storage.rows import FORMAT, TABLES
 from penstock.broker.storage.store import Store
 from penstock.peers import commands as cmd
@@ -25,7 +25,9 @@ from penstock.testing.memory_disk import MemoryDisk
 # (peers/version.py): write that and the change here. Options of queues, commands and fields at their end need none, for
 # those who lack them have defaults.
 SHAPES = {
-    7: {  # 6 had no protocol; 5 had no checksums of requests, in entries and in the answers and calls of a session
+    # 7 has the same rows, but fewer commands and rights; 6 had no protocol; 5 had no checksums of requests, in entries
+    # and in the answers and calls of a session
+    8: {
         "tables": "log extents outcomes steps state pins notes cells",
         "meta": "addresses applied clock_offset_ms disks last_event next_queue_id parent_ends protocol schedules "
         "shares skipped stamp_ms",
@@ -111,7 +113,7 @@ def shape_with_users() -> dict[str, int]:
     assert saved.meta is not None
     meta = msgpack.unpackb(saved.meta)
     (topic,) = [row for row in map(msgpack.unpackb, saved.queues) if row[1] == "news"]
-    (names,) = [msgpack.unpackb(cell)[2] for key, cell in disk.cell_rows.items() if key.startswith(SUBMITTERS)]
+    (names,) = [msgpack.unpackb(cell)[2] for key, cell in disk.tables["cells"].items() if key.startswith(SUBMITTERS)]
     _, _, users, _, keys, _ = meta["access"]
     groups, _ = topic[-2:]
     return {

@@ -25,7 +25,7 @@ import penstock
 from penstock.broker.config import Limits
 from penstock.broker.daemon import flow_control
 from penstock.broker.daemon.client_socket import ClientSocket
-from penstock.broker.daemon.door import LATE_S, REFUSALS_MAX, Arrival, Door
+from penstock.broker.daemon.door import Arrival, Door
 from penstock.broker.daemon.flow_control import Connection, FlowControl
 from penstock.broker.daemon.system import OWN_FILES
 from penstock.broker.daemon.user_load import AVERAGED_S, Pace, UserLoad
@@ -88,6 +88,7 @@ def test_a_user_connects_with_a_password_and_from_then_on_with_a_key(daemon: Pri
         client.delete("a")
 
 
+@pytest.mark.slow
 def test_an_event_loop_connects_as_well(daemon: PrivateDaemon, login: Token) -> None:
     async def names() -> list[str]:
         async with penstock.connect_async(str(address_of(daemon)), "admin", password_of(daemon)) as client:
@@ -124,6 +125,7 @@ def test_no_secret_is_in_the_log_the_events_the_status_or_the_list_of_processes(
         assert secret not in shown  # who has the public key of a password can test guesses
 
 
+@pytest.mark.slow
 def test_a_wrong_password_is_refused_and_an_unknown_user_too(daemon: PrivateDaemon) -> None:
     for user, password in (("admin", "not the password"), ("nobody", password_of(daemon))):
         with pytest.raises(Unauthenticated, match="refused this user and password"):
@@ -289,24 +291,10 @@ def test_a_client_renews_its_login_before_that_ends(login: Token) -> None:
     assert contexts.load().tokens["lab"].secret == login.secret
 
 
-def test_who_guesses_has_to_wait_and_nobody_else(daemon: PrivateDaemon, login: Token) -> None:
-    """The last of the tests with this daemon: its refusals come late from now on."""
-    late = False
-    for _ in range(REFUSALS_MAX + 1):
-        start_s = time.monotonic()
-        with pytest.raises(Unauthenticated, match="refused this token"):
-            penstock.connect(token=str(login._replace(secret=new_keys().secret)))
-        if late := time.monotonic() - start_s >= LATE_S:
-            break
-    assert late
-    penstock.connect(token=str(login)).close()
-
-
 def test_what_encryption_adds_is_no_backlog() -> None:
     """Otherwise the door would close the connection of a client after many small requests."""
     own, client_keys = new_keys(), new_keys()
-    keys: dict[bytes, bytes] = {}
-    server = ClientSocket(["tcp://127.0.0.1:*"], 1 << 20, Limits(), Counters(), set(), keys, own)
+    server = ClientSocket(["tcp://127.0.0.1:*"], 1 << 20, Limits(), Counters(), own)
     server.door.keys = {raw(client_keys.public): None}
     context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
     with context.socket(zmq.DEALER) as client:
@@ -323,7 +311,7 @@ def test_what_encryption_adds_is_no_backlog() -> None:
         while len(received) < 150:
             received += server.receive(lambda: 100, 1000, 1 << 20)
         (connection,) = server._names.values()
-        assert keys == {connection.name: raw(client_keys.public)}
+        assert server.keys == {connection.name: raw(client_keys.public)}
         assert 0 <= connection.arrival.socket.received_bytes() - connection.arrival.read_bytes < 1000  # the handshake
     server.close()
     context.term()
@@ -333,7 +321,7 @@ def test_what_encryption_adds_is_no_backlog() -> None:
 def test_a_socket_that_was_open_to_everybody_accepts_only_keys_at_the_same_endpoint(scheme: str, home: Path) -> None:
     own, client_keys = new_keys(), new_keys()
     endpoint = "tcp://127.0.0.1:*" if scheme == "tcp" else f"ipc://{home}/socket"
-    server = ClientSocket([endpoint], 1 << 20, Limits(), Counters(), set())
+    server = ClientSocket([endpoint], 1 << 20, Limits(), Counters())
     context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
     with context.socket(zmq.DEALER) as plain, context.socket(zmq.DEALER) as client:
         plain.connect(server.endpoints[0])
@@ -563,7 +551,7 @@ def test_the_requests_of_a_user_go_on_at_his_rate_over_all_connections(monkeypat
     monkeypatch.setattr(flow_control, "time", SimpleNamespace(monotonic=lambda: now_s))
     context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
     door = Door(context, Counters())
-    flow = FlowControl(door, Counters(), set())
+    flow = FlowControl(door, Counters())
     flow.request_rate = 100
     fast, calm = UserLoad(), UserLoad()
     one, two, other = (

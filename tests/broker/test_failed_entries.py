@@ -37,7 +37,9 @@ class Cluster:
 
         def apply(state_machine: StateMachine, entry: Entry) -> Any:
             answer = right(state_machine, entry)
-            if POISON in entry.payload and any(state_machine.state.reader is self._disk(node) for node in self.broken):
+            if POISON in entry.payload and any(
+                state_machine.state.rows.disk is self._disk(node) for node in self.broken
+            ):
                 raise self.fault
             return answer
 

@@ -16,7 +16,7 @@ from penstock.broker.daemon import flow_control
 from penstock.broker.daemon.door import Arrival, Door
 from penstock.broker.daemon.flow_control import Connection, FlowControl
 from penstock.broker.node.turn_context import SHARE_MAX, WORK_MAX, Counters
-from penstock.broker.requests.job_reads import SCAN_MAX
+from penstock.broker.requests.job_outcomes import SCAN_MAX
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.client.login import log_in
 from penstock.peers import wire
@@ -52,6 +52,7 @@ def ping(client: Client) -> tuple[bytes, list[bytes]]:
     return client.route, wire.request("ping", client.number("ping"), {})
 
 
+@pytest.mark.slow
 def test_a_light_request_is_answered_in_the_turn_in_which_others_have_sent_many_heavy_ones(world: World) -> None:
     greedy, honest = Client(world, "greedy"), Client(world, "honest")
     world.turn([*heavy(greedy, 60), ping(honest)])
@@ -65,6 +66,7 @@ def test_a_light_request_is_answered_in_the_turn_in_which_others_have_sent_many_
     assert served == 60
 
 
+@pytest.mark.slow
 def test_the_requests_of_each_connection_stay_in_order(world: World) -> None:
     greedy, honest = Client(world, "greedy"), Client(world, "honest")
     requests = [some for pair in zip(heavy(greedy, 20), heavy(honest, 20), strict=True) for some in pair]
@@ -110,7 +112,7 @@ def flow(monkeypatch: pytest.MonkeyPatch) -> Iterator[FlowControl]:
     monkeypatch.setattr(flow_control, "time", SimpleNamespace(monotonic=lambda: 1_000.0))
     context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
     door = Door(context, Counters())
-    flow = FlowControl(door, Counters(), set())
+    flow = FlowControl(door, Counters())
     yield flow
     door.close()
     context.term()

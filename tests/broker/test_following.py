@@ -12,7 +12,7 @@ from penstock.broker.commands.state_machine import StateMachine
 from penstock.broker.node import node as broker_node
 from penstock.broker.node.node import Node, Turn
 from penstock.broker.node.outbox import Message
-from penstock.broker.node.turn_context import Limits
+from penstock.broker.node.turn_context import Limits, Surroundings
 from penstock.peers import wire
 from penstock.peers.commands import SetMembers, UseSequence
 from penstock.peers.entry import Entry, HardState
@@ -37,7 +37,7 @@ class Replica:
         self.log = RaftLog(0, 0, self.disk.entries, cache_bytes)
         raft = Raft(1, HardState(0, 0), self.log, Members((1, 2, 3)), Timing(), Random(1), 0)
         about = {"node": 1, "cluster": "test", "primary": "inproc://test", "started_ms": 0}
-        self.node = Node(StateMachine(self.disk), raft, self.disk, Random(1), Limits(), about, 0)
+        self.node = Node(StateMachine(self.disk), raft, self.disk, Random(1), Limits(), Surroundings(about), 0)
 
     def hear(self, term: int, prev: tuple[int, int], indexes: range, commit: int) -> Turn:
         entries = tuple(Entry(index, term, index, 0, 0, UseSequence(), b"") for index in indexes)
@@ -74,6 +74,7 @@ def test_a_node_that_was_away_keeps_its_channels_to_those_of_its_configuration_w
     still be undone."""
     config = Config(1, {node: address_of(node) for node in (1, 2, 3)}, joins=False)
     machine = Machine(config, Disk(), Timing(), Random(1), 0)
+    machine.peer_io.awaited.clear()  # the others have compared its disk with what they know of it
     change = Entry(1, 1, 1, 0, 0, SetMembers((1, 3), (), tuple((n, *address_of(n)) for n in (1, 3, 4))), b"")
     receive(machine, AppendEntries(1, 3, 0, 0, (change,), 0, 1, 1, False))
     machine.settle(machine.turn(10), 10)
@@ -90,6 +91,7 @@ def test_rule_17_clients_are_not_heard_while_too_much_waits_for_the_majority(
     primary = Machine(
         Config(1, {node: address_of(node) for node in (1, 2, 3)}, joins=False), Disk(), Timing(), Random(1), 0
     )
+    primary.peer_io.awaited.clear()
     now_ms = 2_000
     for pre in (True, False):
         play(primary, now_ms)

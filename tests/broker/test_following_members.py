@@ -27,6 +27,7 @@ class Node:
         self.disk = disk or Disk()
         config = Config(5, {node: address_of(node) for node in LISTED}, joins=True)
         self.machine = Machine(config, self.disk, Timing(), Random(1), 0)
+        self.machine.peer_io.awaited.clear()  # the others have compared its disk with what they know of it
         self.now_ms = 0
 
     def receive(self, term: int, after: tuple[int, int], *commands: Noop | SetMembers, commit: int) -> None:
@@ -91,9 +92,7 @@ def test_a_restart_in_the_middle_takes_nobody_from_the_configuration_for_a_forme
     again = Node(node.disk)
     assert again.machine.node.context.state.applied == 2
     assert again.machine.raft.members.learners == (4,)
-    timing = Timing()
-    for again.now_ms in range(0, 2 * timing.election_ms, timing.heartbeat_ms):  # first it asks who could know its disk
-        again.receive(2, (2, 1), Noop(1), commit=3)
+    again.receive(2, (2, 1), Noop(1), commit=3)
     assert again.addresses == {1, 2, 3}
     assert again.removed == {3}
 

@@ -9,6 +9,7 @@ from penstock.broker.node.wait_queues import STALE_MAX, Waiter, WaitQueues
 from penstock.peers import wire
 
 
+@pytest.mark.slow
 def test_outcomes_are_forgotten_as_fast_as_jobs_end() -> None:
     """Also if far more jobs end than one command forgets."""
     world = World()
@@ -24,8 +25,8 @@ def test_outcomes_are_forgotten_as_fast_as_jobs_end() -> None:
     world.node.context.limits.checkpoint_entries = 1
     client.do("pause", name="jobs")
     assert len(world.disk.log) < 10
-    assert not world.disk.steps
-    assert not world.disk.outcomes
+    assert not world.disk.tables["steps"]
+    assert not world.disk.tables["outcomes"]
 
 
 def test_a_topic_is_trimmed_as_fast_as_it_grows() -> None:
@@ -50,6 +51,31 @@ def test_a_silent_session_ends_and_its_leased_messages_count_as_failed() -> None
         bob.do("ping")
     assert bob.pull("jobs").ok["ranges"][0][4] == 1
     assert ana.do("ping").status == "SessionExpired"
+
+
+def test_a_lease_keeps_the_time_that_it_had_left_when_the_machine_was_suspended() -> None:
+    """Its consumer may run on the same machine, and was asleep as well."""
+    world = World()
+    ana = Client(world, "ana")
+    ana.do("create", name="jobs", kind="queue")
+    ana.append("jobs", b"extended", b"left")
+    ana.do("append", wire.pack_payload([b"delayed"]), queue="jobs", count=1, delay_ms=60_000)
+    extended, left = (ana.pull("jobs", 1, lease_ms=30_000).ok["lease"] for _ in range(2))
+    world.advance(10_000)
+    ana.do("extend", leases=[extended], lease_ms=30_000)
+    world.now_ms += 600_000
+    world.node.housekeeping.extend_leases(600_000)
+    world.turn()
+    leases = world.node.context.state.leases
+    world.advance(19_000)
+    assert leases.keys() == {extended, left}
+    world.advance(2_000)
+    assert leases.keys() == {extended}
+    assert ana.pull("jobs", 9).bodies == [b"left", b"delayed"], "a delay counts the time for which the machine slept"
+    world.advance(8_000)
+    assert extended in leases
+    world.advance(2_000)
+    assert extended not in leases
 
 
 def test_a_node_that_was_stopped_reads_renewals_before_it_ends_leases() -> None:

@@ -1,10 +1,13 @@
 """How long jobs waited and ran, and how they ended, as each node counts it while it applies the log."""
 
+from itertools import pairwise
 from typing import Any
 
 import pytest
 from kit.world import Client, World
 
+from penstock.broker.state import job_figures
+from penstock.broker.state.job_figures import BOUNDS_S, MAIN_BOUNDS_S
 from penstock.client.types.histogram import Histogram
 
 
@@ -21,11 +24,13 @@ def ana(world: World) -> Client:
 
 
 def counted(client: Client, name: str, queue: str = "jobs") -> dict[float, int]:
-    """By the highest number of seconds: how many took that long. Of the queue, and the same of all queues."""
+    """By the highest number of seconds: how many took that long, as an alert on `le` sees it. Of the queue, and the
+    same of all queues."""
     body, total = client.do("describe", name=queue).ok, client.do("status").ok
     assert body[name] == total[name], "there is only one queue"
-    histogram = Histogram.from_body(body[name])
-    return {bound: count for bound, count in zip(histogram.bounds, histogram.counts, strict=False) if count}
+    up_to = dict(Histogram.from_body(body[name]).cumulative())
+    counts = [up_to[f"{float(bound)}"] for bound in MAIN_BOUNDS_S]
+    return {bound: new - old for bound, old, new in zip(MAIN_BOUNDS_S, [0, *counts], counts, strict=False) if new > old}
 
 
 def settle(client: Client, op: str, delivery: dict[str, Any], **args: Any) -> None:
@@ -42,6 +47,21 @@ def test_jobs_that_are_leased_and_end_together_are_counted_together(world: World
     assert (counted(ana, "wait_seconds"), counted(ana, "run_seconds")) == ({4: 8}, {60: 8})
     assert ana.do("describe", name="jobs").ok["outcomes"] == ana.do("status").ok["outcomes"] == {"done": 8}
     assert ana.do("describe", name="jobs").ok["run_seconds"]["sum"] == 8 * 50
+
+
+@pytest.mark.parametrize("seconds", [0.012, 0.5, 1.001, 5.8, 95, 4_000, 50_000, 600_000])
+def test_durations_are_right_within_a_tenth(seconds: float) -> None:
+    counting = job_figures.Histogram()
+    for _ in range(100):
+        counting.add(1000 * seconds)
+    known = Histogram.from_body(counting.info())
+    assert [known.quantile(share) for share in (0.01, 0.5, 0.95, 0.99)] == pytest.approx([seconds] * 4, rel=0.1)
+    assert len(known.bounds) <= len(MAIN_BOUNDS_S) + 2
+    assert {*MAIN_BOUNDS_S} <= {*known.bounds}
+
+
+def test_the_bounds_ascend_by_less_than_a_tenth() -> None:
+    assert all(1 < high / low < 1.1 for low, high in pairwise(BOUNDS_S))
 
 
 def test_a_job_waits_from_when_it_was_ready(world: World, ana: Client) -> None:

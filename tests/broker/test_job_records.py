@@ -13,6 +13,7 @@ from penstock.broker.queues import job_records
 from penstock.broker.queues.job_records import JobRecords
 from penstock.broker.queues.message_ranges import Failure, JobRecord, Outcome
 from penstock.broker.queues.outcomes import Outcomes
+from penstock.broker.rows.row_store import RowStore
 from penstock.peers.limits import LINES_BYTES_MAX
 from penstock.testing.memory_disk import MemoryDisk
 
@@ -28,16 +29,16 @@ def failure(at_ms: int) -> Failure:
     return Failure(at_ms, at_ms - 5, 1, job_records.NACKED, "ana", f"it was {at_ms}")
 
 
-def save(disk: MemoryDisk, queue_id: int, kept: JobRecords) -> None:
-    rows, gone = kept.take_recent()
+def save(store: RowStore, disk: MemoryDisk) -> None:
     made = checkpoint.take(StateMachine(disk), checkpoint.Consensus(0, 0, []))
-    disk.save(made._replace(job_records=[(queue_id, rows, gone)]))
+    disk.save(made._replace(rows=store.take()))
 
 
 @given(steps)
 def test_records_in_memory_and_on_disk_belong_to_the_right_jobs(script: list[tuple[str, int, int]]) -> None:
     disk = MemoryDisk()
-    kept, plain = JobRecords(7, disk), {offset: _nothing() for offset in range(END)}
+    store, plain = RowStore(disk), {offset: _nothing() for offset in range(END)}
+    kept = JobRecords(7, store)
     for number, (verb, first, count) in enumerate(script):
         end = min(END, first + count)
         if verb == "fail":
@@ -56,15 +57,15 @@ def test_records_in_memory_and_on_disk_belong_to_the_right_jobs(script: list[tup
             assert not kept.sweep()
             plain |= {offset: _nothing() for offset in range(first, end)}
         elif verb == "save":
-            save(disk, 7, kept)
-            again = JobRecords(7, disk)
+            save(store, disk)
+            again = JobRecords(7, store)
             again.restore(kept.pack())
             kept = again
         for offset in range(END):
             assert _shown(kept, offset) == plain[offset], (verb, offset)
     assert kept.rows == len({record.first for offset in range(END) if (record := kept.at(offset)) is not None})
-    save(disk, 7, kept)
-    assert len(disk.job_records) == kept.rows, "nothing is left over on disk"
+    save(store, disk)
+    assert len(disk.tables["job_records"]) == kept.rows, "nothing is left over on disk"
 
 
 def _nothing() -> dict[str, Any]:
@@ -84,7 +85,7 @@ def _shown(kept: JobRecords, offset: int) -> dict[str, Any]:
 
 
 def test_a_log_keeps_its_last_lines_and_counts_the_others() -> None:
-    kept = JobRecords(1, MemoryDisk())
+    kept = JobRecords(1, RowStore(MemoryDisk()))
     for number in range(1_200):
         kept.change(0, 1, job_records.with_lines([f"line {number}"]))
     record = kept.at(0)
@@ -98,7 +99,7 @@ def test_a_log_keeps_its_last_lines_and_counts_the_others() -> None:
 
 
 def test_a_thousand_common_failures_are_one_row_and_many_rows_are_dropped_in_steps() -> None:
-    kept = JobRecords(1, MemoryDisk())
+    kept = JobRecords(1, RowStore(MemoryDisk()))
     kept.change(0, 1_000, job_records.with_failure(failure(1), b""))
     assert kept.rows == 1
     for offset in range(0, 1_000, 2):
@@ -113,7 +114,7 @@ def test_a_thousand_common_failures_are_one_row_and_many_rows_are_dropped_in_ste
 
 
 def test_a_queue_without_records_reads_nothing_from_disk() -> None:
-    kept = JobRecords(1, None)  # type: ignore[arg-type]  # there is none to look at
+    kept = JobRecords(1, RowStore(None))  # type: ignore[arg-type]  # there is none to look at
     kept.drop(0, 10**9)
     assert not kept.sweep()
     assert kept.at(5) is None
@@ -127,8 +128,8 @@ def test_outcomes_can_be_forgotten_one_by_one_or_some_at_a_time(
     sizes: list[list[int]], forgotten: list[tuple[int, int, bool]]
 ) -> None:
     disk = MemoryDisk()
-    kept, plain = Outcomes(3, disk), {}
-    gone: list[tuple[int, int, list[int]]] = []
+    store, plain = RowStore(disk), {}
+    kept = Outcomes(3, store)
     offset = 0
     for entry_index, counts in enumerate(sizes, 1):
         start = 0
@@ -139,24 +140,24 @@ def test_outcomes_can_be_forgotten_one_by_one_or_some_at_a_time(
             offset += count
     for place, some, saved in forgotten:
         if saved:
-            steps = [(3, entry_index, step) for entry_index, step in kept.take_recent().items()]
-            made = checkpoint.take(StateMachine(disk), checkpoint.Consensus(0, 0, []))
-            made.deletions.steps, gone = gone, []
-            disk.save(made._replace(steps=steps))
+            save(store, disk)
         at = place % offset
         found = list(kept.between(at, at + some))
         offsets = [each.first + by for each in found for by in range(each.count)]
         assert offsets == [number for number in range(at, at + some) if number in plain]
-        gone += [(3, index, [each.first for each in step]) for index, step in kept.forget(found) if step]
+        kept.forget(found)
         for number in offsets:
             del plain[number]
         assert _seen(kept) == plain
         assert kept.counts.totals.get("done", 0) == len(plain)
-        restored = [each.first + by for each in kept.from_offset(0) for by in range(each.count)]
+        restored = [each.first + by for each in kept.between(0) for by in range(each.count)]
         assert restored == sorted(plain)
         for number in range(offset):
             outcome = kept.at(number)
             assert (outcome and (outcome.entry_index, outcome.start + number - outcome.first)) == plain.get(number)
+    kept.forget(list(kept.between(0)))
+    save(store, disk)
+    assert not disk.tables["steps"] | disk.tables["outcomes"], "nothing is left over on disk"
 
 
 def _seen(kept: Outcomes) -> dict[int, tuple[int, int]]:

@@ -49,6 +49,16 @@ def search(client: Client, **wanted: Any) -> list[int]:
 def both_ways(client: Client, **wanted: Any) -> list[int]:
     found = search(client, **wanted)
     assert search(client, order="newest", **wanted) == found[::-1]
+    assert count(client, **wanted) == len(found)
+    return found
+
+
+def count(client: Client, **wanted: Any) -> int:
+    """How many there are, as one learns without seeing them."""
+    found, page = 0, {"more": True, "next": -1}
+    while page["more"]:
+        page = client.do("job_matches", queue="jobs", after=page["next"], **wanted).ok
+        found += page["count"]
     return found
 
 
@@ -171,14 +181,15 @@ def test_what_an_earlier_version_did_not_count_is_counted_at_the_start(world: Wo
     mixed.do("job_retry", queue="jobs", offset=1)
     expected = counts(mixed)
     world.restart(clean=True)
-    for queue_id, raw in world.disk.queues.items():
-        fields = msgpack.unpackb(raw)
+    state = world.disk.tables["state"]
+    for key in [key for key in state if key.startswith(b"q")]:
+        fields = msgpack.unpackb(state[key])
         del fields[11][2:], fields[12][2:]  # of the outcomes and the job records
-        world.disk.queues[queue_id] = msgpack.packb(fields)
+        state[key] = msgpack.packb(fields)
     world.restart(clean=False)
     assert counts(Client(world, "ana", mixed.session)) == expected
     world.restart(clean=True)
-    (row,) = [fields for raw in world.disk.queues.values() if (fields := msgpack.unpackb(raw))[1] == "jobs"]
+    (row,) = [fields for raw in world.disk.saved_state().queues if (fields := msgpack.unpackb(raw))[1] == "jobs"]
     assert (len(row[11]), len(row[12])) == (3, 3), "the next start need not count"
 
 

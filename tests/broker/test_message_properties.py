@@ -275,10 +275,10 @@ def test_old_ids_are_deleted_from_disk() -> None:
         put(ana, b"job", ids=[f"id-{number}"])
     ana.do("ack", lease=ana.pull("work", 100).ok["lease"], ranges=[[0, 20]])
     world.restart(clean=True)
-    assert len(world.disk.cell_rows) == 40
+    assert len(world.disk.tables["cells"]) == 40
     world.advance(60_000)
     world.restart(clean=True)
-    assert not world.disk.cell_rows
+    assert not world.disk.tables["cells"]
 
 
 def test_one_message_of_a_key_is_leased_at_a_time_and_a_failed_one_blocks_only_its_key(pause: Restart) -> None:
@@ -387,7 +387,7 @@ def test_messages_that_ended_in_the_middle_of_a_queue_are_deleted_from_disk() ->
         ana.do("ack", lease=ana.pull("work").ok["lease"], ranges=[[number + 1, 1]])
     world.restart(clean=True)
     assert sum(map(len, world.disk.log.values())) < 5_000
-    assert len(world.disk.extents) == 1
+    assert len(world.disk.tables["extents"]) == 1
 
 
 @pytest.mark.parametrize("name", ["priority", "delay_ms", "due_ms", "ttl_ms", "ids", "after"])

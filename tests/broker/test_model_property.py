@@ -19,13 +19,13 @@ from penstock.broker.commands.state_machine import StateMachine
 from penstock.broker.node import checkpoint
 from penstock.broker.queues import kind_index, submitters
 from penstock.broker.queues import queue as queues
-from penstock.broker.queues.cells import SUBMITTERS
 from penstock.broker.queues.consumer_group import Group
 from penstock.broker.queues.message_ranges import AWAITING_PARENTS, BLOCKED, READY
 from penstock.broker.queues.queue_row import row_of
 from penstock.broker.queues.suspects import DEATHS_MAX, Suspects
 from penstock.broker.queues.timer_queue import BUCKET_BITS
 from penstock.broker.requests.overview import Overview
+from penstock.broker.rows.cells import SUBMITTERS
 from penstock.broker.state import state
 from penstock.broker.state.job_status import Jobs
 from penstock.broker.state.queue_info import queue_info
@@ -94,7 +94,7 @@ def essence(state_machine: StateMachine) -> bytes:
     for lease in known.leases.values():
         leases.setdefault(lease.queue_id, []).append(lease)
     packed = [row_of(queue, leases.get(id, [])) for id, queue in sorted(known.by_id.items())]
-    references = sorted(known.entry_references.items())
+    references = sorted(known.references.shared.items())
     some: bytes = msgpack.packb([packed, sorted(known.sessions), references, tables_of(known)])
     return some
 
@@ -669,17 +669,20 @@ class TwoModels(TableRules):
         disk = self.disk
         self.sweep()
         disk.save(checkpoint.take(self.model, nothing_below(self.model)))
-        needed = {home for _, home in disk.steps}
+        extents, steps = owned(disk.tables["extents"]), owned(disk.tables["steps"])
+        needed = {home for _, home in steps}
         for queue_id, queue in self.model.state.by_id.items():
             rows = kept_extents(queue)
-            assert {extent.first for extent in rows} == {first for id, first in disk.extents if id == queue_id}
+            assert {extent.first for extent in rows} == {first for id, first in extents if id == queue_id}
             needed |= {extent.entry_index for extent in rows}
         assert set(disk.log) == needed, (set(disk.log) ^ needed, needed)
-        assert {id for id, _ in disk.extents} | {id for id, _ in disk.steps} <= set(self.model.state.by_id)
-        assert set(disk.queues) == set(self.model.state.by_id)
-        of_submitters = {int.from_bytes(key[1:5], "big") for key in disk.cell_rows if key.startswith(SUBMITTERS)}
+        others = owned(disk.tables["outcomes"]) | owned(disk.tables["job_records"])
+        assert {id for id, _ in extents | steps | others} <= set(self.model.state.by_id)
+        state = {(key[:1], int.from_bytes(key[1:], "big")) for key in disk.tables["state"]}
+        assert {id for kind, id in state if kind == b"q"} == set(self.model.state.by_id)
+        of_submitters = {int.from_bytes(key[1:5], "big") for key in disk.tables["cells"] if key.startswith(SUBMITTERS)}
         assert of_submitters <= set(self.model.state.by_id)
-        assert set(disk.sessions) == set(self.model.state.sessions)
+        assert {id for kind, id in state if kind == b"s"} == set(self.model.state.sessions)
         self.the_disk_has_the_rows_and_no_others()
 
     def end(self) -> None:
@@ -802,6 +805,11 @@ def _is_later(place: Place, now_ms: int) -> bool:
     return place.state == DELAYED and place.until_ms > now_ms
 
 
+def owned(rows: dict[bytes, bytes]) -> set[tuple[int, int]]:
+    """What the keys of these rows say: (queue id, offset or log entry)."""
+    return {(int.from_bytes(key[:4], "big"), int.from_bytes(key[4:], "big")) for key in rows}
+
+
 def kept_extents(queue: queues.Queue) -> list[Any]:
     found = []
     offset = queue.dropped
@@ -837,6 +845,7 @@ def _small_sweeps(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(kind_index, "BLOCK", 4)
 
 
+@pytest.mark.slow
 def test_the_state_machine_agrees_with_a_naive_one_in_a_few_runs() -> None:
     for seed in range(FEW):
         play(TwoModels, seed, STEPS)

@@ -281,6 +281,7 @@ def test_every_request_is_answered_once_and_a_restart_knows_the_same(seed: int) 
     assert not world.node.context.state.sessions, "nobody spoke any more"
 
 
+@pytest.mark.slow
 def test_the_crowd_does_everything_with_success() -> None:
     answered: Counter[tuple[str, str]] = Counter()
     for seed in range(24):

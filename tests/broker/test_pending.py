@@ -10,10 +10,25 @@ import pytest
 from penstock.broker.queues.kind_index import KindIndex
 from penstock.broker.queues.message_ranges import AWAITING_PARENTS, BLOCKED, NEVER, READY, PendingRange
 from penstock.broker.queues.pending import STALE_MAX, PendingMessages
+from penstock.broker.queues.pending_chunks import PendingChunks
 from penstock.broker.queues.timer_queue import LOOKED_MAX, TimerQueue
 from penstock.broker.queues.wall_clock import WallClock
+from penstock.broker.rows.row_store import RowStore
+from penstock.testing.memory_disk import MemoryDisk
 
 ONE_TASK = (0,)
+
+
+class Pending(PendingMessages):
+    """The pending messages of a group whose queue has nothing else."""
+
+    def __init__(self, disk: MemoryDisk | None = None) -> None:
+        self.store = RowStore(disk or MemoryDisk())
+        super().__init__(WallClock(), KindIndex(self.store, 1), PendingChunks(self.store, 1, 0))
+
+    def take_changes(self) -> dict[bytes, bytes | None]:
+        """The cells that the next checkpoint writes."""
+        return self.store.take()["cells"]
 
 
 def random_ranges(dice: Random, count: int) -> list[PendingRange]:
@@ -37,27 +52,28 @@ def by_offset(items: list[PendingRange]) -> dict[int, tuple[int, ...]]:
     return {offset: tuple(item[2:]) for item in items for offset in range(item.first, item.end)}
 
 
-def filled(items: list[PendingRange], dice: Random) -> PendingMessages:
-    pending = PendingMessages(WallClock(), KindIndex())
+def filled(items: list[PendingRange], dice: Random) -> Pending:
+    pending = Pending()
     for item in dice.sample(items, len(items)):
         pending.put(item)
     return pending
 
 
-def written(pending: PendingMessages, disk: dict[bytes, bytes]) -> dict[bytes, bytes]:
+def written(pending: Pending, disk: MemoryDisk) -> MemoryDisk:
     """Write the changes to a disk."""
-    for key, value in pending.chunks.take_changes().items():
+    cells = disk.tables["cells"]
+    for key, value in pending.take_changes().items():
         if value is None:
-            disk.pop(key, None)
+            cells.pop(key, None)
         else:
-            disk[key] = value
+            cells[key] = value
+    disk._sorted.clear()
     return disk
 
 
-def restored(disk: dict[bytes, bytes]) -> PendingMessages:
-    pending = PendingMessages(WallClock(), KindIndex())
-    pending.chunks.restore(sorted(disk.items()))
-    pending.restored()
+def restored(disk: MemoryDisk) -> Pending:
+    pending = Pending(disk)
+    pending.restore()
     return pending
 
 
@@ -89,16 +105,16 @@ def test_ranges_are_found_counted_and_restored(seed: int) -> None:
     due = sum(due_ms <= now_ms for due_ms in delayed)
     expected = (len(dues), dues.count(READY), dues.count(AWAITING_PARENTS), dues.count(BLOCKED), len(delayed), due)
     assert counts(pending, now_ms) == expected
-    other = restored(written(pending, {}))
+    other = restored(written(pending, MemoryDisk()))
     assert other.chunks.pack() == pending.chunks.pack()
     assert counts(other, now_ms) == expected
-    assert pending.chunks.take_changes() == {}, "what was written is not written again"
+    assert pending.take_changes() == {}, "what was written is not written again"
 
 
 @pytest.mark.parametrize("seed", range(30))
 def test_many_checkpoints_together_hold_the_current_ranges(seed: int) -> None:
     dice = Random(seed)
-    pending, disk = PendingMessages(WallClock(), KindIndex()), dict[bytes, bytes]()
+    pending, disk = Pending(), MemoryDisk()
     for item in random_ranges(dice, 400):
         pending.put(item)
     for _ in range(40):
@@ -121,26 +137,26 @@ def test_many_checkpoints_together_hold_the_current_ranges(seed: int) -> None:
         assert other.chunks.pack() == pending.chunks.pack()
         if dice.randrange(4) == 0:  # a restart: it goes on from what it has read
             pending = other
-    assert pending.chunks.take_changes() == {}
+    assert pending.take_changes() == {}
 
 
 def test_a_removed_range_is_written_as_a_bit_until_little_of_the_chunk_is_left() -> None:
-    pending, disk = PendingMessages(WallClock(), KindIndex()), dict[bytes, bytes]()
+    pending, disk = Pending(), MemoryDisk()
     for first in range(4096):
         pending.put(PendingRange(first, first + 1, 0, 0, 0, 1_000 + first, 0))
-    assert sum(map(len, written(pending, disk).values())) == 4096 * 56
+    assert sum(map(len, written(pending, disk).tables["cells"].values())) == 4096 * 56
     pending.take(5)
     pending.take(1_030)
-    changed = pending.chunks.take_changes()
+    changed = pending.take_changes()
     assert [len(value or b"") for value in changed.values()] == [128, 128]
-    disk.update({key: value for key, value in changed.items() if value is not None})
+    disk.tables["cells"].update({key: value for key, value in changed.items() if value is not None})
     for first in range(10, 1_020):
         pending.take(first)
-    changed = pending.chunks.take_changes()
+    changed = pending.take_changes()
     assert [None if value is None else len(value) for value in changed.values()] == [13 * 56, None]
     for first in range(1_024, 2_048):
         pending.take(first)
-    assert list(pending.chunks.take_changes().values()) == [None, None]
+    assert list(pending.take_changes().values()) == [None, None]
 
 
 @pytest.mark.parametrize("seed", range(30))
@@ -174,23 +190,23 @@ def test_expired_messages_are_found_in_the_order_of_their_end(seed: int) -> None
 
 
 def test_a_checkpoint_writes_only_changed_chunks() -> None:
-    pending = PendingMessages(WallClock(), KindIndex())
+    pending = Pending()
     for first in (0, 5_000, 9_000):
         pending.put(PendingRange(first, first + 1, 0, 0, 0, READY, 0))
-    pending.chunks.take_changes()
+    pending.take_changes()
     pending.take(5_000)
     pending.put(PendingRange(9_001, 9_002, 0, 0, 0, READY, 0))
-    changed = pending.chunks.take_changes()
+    changed = pending.take_changes()
     assert [packed is None for packed in changed.values()] == [True, True, False]
 
 
 def test_clearing_deletes_all_chunks_from_disk() -> None:
-    pending = PendingMessages(WallClock(), KindIndex())
+    pending = Pending()
     pending.put(PendingRange(0, 1, 0, 0, 0, READY, 0))
     pending.put(PendingRange(3_000, 3_001, 0, 0, 0, 77, 0))
-    pending.chunks.take_changes()
+    pending.take_changes()
     pending.clear()
-    assert list(pending.chunks.take_changes().values()) == [None, None]
+    assert list(pending.take_changes().values()) == [None, None]
     assert pending.total == 0
     assert pending.next_due_ms(100) is None
 
@@ -244,7 +260,7 @@ def test_pruning_keeps_the_valid_pairs_in_order(seed: int) -> None:
 @pytest.mark.parametrize(("due", "late_ms"), [(1, 0), (10 * LOOKED_MAX, 1_024)])
 def test_the_next_due_time_is_known_although_due_messages_are_not_taken(due: int, late_ms: int) -> None:
     """Behind very many due messages it is known only to the second."""
-    pending = PendingMessages(WallClock(), KindIndex())
+    pending = Pending()
     for first, due_ms in enumerate([1_100] * due + [1_500, 9_000]):
         pending.put(PendingRange(first, first + 1, 0, 0, 0, due_ms, NEVER))
     woken, now_ms = [], 1_100
@@ -259,7 +275,7 @@ def test_the_next_due_time_is_known_although_due_messages_are_not_taken(due: int
 
 @pytest.mark.parametrize("field", ["due_ms", "expires_ms"])
 def test_times_of_removed_messages_do_not_pile_up(field: str) -> None:
-    pending = PendingMessages(WallClock(), KindIndex())
+    pending = Pending()
     kept = PendingRange(10**6, 10**6 + 1, 0, 0, 0, READY, NEVER)._replace(**{field: 10**9})
     pending.put(kept)
     for offset in range(5 * STALE_MAX):

@@ -15,6 +15,8 @@ from penstock.peers.entry import Entry
 from penstock.peers.raft.core import Raft
 from penstock.peers.version import PROTOCOL, PROTOCOLS
 
+from .test_access import Office, add_schedule
+
 LIMITED = {"penstock-task": "sim", "penstock-time-limit-ms": 60_000}
 
 
@@ -48,6 +50,22 @@ def test_rule_37_new_kinds_are_written_when_the_last_node_knows_them(old_member:
     assert len(kinds.names) == len(many) + 2
     assert ana.do("ping").ok["revision"] == wire.REVISION
     assert taken(world).disk_format == PROTOCOLS[PROTOCOL].disk_format
+
+
+def test_rule_37_rights_stop_schedules_at_once_when_the_last_node_does_so(old_member: pytest.MonkeyPatch) -> None:
+    office = Office()
+    add_schedule(office["pia"])
+    assert "not all nodes have version" in office.admin.do("schedule_give", name="tick", user="max").body["message"]
+    assert office.admin.do("user_set", name="pia", roles=[]).ok.keys() == {"name", "roles", "disabled"}
+    assert not office.admin.do("schedule", name="tick").ok["paused"]
+    unknown = office.admin.do("role_set", name="reader", grants=["read:q"])
+    assert unknown.body["hint"] == "rights are see, push, pull, manage, admin: say push:forecast", "as the old one says"
+    assert "an admin can add pull:q" in office["mona"].do("peek", name="q").body["hint"]
+    office.advance(60_000)
+    assert office.admin.do("schedule", name="tick").ok["reason"] == "its owner may no longer push to q"
+    old_member.undo()
+    office.turn()
+    assert office.admin.do("schedule_give", name="tick", user="max").ok["user"] == "max"
 
 
 def test_rule_37_a_node_applies_nothing_of_a_protocol_that_it_does_not_know() -> None:

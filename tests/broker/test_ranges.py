@@ -8,6 +8,8 @@ from penstock.broker.queues.leases import Lease
 from penstock.broker.queues.message_ranges import Span
 from penstock.broker.queues.ranges import RangeSet
 from penstock.broker.queues.wall_clock import WallClock
+from penstock.broker.rows.row_store import RowStore
+from penstock.testing.memory_disk import MemoryDisk
 
 offsets = st.sets(st.integers(0, 40))
 pairs = st.tuples(st.integers(0, 40), st.integers(1, 8))
@@ -73,7 +75,7 @@ def test_a_lease_is_split_into_the_asked_ranges_and_the_rest(
     spans = [
         Span(at, min(at + each, end), at % 5, at % 3) for start, end in runs(held) for at in range(start, end, each)
     ]
-    lease = Lease(1, 1, Group("", 0, WallClock()), 1, -1, list(spans), 0, 0)
+    lease = Lease(1, 1, Group(RowStore(MemoryDisk()), 1, "", 0, WallClock()), 1, -1, list(spans), 0, 0)
     history = {offset: (span.attempt, span.failures) for span in spans for offset in range(span.first, span.end)}
     wanted = [offset for first, count in ranges for offset in range(first, first + count)]
     parts = lease.split(tuple(ranges))

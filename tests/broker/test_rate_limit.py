@@ -7,6 +7,7 @@ import pytest
 from penstock.broker.queues.queue import RateLimiter
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rate", [(1, 1_000), (100, 1_000), (10, 60_000), (5_000, 1_000), (1_000_000, 1_000)])
 @pytest.mark.parametrize("step_ms", [1, 7, 250])
 def test_a_queue_delivers_as_many_messages_as_its_rate_allows(rate: tuple[int, int], step_ms: int) -> None:

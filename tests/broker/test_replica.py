@@ -11,7 +11,7 @@ from penstock.broker.node.checkpoint_policy import KEPT_ENTRIES
 from penstock.broker.node.node import FLOOR_STEP, Node, Turn
 from penstock.broker.node.outbox import Message
 from penstock.broker.node.request_handler import STALE_MS
-from penstock.broker.node.turn_context import Limits
+from penstock.broker.node.turn_context import Limits, Surroundings
 from penstock.broker.requests import membership
 from penstock.broker.requests.membership import cluster_info
 from penstock.broker.requests.proposals import Proposal
@@ -39,7 +39,8 @@ class Replica:
         log = RaftLog(0, 0, self.disk.entries)
         raft = Raft(1, HardState(0, 0), log, Members((1, 2, 3)), Timing(), Random(1), 0)
         about = {"node": 1, "cluster": "test", "primary": "ipc://c1", "started_ms": 0}
-        self.node = Node(StateMachine(self.disk), raft, self.disk, Random(2), Limits(**limits), about, 0, ADDRESSES)
+        around = Surroundings(about, ADDRESSES)
+        self.node = Node(StateMachine(self.disk), raft, self.disk, Random(2), Limits(**limits), around, 0)
         self.node.begin(0)
 
     def turn(self, *words: Any, **more: Any) -> Turn:
@@ -91,7 +92,7 @@ def test_a_replica_that_has_heard_no_primary_for_long_answers_nodes_only() -> No
     """It may have missed that a key was revoked."""
     replica, key = Replica(), b"k" * 32
     replica.turn(AppendEntries(1, 2, 0, 0, (Entry(1, 1, 0, 0, 0, Secure("0f", "admin", key), b""),), 1, 1, 1, False))
-    replica.node.keys[b"reader"] = key
+    replica.node.around.keys[b"reader"] = key
 
     def status() -> str:
         hello = _frames("hello", 0, {"version": 1, "client": "test", "read_only": True})
@@ -101,8 +102,21 @@ def test_a_replica_that_has_heard_no_primary_for_long_answers_nodes_only() -> No
     assert status() == "ok"
     replica.now_ms += STALE_MS + 1
     assert status() == "NoQuorum"
-    replica.node.node_keys.add(key)
+    replica.node.around.node_keys.add(key)
     assert status() == "ok"
+
+
+def test_a_primary_that_has_lost_the_others_says_for_how_long_and_not_since_its_election() -> None:
+    replica = Replica()
+    replica.elect()
+    for round in range(2, 1000):
+        replica.now_ms += STALE_MS // 500
+        replica.turn(*(AppendEntriesResponse(1, node, 1, round) for node in (2, 3)))
+    assert replica.node.raft.is_primary
+    replica.now_ms += 2500
+    while replica.node.raft.is_primary:
+        replica.turn()
+    assert replica.now_ms - replica.node.heard_primary_ms == 2500
 
 
 def heartbeat(sender: int = 2, round: int = 1) -> AppendEntries:

@@ -107,6 +107,7 @@ def about(client: Client, queue: str, count: int) -> list[dict[str, Any]]:
         if info["status"] in ("done", "cancelled", "expired") or info["retried_as"]:
             # Their bodies are kept as long as neighbours from the same batch are.
             info |= {"headers": {}, "size": None, "body": None, "needs": None, "own_id": None, "priority": 0}
+        info.pop("acked", None)  # an export does not have it
         result = client.do("job_result", queue=queue, offset=offset)
         found.append(info | {"result": result.bodies})
     return found
@@ -200,7 +201,7 @@ def test_outcomes_that_came_together_are_forgotten_when_the_last_of_them_may_be(
     kept: outcomes.Outcomes = target.node.context.state.queue("jobs").outcomes
     assert kept.counts.totals["done"] == 2
     target.advance(20_000)
-    assert kept.counts.totals["done"] == 0
+    assert kept.counts.totals["done"] == 1, "another job still waits for this one"
 
 
 @pytest.mark.parametrize("seed", range(SEEDS), ids=lambda seed: f"seed{seed}")

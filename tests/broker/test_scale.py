@@ -10,8 +10,9 @@ from typing import Any
 import pytest
 from kit.world import Client, World
 
-from penstock.broker.node import checkpoint_policy, housekeeping
+from penstock.broker.node import node
 from penstock.broker.node.checkpoint import Checkpoint
+from penstock.broker.node.housekeeping import SCANNED_MAX, RetentionScan
 from penstock.broker.node.turn_context import Limits
 from penstock.broker.queues.queue_row import StoredQueue, row_of
 from penstock.peers import wire
@@ -81,6 +82,16 @@ def test_answering_a_parked_pull_costs_the_same_among_many() -> None:
     assert taken[MANY] <= 1.1 * taken[FEW], taken
 
 
+def test_a_connection_that_ends_costs_the_same_among_many_parked_pulls() -> None:
+    taken = {}
+    for waiting in (FEW, MANY):
+        world, _ = crowded(waiting)
+        taken[waiting] = steps(lambda world=world: world.node.forget_connections([b"ana"], world.now_ms))  # type: ignore[misc]
+        world.node.forget_connections([b"c0"], world.now_ms)
+        assert len(world.node.blocking.waiting) == max(0, waiting - 50)
+    assert taken[MANY] <= taken[FEW] + 2 * MANY / 50, taken
+
+
 def test_a_publish_to_a_topic_reads_only_groups_with_parked_pulls() -> None:
     taken = {}
     for groups in (FEW, MANY):
@@ -138,16 +149,18 @@ def test_housekeeping_reads_a_few_of_many_queues_in_each_turn(monkeypatch: pytes
     ana = Client(world, "ana")
     many(world, ana, 3_000)
     looked: list[str] = []
-    aged = housekeeping._retention_of
+    aged = RetentionScan._retention_of
     monkeypatch.setattr(
-        housekeeping, "_retention_of", lambda queue, now_ms: (looked.append(queue.name), aged(queue, now_ms))[1]
+        RetentionScan,
+        "_retention_of",
+        lambda self, queue, now_ms: (looked.append(queue.name), aged(self, queue, now_ms))[1],
     )
     most = 0
     for _ in range(120):
         before = len(looked)
         world.advance(50)
         most = max(most, len(looked) - before)
-    assert most <= 2 * housekeeping.SCANNED_MAX
+    assert most <= 2 * SCANNED_MAX
     assert len(set(looked)) == 3_000, "and within seconds all of them"
 
 
@@ -258,10 +271,7 @@ def packed_queues(world: World) -> list[Any]:
 
 def rows_of(made: Checkpoint) -> int:
     """How many rows a checkpoint writes and deletes."""
-    outcomes = sum(1 + len(step) for _, _, step in made.steps)
-    records = sum(len(written) + len(deleted) for _, written, deleted in made.job_records)
-    written = len(made.cells) + len(made.extents) + len(made.queues) + len(made.sessions)
-    return outcomes + records + written + made.deletions.rows
+    return sum(map(len, made.rows.values())) + len(made.unused)
 
 
 def publish_with_ids(client: Client, number: int) -> None:
@@ -283,12 +293,12 @@ def fail_and_complete(client: Client, number: int) -> None:
     assert client.do("reject", lease=lease["lease"], ranges=others, reason="bad").status == "ok"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("work", [publish_with_ids, publish_everywhere, fail_and_complete])
 def test_a_checkpoint_writes_a_bounded_number_of_rows(
     monkeypatch: pytest.MonkeyPatch, work: Callable[[Client, int], None]
 ) -> None:
-    monkeypatch.setattr(checkpoint_policy, "ROWS_MAX", 400)
-    monkeypatch.setattr(checkpoint_policy, "COUNT_STEP", 32)
+    monkeypatch.setattr(node, "ROWS_MAX", 400)
     world = World(limits=Limits(session_timeout_ms=3_600_000))
     ana = Client(world, "ana")
     many(world, ana, MANY)
@@ -301,14 +311,6 @@ def test_a_checkpoint_writes_a_bounded_number_of_rows(
     rows = [rows_of(checkpoint) for checkpoint in made]
     assert rows, "there are some, although so few entries need none"
     assert max(rows) < 650, rows
-
-
-def test_a_checkpoint_with_many_rows_stays_due_until_it_is_made() -> None:
-    """In a cluster it has to wait until a majority has all entries."""
-    policy, many_rows = World().node.checkpoint_policy, checkpoint_policy.ROWS_MAX
-    assert not policy.has_many_rows(10, lambda: 0)
-    assert policy.has_many_rows(many_rows, lambda: many_rows)
-    assert policy.has_many_rows(many_rows, lambda: many_rows)
 
 
 def test_to_move_single_messages_costs_the_same_whatever_others_have_leased() -> None:

@@ -426,6 +426,7 @@ class Machine(RuleBasedStateMachine):
 
 
 TestSchedulesOnANodeThatFails = Machine.TestCase
+TestSchedulesOnANodeThatFails.pytestmark = [pytest.mark.slow]
 TestSchedulesOnANodeThatFails.settings = settings(max_examples=40, stateful_step_count=15, deadline=None)
 
 

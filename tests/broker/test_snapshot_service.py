@@ -523,6 +523,7 @@ def test_entries_are_kept_for_a_node_until_it_has_caught_up(primary: Primary) ->
     assert service.floor_max(10 + snapshot_service.CATCH_UP_MS) == FOREVER_MS
 
 
+@pytest.mark.slow
 def test_a_snapshot_has_the_same_pieces_each_time(primary: Primary) -> None:
     """So a new export can continue where the last one ended."""
     primary.fill(10_000, 400)

@@ -7,6 +7,7 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from shutil import copytree
 from typing import Any
 
 import lmdb
@@ -18,11 +19,14 @@ from penstock.broker.node.checkpoint import Writes
 from penstock.broker.node.turn_context import Limits
 from penstock.broker.storage import store as store_module
 from penstock.broker.storage.data_folder import StartError
+from penstock.broker.storage.recovery import recover
 from penstock.broker.storage.rows import FORMAT, CorruptRow
+from penstock.broker.storage.space_ahead import AHEAD_BYTES
 from penstock.broker.storage.store import Store
 from penstock.peers import commands as cmd
 from penstock.peers import wire
 from penstock.peers.entry import CorruptEntry, Entry, HardState
+from penstock.peers.raft.messages import Members
 
 MIB = 1 << 20
 MARK = b"a-body-that-is-found-again"
@@ -295,6 +299,7 @@ def test_rule_24_a_missing_entry_is_found_at_delivery(disk: Disk) -> None:
         Client(disk.world, "bob").pull("jobs")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("db", [b"state", b"extents", b"outcomes", b"steps"])
 def test_rule_24_a_flipped_bit_in_any_row_is_found(disk: Disk, db: bytes) -> None:
     disk.client.append("jobs", b"one", b"two")
@@ -397,18 +402,18 @@ def test_a_request_reads_the_jobs_that_ended_together_from_disk_once(
         ranges = [[first + at, 1] for at in range(0, 200, 2)]
         client.do("complete", wire.pack_payload([b"r"] * 100), lease=delivery["lease"], ranges=ranges)
     disk.world.turn()
-    read: list[int] = []
-    step = disk.store.step
-    monkeypatch.setattr(disk.store, "step", lambda queue, index: read.append(index) or step(queue, index))
-    monkeypatch.setattr(store_module, "DECODED_MAX", 100)  # one of the two
+    read: list[str] = []
+    row = disk.store.row
+    monkeypatch.setattr(disk.store, "row", lambda table, key: read.append(table) or row(table, key))
+    disk.world.node.context.state.rows._caches["steps"]._bytes_max = 1  # it has room for one of the two
     mixed = [at for pair in zip(range(200), range(200, 400), strict=True) for at in pair]
     jobs = client.do("job_status", queue="jobs", offsets=mixed).ok["jobs"]
     assert [job["offset"] for job in jobs] == mixed
     assert [job["status"] for job in jobs] == ["done" if at % 2 == 0 else "leased" for at in mixed]
-    assert len(read) == 2
+    assert read.count("steps") == 2
     assert len(client.do("jobs", queue="jobs", status="done", limit=1000).ok["jobs"]) == 200
     assert client.do("append", wire.pack_payload([b"x"]), queue="jobs", count=1, after=[["jobs", 0, 400]]).ok
-    assert len(read) == 6
+    assert read.count("steps") == 4, "no job has failed: nobody needs to look for one among the parents"
 
 
 def test_rule_26_expired_outcomes_are_deleted(make: Make) -> None:
@@ -442,7 +447,7 @@ def test_rule_26_no_reader_stays_open_between_turns(disk: Disk) -> None:
 def test_rule_27_the_file_uses_little_of_the_disk_at_first(disk: Disk) -> None:
     blocks = disk.file.stat().st_blocks * 512
     assert disk.store._env.info()["map_size"] > 64 * MIB
-    assert blocks < MIB
+    assert blocks < MIB + 2 * AHEAD_BYTES, "beside what is set aside, almost nothing"
 
 
 # -- durability "interval" --------------------------------------------------------------------------------------------
@@ -507,6 +512,33 @@ def test_rule_7_each_data_folder_has_a_disk_number_of_its_own(tmp_path: Path) ->
     one, two = number("one"), number("two")
     assert len({one, two, number("one")}) == 2
     assert number("one") == one > 0
+
+
+def test_rule_6_the_first_members_outlive_a_restart_without_a_checkpoint(tmp_path: Path) -> None:
+    for nodes in ((1, 2, 3), (1, 2, 3, 4, 5)):
+        store = Store(tmp_path, 16 * MIB)
+        assert recover(store, Members(nodes), 0, tmp_path).history == [(0, Members((1, 2, 3)))]
+        store.commit(Writes(None, [], HardState(1, 2), None))
+        store.close()
+
+
+def test_rule_7_what_a_node_writes_at_its_start_hides_no_vote_that_an_older_copy_lacks(tmp_path: Path) -> None:
+    def start(folder: Path) -> Store:
+        store = Store(folder, 16 * MIB)
+        recover(store, Members((1, 2, 3)), 0, folder)
+        return store
+
+    store = start(tmp_path / "node")
+    store.close()
+    copytree(tmp_path / "node", tmp_path / "copy")
+    store = start(tmp_path / "node")
+    store.commit(Writes(None, [], HardState(1, 2), None))
+    others_know = store.write_number
+    store.close()
+    copied = start(tmp_path / "copy")
+    copied.commit(Writes(None, [], HardState(1, 3), None))
+    assert copied.opened < others_know <= copied.write_number
+    copied.close()
 
 
 def test_rule_7_the_disk_numbers_of_other_nodes_outlive_a_restart(tmp_path: Path) -> None:

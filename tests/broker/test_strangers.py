@@ -14,11 +14,11 @@ from kit.waiting import wait_until
 from kit.zmtp import COMMAND, GREETING_BYTES, LONG, CurveClient, Tap, dial, exchange, greeting, names
 
 import penstock
-from penstock.broker.daemon.system import raise_file_limit
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.client.login import log_in
 from penstock.peers import wire
 from penstock.peers.transport.curve import new_keys, pair_of, raw
+from penstock.peers.transport.open_files import raise_file_limit
 from penstock.peers.users.addresses import Address, Token
 
 MIB = 1 << 20

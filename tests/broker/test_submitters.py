@@ -6,8 +6,9 @@ import pytest
 from kit.world import Client, World
 
 from penstock.broker.node.turn_context import Limits
-from penstock.broker.queues.cells import SUBMITTERS
 from penstock.broker.queues.submitters import RUNS_MAX, Submitters
+from penstock.broker.rows.cells import SUBMITTERS
+from penstock.broker.rows.row_store import RowStore
 from penstock.peers import wire
 from penstock.testing.memory_disk import MemoryDisk
 
@@ -88,8 +89,9 @@ def test_the_jobs_of_a_schedule_name_it(world: World, ana: Client) -> None:
 def test_a_client_without_a_name_and_jobs_of_earlier_versions_have_none(world: World, ana: Client) -> None:
     ana.append("jobs", b"a")
     world.restart(clean=True)
-    for key in [key for key in world.disk.cell_rows if key.startswith(SUBMITTERS)]:
-        del world.disk.cell_rows[key]  # earlier versions wrote none
+    for key in [key for key in world.disk.tables["cells"] if key.startswith(SUBMITTERS)]:
+        del world.disk.tables["cells"][key]  # earlier versions wrote none
+    world.disk._sorted.clear()
     world.restart(clean=False)
     ana = Client(world, "ana", ana.session)
     Client(world, "").append("jobs", b"b")
@@ -103,27 +105,33 @@ def test_a_client_that_submits_alone_costs_nothing_but_its_name() -> None:
     ana.do("create", name="jobs", kind="queue")
     for _ in range(20):
         ana.append("jobs", b"a")
-    assert [len(value) for key, value in world.disk.cell_rows.items() if key.startswith(SUBMITTERS)] == [9]
+    assert [len(value) for key, value in world.disk.tables["cells"].items() if key.startswith(SUBMITTERS)] == [9]
 
 
 def test_clients_that_take_turns_cost_two_bytes_a_batch_until_their_jobs_are_forgotten() -> None:
     disk = MemoryDisk()
-    submitters = Submitters(7, disk)
+    store = RowStore(disk)
+    submitters = Submitters(7, store)
     for offset in range(10 * RUNS_MAX):
         submitters.begin_run(offset, f"client {offset % 3}", None)
-    disk.cell_rows |= {key: value for key, value in submitters.take_changes(lambda: 0).items() if value is not None}
-    assert len(disk.cell_rows) == 10
-    assert sum(map(len, disk.cell_rows.values())) < 2.1 * 10 * RUNS_MAX
-    restored = Submitters(7, disk)
+    submitters.save(lambda: 0)
+    disk.tables["cells"] |= {key: value for key, value in store.take()["cells"].items() if value is not None}
+    disk._sorted.clear()
+    assert len(disk.tables["cells"]) == 10
+    assert sum(map(len, disk.tables["cells"].values())) < 2.1 * 10 * RUNS_MAX
+    restored = Submitters(7, store)
     assert [restored.run_at(offset)[0].submitter for offset in range(10 * RUNS_MAX)] == [
         "client 0",
         "client 1",
         "client 2",
     ] * 3413 + ["client 0"]
-    assert restored.take_changes(lambda: RUNS_MAX - 1) == {}
-    assert len(restored.take_changes(lambda: 4 * RUNS_MAX)) == 4
+    restored.save(lambda: RUNS_MAX - 1)
+    assert not store.take()
+    restored.save(lambda: 4 * RUNS_MAX)
+    assert len(store.take()["cells"]) == 4
     assert restored.run_at(4 * RUNS_MAX)[0] == ("client 1", None)
-    assert len(restored.clear()) == 6
+    restored.clear()
+    assert len(store.take()["cells"]) == 6
 
 
 def test_nothing_is_left_of_a_deleted_queue() -> None:
@@ -132,7 +140,7 @@ def test_nothing_is_left_of_a_deleted_queue() -> None:
     ana.do("create", name="jobs", kind="queue")
     for client in (ana, bob) * 3:
         client.append("jobs", b"a")
-    assert [key for key in world.disk.cell_rows if key.startswith(SUBMITTERS)]
+    assert [key for key in world.disk.tables["cells"] if key.startswith(SUBMITTERS)]
     ana.do("delete", name="jobs")
     world.advance(1_000)
-    assert not [key for key in world.disk.cell_rows if key.startswith(SUBMITTERS)]
+    assert not [key for key in world.disk.tables["cells"] if key.startswith(SUBMITTERS)]

@@ -65,7 +65,7 @@ def test_the_ids_of_a_deleted_queue_are_removed_in_steps(checkpoints: int) -> No
         world.turn()
     assert len(swept(world)) == 1
     settled(world)
-    assert not [key for key in world.disk.cell_rows if key[:1] in (b"i", b"l")]
+    assert not [key for key in world.disk.tables["cells"] if key[:1] in (b"i", b"l")]
 
 
 def test_sweeping_does_not_depend_on_the_checkpoints_of_a_node() -> None:
@@ -96,7 +96,7 @@ def test_sweeping_continues_after_a_restart(checkpoints: int, clean: bool) -> No
     assert sum(isinstance(command, Sweep) for command in entries) <= IDS // SWEPT_MAX + 1
     assert not any(isinstance(command, Delete) for command in entries)
     settled(world)
-    assert not [key for key in world.disk.cell_rows if key[:1] in (b"i", b"l")]
+    assert not [key for key in world.disk.tables["cells"] if key[:1] in (b"i", b"l")]
 
 
 @pytest.mark.parametrize("verb", ["delete", "purge"])
@@ -114,7 +114,7 @@ def test_many_deletions_cause_a_checkpoint_before_it_becomes_long(monkeypatch: p
     ana.do(verb, name="jobs")
     swept(world)
     settled(world)
-    most = max(len(checkpoint.deletions.extents) + len(checkpoint.deletions.entry_indexes) for checkpoint in made)
+    most = max([*checkpoint.rows["extents"].values()].count(None) + len(checkpoint.unused) for checkpoint in made)
     assert 600 <= most <= 600 + 2 * 2 * 256, "what one turn adds"
-    assert not world.disk.extents
+    assert not world.disk.tables["extents"]
     assert len(world.disk.log) < 10

@@ -13,7 +13,8 @@ from kit.world import Client, Reply, World
 
 from penstock.broker.node import housekeeping
 from penstock.broker.node.turn_context import Limits
-from penstock.broker.queues.cells import ROW
+from penstock.broker.rows.cells import ROW
+from penstock.broker.rows.row_store import END
 from penstock.broker.storage.store import Store
 from penstock.broker.tables import changes
 from penstock.peers import wire
@@ -351,13 +352,14 @@ def test_rows_of_megabytes_are_read_a_few_at_a_time(tmp_path: Path) -> None:
     client.do("create", name="stock", kind="table")
     for number in range(12):
         put(client, "stock", {f"{number:02}": b"x" * 1_000_000})
-    assert len(store.cells(ROW, b"", 1_000)) == 5
+    assert len(store.rows("cells", ROW, ROW + END, 1_000)) == 5
     found = client.do("rows_scan", table="stock").ok
     assert ([key for key, *_ in found["items"]], found["more"]) == ([f"{number:02}" for number in range(8)], True)
     assert keys_of(client, "stock", reverse=True, after="03") == ["02", "01", "00"]
     store.close()
 
 
+@pytest.mark.slow
 def test_a_request_with_an_id_is_carried_out_once(world: World, client: Client) -> None:
     """Also if another client repeats it, after a restart."""
     client.do("create", name="queue", kind="queue")
@@ -419,5 +421,5 @@ def test_tables_agree_with_a_dict(tmp_path: Path) -> None:
     client.do("delete", name="table")
     world.advance(1_000)
     world.restart(clean=True)
-    assert not [key for key, _ in world.disk.cells(ROW, b"", 10)], "rows of deleted tables stay on disk"
+    assert not [key for key, _ in world.disk.rows("cells", ROW, ROW + END, 10)], "rows of deleted tables stay on disk"
     world.disk.close()

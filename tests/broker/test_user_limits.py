@@ -19,7 +19,7 @@ def limited(**limits: int) -> Office:
 
 def hello(office: Office, route: bytes, user: str) -> str:
     """The status of a hello."""
-    office.node.keys[route] = key(user)
+    office.node.around.keys[route] = key(user)
     office.turn([(route, wire.request("hello", 0, {"version": 1}))])
     return office.replies.pop(route)[-1].status
 
@@ -46,6 +46,15 @@ def test_a_user_creates_a_limited_number_of_queues_and_admins_any_number() -> No
     assert_names(again.do("create", name="lab.c", kind="queue"), "user_queues", 2, retryable=False)
     assert again.do("delete", name="lab.b").ok == {}
     assert again.do("create", name="lab.c", kind="queue").ok
+
+
+def test_queues_that_end_with_a_lease_count_as_well() -> None:
+    office = limited(user_queues=2)
+    gil = office["gil"]
+    lease = gil.do("hold", lease_ms=60_000).ok["lease"]
+    for name in ("lab.a", "lab.b"):
+        assert gil.do("create", name=name, kind="queue", lease=lease).ok
+    assert_names(gil.do("create", name="lab.c", kind="queue", lease=lease), "user_queues", 2, retryable=False)
 
 
 def test_queues_for_results_and_dead_letters_count_for_who_has_the_queue_of_their_jobs() -> None:

@@ -10,7 +10,8 @@ from pathlib import Path
 import pytest
 from kit.command_line import run_command
 
-from penstock.broker.config import Cluster, Config, Limits, Node, Peer, Pool, Security, Storage, parse
+from penstock.broker.config import Cluster, Config, Limits, Node, Peer, Pool, Security, Storage
+from penstock.broker.config_file import parse
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.client import connect
 from penstock.peers.errors import InvalidArgument
@@ -22,7 +23,7 @@ TEXT = ("5", '" "', "true", "[]", "{}")
 TEXTS = ("5", "[1]", '[""]', "true")
 CHOICE = ('"loudly"', "1", "true", "[]")
 KEY = ("5", '"short"', "true", "[]")
-PLACE = ("5", '""', '"127.0.0.1:1"', '"tcp://127.0.0.1"', '"tcp://127.0.0.1:99999"', '"udp://127.0.0.1:1"', "true")
+PLACE = ("5", '""', '"127.0.0,1:1"', '"tcp://127.0.0.1"', '"tcp://127.0.0.1:99999"', '"udp://127.0.0.1:1"', "true")
 WRONG = {
     Node: {"id": WHOLE, "data": TEXT, "listen": (*PLACE, "[]"), "advertise": PLACE, "log_level": CHOICE},
     Cluster: {
@@ -51,6 +52,7 @@ IN_LISTS = {
         {
             "queue": TEXTS, "tasks": TEXTS, "ranks": WHOLE, "launcher": TEXT, "mpi": CHOICE, "allow": TEXTS,
             "allow_commands": FLAG, "hosts": TEXT, "memory": AMOUNT, "gpus": WHOLE,
+            "jobs_per_process": WHOLE,
         },
     ),
 }  # fmt: skip

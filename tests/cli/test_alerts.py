@@ -41,6 +41,7 @@ def test_every_metric_that_a_rule_or_a_panel_uses_comes_from_a_daemon_with_a_poo
     shell.ok("queue", "create", "gone")
     shell.ok("schedule", "add", "stops", "--queue", "gone", "--every", "1h", "x")
     shell.ok("queue", "delete", "gone", "--yes")
+    shell.ok("queue", "create", "small", "--max-messages", "9")
     shell.ok("topic", "create", "log")
     shell.ok("group", "create", "log", "desk")
     shell.ok("pool", "start", "--ranks", "1", "--no-mpi", "--detach", "--state-dir", str(tmp_path))
@@ -63,7 +64,10 @@ QUEUE = '{queue="q"}'
 READY = 'penstock_queue_messages{queue="q",state="ready"}'
 # By alert: the value of each series when all is well, and when it is not; of a counter: by how much it rises.
 TROUBLE: dict[str, dict[str, tuple[float, float]]] = {
-    "PenstockNoPrimary": {"penstock_primary": (1, 0), "penstock_up": (1, 1)},
+    "PenstockNoPrimary": {
+        'penstock_primary_known{node="1"}': (1, 0), 'penstock_voter{node="1"}': (1, 1), "penstock_up": (1, 1),
+        'penstock_primary_known{node="9"}': (1, 1), 'penstock_voter{node="9"}': (0, 0),  # it was removed
+    },
     "PenstockDown": {"penstock_up": (1, 0)},
     "PenstockNodeDisconnected": {'penstock_member_connected{member="2"}': (1, 0), "penstock_primary": (1, 1)},
     "PenstockNodeBehind": {'penstock_member_lag_bytes{member="2"}': (1e3, 1e8)},
@@ -84,6 +88,7 @@ TROUBLE: dict[str, dict[str, tuple[float, float]]] = {
         READY: (5, 5), f"penstock_queue_consumers{QUEUE}": (1, 0), f"penstock_queue_paused{QUEUE}": (0, 0),
     },
     "PenstockQueuePaused": {READY: (5, 5), f"penstock_queue_paused{QUEUE}": (0, 1)},
+    "PenstockQueueFull": {f"penstock_queue_full_ratio{QUEUE}": (0.5, 1)},
     "PenstockDeadJobs": {'penstock_job_settled_total{outcome="dead"}': (0, 1)},
     "PenstockDeadLetters": {"penstock_dead_letters": (0, 3)},
     "PenstockOldMessages": {"penstock_oldest_seconds": (60, 4000), 'penstock_messages{state="ready"}': (5, 5)},
@@ -95,7 +100,10 @@ TROUBLE: dict[str, dict[str, tuple[float, float]]] = {
 }  # fmt: skip
 # What looks like trouble, and is none.
 QUIET: dict[str, dict[str, tuple[float, float]]] = {
-    "PenstockNoPrimary": {'penstock_primary{node="1"}': (0, 1), 'penstock_primary{node="2"}': (1, 0)},
+    # The primary was replaced by a node that is no target yet.
+    "PenstockNoPrimary": {
+        'penstock_primary_known{node="2"}': (1, 1), 'penstock_voter{node="2"}': (1, 1), "penstock_up": (1, 0),
+    },
     "PenstockQueueStuck": TROUBLE["PenstockQueueStuck"] | {f"penstock_queue_paused{QUEUE}": (1, 1)},
     "PenstockNoConsumer": TROUBLE["PenstockNoConsumer"] | {f"penstock_queue_paused{QUEUE}": (1, 1)},
     "PenstockOldMessages": TROUBLE["PenstockOldMessages"] | {'penstock_messages{state="ready"}': (0, 0)},

@@ -25,7 +25,7 @@ options = ["--partition=main", "--account=x"]
 @pytest.fixture
 def table(name: str) -> str:
     """A table for one test, as an option."""
-    return f"--table={name}"
+    return f"--table=allocators.{name}"
 
 
 def test_an_allocator_from_a_file_to_its_end(
@@ -75,8 +75,8 @@ def test_an_allocator_from_a_file_to_its_end(
         (["log", "nobody/1"], 3, "there is no allocator nobody"),
     ],
 )
-def test_what_is_wrong_is_named(here: Here, table: str, name: str, words: list[str], code: int, text: str) -> None:
-    here.ok("table", "create", name)
+def test_what_is_wrong_is_named(here: Here, table: str, words: list[str], code: int, text: str) -> None:
+    here.ok("table", "create", table.removeprefix("--table="))
     defaults: list[Any] = ["--queue", "q", "--manager", "slurm"] if words[0] == "add" else []
     done = here("alloc", words[0], *defaults, *words[1:2], table, *words[2:])
     assert (done.returncode, text in done.stderr) == (code, True), done.stderr

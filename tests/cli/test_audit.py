@@ -9,7 +9,7 @@ import lmdb
 import msgpack
 import pytest
 
-from penstock.broker.queues.cells import AUDIT
+from penstock.broker.rows.cells import AUDIT
 from penstock.broker.storage.rows import put, unseal
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.peers.users.audit import hash_of

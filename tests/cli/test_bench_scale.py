@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from penstock.cli.bench import scale_cases, table_cases
+from penstock.cli.bench import scale_cases, study_case, table_cases
 from penstock.cli.bench.cases import Setting
 from penstock.cli.common.exit_codes import Refused
 from penstock.client import connect
@@ -75,6 +75,13 @@ def test_a_table_is_loaded_and_changed_while_others_publish(setting: Setting, mo
     assert row["rows"] == 2_000
     assert row["rss_growth_mb"] < 50, "rows belong on the disk, not in memory"
     assert all(row[column] > 0 for column in ("rate", *table_cases.COLUMNS["tables"]) if column != "rss_growth_mb")
+
+
+def test_a_study_is_measured_from_its_first_job_to_its_table(setting: Setting) -> None:
+    row = study_case.study(setting)
+    assert (row["jobs"], row["failed"]) == (2_000, 2)
+    assert set(study_case.COLUMNS["study"]) <= set(row)
+    assert 0 < row["read_daemon_ms"] < 5
 
 
 def test_memory_is_measured_of_a_daemon_of_ones_own(setting: Setting) -> None:

@@ -5,6 +5,7 @@ import os
 import re
 import shlex
 import shutil
+import signal
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
@@ -14,7 +15,7 @@ import pytest
 from kit.waiting import wait_until
 
 import penstock
-from penstock.broker.config import load
+from penstock.broker.config_file import load
 from penstock.cli.local.ports import ReservedPorts
 from penstock.cli.local.private_cluster import PrivateCluster, configuration
 from penstock.cli.local.private_daemon import PrivateDaemon
@@ -157,8 +158,26 @@ def test_a_snapshot_reports_a_node_that_is_down_and_is_made_on_the_others(
 @pytest.mark.quick
 def test_transfer_makes_another_node_the_primary(cluster: PrivateCluster, shell: Shell) -> None:
     other = next(node for node in cluster.nodes if node != cluster.settle())
-    shell.ok("cluster", "transfer", str(other))
-    wait_until(lambda: cluster.primary() == other, "the other node is the primary")
+    (moved,) = shell.json("cluster", "transfer", str(other))
+    assert moved == {"node": other, "asked_to_stand": True, "primary": other}
+    assert cluster.primary() == other
+
+
+@pytest.mark.parametrize("number", [signal.SIGSTOP, signal.SIGKILL], ids=["frozen", "dead"])
+def test_a_transfer_to_a_node_that_does_not_answer_says_who_is_the_primary(
+    own_cluster: PrivateCluster, number: signal.Signals
+) -> None:
+    primary = own_cluster.settle()
+    other = next(node for node in own_cluster.nodes if node != primary)
+    pid = own_cluster.nodes[other].pid
+    os.kill(pid, number)
+    try:
+        refused = shell_of(own_cluster)("cluster", "transfer", str(other))
+    finally:
+        if number == signal.SIGSTOP:
+            os.kill(pid, signal.SIGCONT)
+    assert refused.returncode == 1
+    assert f"node {other} has not taken over: node {primary} is the primary" in refused.stderr
 
 
 @pytest.mark.parametrize("words", [("transfer", "9"), ("remove", "9", "--yes")])
@@ -182,8 +201,10 @@ def test_after_a_crash_of_the_primary_everything_goes_on(own_cluster: PrivateClu
     shell = shell_of(own_cluster)
     shell.ok("queue", "create", "work")
     shell.ok("push", "work", "before")
+    pids = {row["node"]: row["pid"] for row in shell.json("node", "list")}
     (crashed,) = shell.json("node", "crash", "--yes")
     assert crashed["role"] == "primary"
+    assert crashed["pid"] == pids[crashed["node"]]
     assert own_cluster.nodes[crashed["node"]].wait() == -9
     shell.ok("push", "work", "after")
     assert [it["body"] for it in shell.json("pull", "work", "-n", "2", "--ack")] == ["before", "after"]
@@ -192,7 +213,8 @@ def test_after_a_crash_of_the_primary_everything_goes_on(own_cluster: PrivateClu
 
 def test_a_replica_that_is_named_is_crashed(own_cluster: PrivateCluster) -> None:
     replica = next(node for node in own_cluster.nodes if node != own_cluster.settle())
-    shell_of(own_cluster).ok("node", "crash", "--node", str(replica), "--yes")
+    pid = own_cluster.nodes[replica].pid
+    assert f"pid\t{pid}\n" in shell_of(own_cluster).ok("node", "crash", "--node", str(replica), "--yes")
     assert own_cluster.nodes[replica].wait() == -9
 
 
@@ -427,26 +449,27 @@ def test_all_nodes_are_replaced_with_the_help_of_the_first_daemon_toml(tmp_path:
         assert "it has the nodes 4, 5, 6, and none of them is listed" in late.stderr
 
 
-def test_a_new_node_that_does_not_know_the_primary_is_reported_and_joins_once_it_does(
-    own_cluster: PrivateCluster,
-) -> None:
+def test_a_new_node_learns_from_any_member_who_the_others_are(own_cluster: PrivateCluster) -> None:
+    """Its configuration was made before the primary had joined."""
     shell, primary = shell_of(own_cluster), own_cluster.settle()
     client, listen, publish = own_cluster.add(4)
     node = own_cluster.nodes[4]
     node.stop()
-    complete = (node.folder / "daemon.toml").read_text()
-    first, *peers = complete.split("[[cluster.peer]]\n")
+    first, *peers = (node.folder / "daemon.toml").read_text().split("[[cluster.peer]]\n")
     partial = [peer for peer in peers if not peer.startswith(f"id = {primary}\n")]
     assert len(partial) == len(peers) - 1
-    unknowing = PrivateDaemon("[[cluster.peer]]\n".join([first, *partial]), node.folder, node.listen)
     words = ("--client", client, "--listen", listen, "--publish", publish, f"--public-key={own_cluster.keys[4]}")
-    with unknowing:
-        done = shell("cluster", "add", "4", *words)
-        assert done.returncode == 0
-        assert f"the primary, node {primary}, yet: it does not list the key of node {primary}" in done.stderr
-        assert role_of(status(shell), 4) == "learner"
-    node.start()
-    wait_until(lambda: role_of(status(shell), 4) == "replica", "the new node votes")
+    absent = shell("cluster", "add", "4", *words)
+    assert f"node 4 is not connected to the primary, node {primary}, yet" in absent.stderr
+    removed = next(it for it in own_cluster.nodes if it not in (4, primary))
+    risky = shell("cluster", "remove", str(removed), "--yes")
+    own_cluster.nodes[removed].stop()
+    assert "spare\t0" in risky.stdout
+    assert "one more loss stops it: only nodes" in risky.stderr
+    assert "node 4 would get one, but the primary does not reach it" in risky.stderr
+    with PrivateDaemon("[[cluster.peer]]\n".join([first, *partial]), node.folder, node.listen):
+        wait_until(lambda: role_of(status(shell), 4) == "replica", "the new node votes")
+        assert status(shell)["spare"] == 1
 
 
 def test_what_init_writes_for_three_hosts_is_a_cluster_and_a_removed_node_is_cut_off(

@@ -39,30 +39,38 @@ def test_the_version_is_that_of_the_package() -> None:
 
 
 def test_every_verb_of_the_contract_exists() -> None:
-    wanted = (
-        "init; serve; up; web; status; top; health; metrics; check; backup; export; import; "
+    wanted = (  # of those that --help shows, and at the end under which names earlier releases had some of them
+        "init; serve; up; web; relay; status; top; health; metrics; check; backup; export; import; "
         "queue create; queue list; queue show; queue demand; queue delete; "
         "queue purge; queue pause; queue resume; queue move; queue peek; queue configure; topic create; "
         "topic configure; topic list; topic show; topic replay; topic delete; group create; group list; group show; "
         "group seek; group retry; group delete; "
         "topic trim; "
         "table create; table list; table show; table configure; table delete; table clear; table get; table put; "
-        "table add; table rm; table scan; table watch; table export; table import; "
+        "table add; table scan; table watch; table export; table import; "
         "push; pull; job submit; job run; job call; job list; job forget; job show; "
         "job log; job wait; job drain; job result; job cancel; job retry; job explain; events; schedule add; "
-        "schedule list; schedule show; schedule remove; schedule pause; schedule resume; schedule run; pool start; "
+        "schedule list; schedule show; schedule delete; schedule pause; schedule resume; schedule run; schedule give; "
+        "pool start; "
         "pool list; pool status; pool scale; pool stop; cluster status; "
         "cluster add; cluster remove; cluster transfer; cluster snapshot; cluster force-new; node list; "
-        "node crash; login; logout; whoami; address; context list; context use; context remove; "
+        "node crash; look; login; logout; whoami; address; context list; context use; context delete; "
         "user add; user list; user show; user roles; user password; user passwords; user logout; user disable; "
-        "user enable; user remove; "
-        "role set; role list; role remove; token add; token list; token revoke; "
+        "user enable; user delete; "
+        "role set; role list; role delete; token add; token list; token delete; "
         "client list; client kick; audit list; audit verify; demo forecast; "
         "demo failover; bench; simulate; completion; queue demand; "
         "alloc add; alloc list; alloc show; alloc explain; alloc script; alloc check; alloc log; alloc pause; "
-        "alloc resume; alloc remove; alloc agent"
+        "alloc resume; alloc delete; alloc agent; "
+        "table rm; schedule remove; context remove; user remove; role remove; token revoke; alloc remove"
     )
     assert {tuple(verb.split()) for verb in wanted.split("; ")} == {path for path, _ in LEAVES}
+
+
+def test_what_deletes_has_one_name_in_the_help() -> None:
+    others = {"remove", "rm", "revoke", "drop"}
+    shown = {" ".join(path) for path, verb in LEAVES if path[-1] in others and not verb.hidden}
+    assert shown == {"cluster remove"}  # the node and its data stay
 
 
 @pytest.mark.parametrize(("path", "verb"), LEAVES, ids=[" ".join(path) for path, _ in LEAVES])
@@ -180,6 +188,19 @@ def test_completion_completes_verbs() -> None:
     assert {line.split(",")[1] for line in done.stdout.split()} == {"create", "configure"}
 
 
+def test_completion_shows_each_command_once() -> None:
+    done = penstock(_PENSTOCK_COMPLETE="bash_complete", COMP_WORDS="penstock schedule re", COMP_CWORD="2")
+    assert {line.split(",")[1] for line in done.stdout.split()} == {"resume"}  # and not `remove`
+
+
+def test_completion_shows_no_errors() -> None:
+    for line in ("penstock frobnicate x", "penstock queue frobnicate x", "penstock submit --ti"):
+        done = penstock(_PENSTOCK_COMPLETE="bash_complete", COMP_WORDS=line, COMP_CWORD="2")
+        assert (done.returncode, done.stderr) == (0, "")
+    assert {line.split(",")[1] for line in done.stdout.split()} == {"--time-limit", "--timeout"}
+
+
+@pytest.mark.slow
 def test_bench_names_its_cases() -> None:
     from penstock.cli.bench.cases import CASES, DEFAULT_CASES
     from penstock.cli.bench.scale_cases import SCALE_CASES

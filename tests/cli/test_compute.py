@@ -56,6 +56,9 @@ def test_a_detached_pool_works_shows_in_status_and_stops(
             assert window.await_end() == 0
         (scaled,) = shell.json("pool", "scale", "forecast", "--ranks", "2", *state)
         assert (scaled["ranks"], len(scaled["processes"]["workers"])) == (2, 2)
+        other = ("--endpoint", f"ipc://{tmp_path}/other", "--timeout", "200ms")  # another daemon, which is down
+        refused = shell("pool", "stop", "forecast", *other, *state)
+        assert (refused.returncode, shell.endpoint in refused.stderr) == (3, True)
     finally:
         (stopped,) = shell.json("pool", "stop", "forecast", *state)
     assert stopped["pid"] == started["pid"]

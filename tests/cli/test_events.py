@@ -17,6 +17,7 @@ from penstock.cli.local.ports import ReservedPorts
 from penstock.cli.local.private_daemon import PrivateDaemon
 
 
+@pytest.mark.slow
 def test_events_are_printed_in_order(shell: Any, queue: str) -> None:
     created = shell.json("events", "queue.created", "--after", "earliest", "--timeout", "1s")[-1]
     assert (created["type"], created["queue"]) == ("queue.created", queue)

@@ -25,7 +25,7 @@ def test_the_exit_code_tells_that_no_daemon_answers_and_the_output_why(here: Her
 
 
 def test_a_wrong_option_is_no_statement_about_the_daemon(here: Here) -> None:
-    assert here("health", "--endpoint", "127.0.0.1:7470").returncode == 2
+    assert here("health", "--endpoint", "tcp://127.0.0.1:7470/").returncode == 2
 
 
 def test_a_node_without_a_primary_or_without_room_is_not_ready(monkeypatch: pytest.MonkeyPatch) -> None:

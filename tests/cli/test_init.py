@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from penstock.broker.config import Config, load
+from penstock.broker.config import Config
+from penstock.broker.config_file import load
 from penstock.cli.local.node_folder import KEY_FILE, configuration
 from penstock.peers.transport.curve import read_keys
 
@@ -140,6 +141,7 @@ def test_a_node_that_joins_gets_the_list_of_the_cluster_and_the_command_that_add
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="this machine has no systemd-analyze")
 def test_the_unit_for_systemd_is_correct_and_lets_the_daemon_do_little(shell: Shell, tmp_path: Path) -> None:
     shell.ok("init", str(tmp_path), "--systemd")
+    assert load(tmp_path / "daemon.toml").node.data == "/var/lib/penstock", "for the commands that get this file"
     unit = tmp_path / "penstock.service"
     assert f"--config {tmp_path}/daemon.toml" in unit.read_text()
     for check in (["verify"], ["security", "--offline=true", "--threshold=25"]):  # of 100; an empty unit has 96

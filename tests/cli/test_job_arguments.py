@@ -11,9 +11,11 @@ import pytest
 
 from penstock.cli.common.flags import NO_LIMIT, given
 from penstock.cli.common.message_flags import due_time
+from penstock.cli.jobs import packed_jobs
 from penstock.cli.jobs.submit import _array, indices
 from penstock.cli.main import run
 from penstock.peers.errors import InvalidArgument
+from penstock.peers.values import unpack
 
 
 @pytest.mark.parametrize(
@@ -26,7 +28,7 @@ from penstock.peers.errors import InvalidArgument
     ],
 )
 def test_an_array_is_a_set_of_numbers(text: str, numbers: list[int]) -> None:
-    assert indices(text) == numbers
+    assert [*indices(text)] == numbers
 
 
 @pytest.mark.parametrize("text", ["", "a", "5-1", "1-", "-3", "1-5:0", "1,,2", "1-99999999999", "1-5:2:3"])
@@ -48,12 +50,24 @@ def test_what_is_no_array_is_refused(text: str) -> None:
     ],
 )
 def test_each_job_of_an_array_finds_its_number(template: Any, filled: Any) -> None:
-    assert _array(template, [7]) == [filled]
+    assert [*_array(template, [7])] == [filled]
 
 
 def test_arguments_without_a_place_for_the_number_are_refused() -> None:
     with pytest.raises(InvalidArgument, match="no place"):
         _array([1, 2], [7])
+
+
+def test_many_jobs_are_in_a_file_and_can_be_read_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(packed_jobs, "MEMORY_BYTES", 20)
+    many = [{"x": number, "text": "x" * number} for number in range(100)]
+    with packed_jobs.PackedJobs() as packed:
+        for args in many:
+            packed.add(args)
+        with pytest.raises(InvalidArgument):
+            packed.add(object())
+        assert len(packed) == 100
+        assert [*map(unpack, packed)] == [*map(unpack, packed)] == many
 
 
 def test_a_moment_is_a_date_a_time_of_day_or_seconds() -> None:

@@ -45,6 +45,7 @@ def test_show_prints_progress_and_the_end_of_the_log(
     assert "10 earlier lines" in done.stderr
 
 
+@pytest.mark.slow
 def test_log_prints_all_or_the_latest_lines(shell: Any, client: Client, consumer: Consumer, queue: str) -> None:
     client.submit(queue, {})
     message = consumer.receive(10)
@@ -71,6 +72,7 @@ def test_log_reports_how_many_lines_are_no_longer_stored(
     assert "the first 200 lines are no longer stored" in done.stderr
 
 
+@pytest.mark.slow
 def test_a_log_is_followed_until_the_job_has_ended(shell: Any, client: Client, consumer: Consumer, queue: str) -> None:
     client.submit(queue, {})
     message = consumer.receive(10)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import signal
+from collections import Counter
 from typing import Any
 
 import pytest
@@ -29,31 +30,27 @@ def text(waiting: Waiting, now_s: float) -> list[str]:
 
 def test_it_counts_jobs_and_shows_the_ranks_at_work() -> None:
     waiting = Waiting("work/0-99", 100, 80.0)
-    for status in (*["done"] * 49, "dead"):
-        waiting.ended(status)
+    waiting.ended = Counter(done=49, dead=1)
     waiting.running = [job(number, 0.4) for number in range(RUNNING_MAX + 2)]
     first, *rows = text(waiting, 100.0)
     assert first.split("  ")[0] == "work/0-99"
     assert first.endswith("50 of 100  20 s  1 dead  49 done  12 running  38 queued")
     assert len(rows) == RUNNING_MAX
     assert " ".join(rows[3].split()) == r"work/3 ███░░░░░ 40% 10 s rank 3 on vm \u001b[2Jtile"
-    for _ in range(50):
-        waiting.ended("done")
+    waiting.ended["done"] += 50
     assert text(waiting, 101.0)[0].endswith("100 of 100  21 s  1 dead  99 done")
     assert len(text(waiting, 101.0)) == 1
 
 
 def test_it_estimates_the_rest_only_from_what_it_has_seen() -> None:
     waiting = Waiting("work/0-99", 100, 0.0)
-    for _ in range(40):  # they had ended before
-        waiting.ended("done")
+    waiting.ended["done"] = 40  # they had ended before
     assert [waiting.left_s(now_s) for now_s in (1.0, 2.0, 20.0)] == [None] * 3
-    for _ in range(9):
-        waiting.ended("done")
+    waiting.ended["done"] += 9
     assert waiting.left_s(20.0) is None
     waiting.running = [job(1, 0.5), job(2, 0.5)]
     assert waiting.left_s(22.0) == 100.0  # 10 in 20 s, and 50 are left
-    assert ", about 2 min left" in text(waiting, 22.0)[0]
+    assert ", about 1.7 min left" in text(waiting, 22.0)[0]
 
 
 @pytest.mark.slow

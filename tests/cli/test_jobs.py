@@ -4,6 +4,7 @@ import json
 import re
 import socket
 import threading
+import time
 from collections.abc import Iterator
 from typing import Any
 
@@ -56,6 +57,7 @@ def test_a_call_that_fails_exits_1_with_its_traceback(shell: Any, worked: str) -
     assert (error["code"], error["rank"]) == ("JobFailed", 1)
 
 
+@pytest.mark.slow
 def test_a_call_without_an_answer_in_time_exits_6_and_cancels_the_job(shell: Any, queue: str) -> None:
     assert shell("job", "call", queue, "1", "--timeout", "300ms").returncode == 6
     assert shell.json("queue", "show", queue)[0]["ready"] == 0
@@ -133,7 +135,7 @@ def test_a_job_without_consumers_is_queued_and_waiting_for_it_exits_6(shell: Any
     assert shell.json("job", "show", f"{queue}/0")[0]["status"] == "queued"
     late = shell("job", "wait", f"{queue}/0", "--timeout", "200ms")
     assert late.returncode == 6
-    assert f"`penstock job explain {queue}/0` shows why" in late.stderr
+    assert f"no pool runs jobs of {queue}: start one with `penstock pool start" in late.stderr
     assert shell("job", "result", f"{queue}/0", "--wait", "50ms").returncode == 6
 
 
@@ -146,7 +148,7 @@ def test_whoever_stops_waiting_learns_which_jobs_go_on(shell: Any, queue: str) -
     late = shell("job", "run", "--queue", queue, "--array", "1-3", "--wait", "--timeout", "200ms", "--json", "true")
     hint = json.loads(late.stderr)["error"]["hint"]
     assert hint.startswith(f"{queue}/1-3 go on: `penstock job wait {queue}/1-3`; ")
-    assert f"`penstock job explain {queue}/1`" in hint
+    assert f"no pool runs jobs of {queue}: start one" in hint
 
 
 @pytest.mark.parametrize("end", [KeyboardInterrupt, SystemExit])
@@ -181,6 +183,7 @@ def test_a_cancelled_job_cannot_be_cancelled_again(shell: Any, queue: str) -> No
     assert shell("job", "cancel", f"{queue}/0").returncode == 2
 
 
+@pytest.mark.slow
 def test_a_dead_job_is_retried_as_a_new_one(shell: Any, worked: str) -> None:
     shell("job", "submit", worked, '{"y": 7}', "--wait")
     assert shell.json("job", "retry", f"{worked}/0") == [{"id": f"{worked}/0", "retried_as": f"{worked}/1"}]
@@ -234,6 +237,7 @@ def test_the_series_of_forecasts_matter_to_no_other_queue(shell: Any, queue: str
     assert (done.returncode, done.stdout) == (0, f"{queue}/0\n"), done.stderr
 
 
+@pytest.mark.slow
 def test_arguments_of_the_forecast_are_checked_before_anything_is_sent(shell: Any) -> None:
     shell("queue", "create", "forecast")
     for arguments in ('{"assets": []}', '{"assets": [0], "window": 1}', '{"assests": [0]}', '{"assets": [100000]}'):
@@ -256,6 +260,7 @@ def test_the_list_of_jobs_has_the_errors_of_dead_ones(shell: Any, worked: str) -
     assert shell.json("job", "list", worked, "--text", "no X", "--local")[0]["reason"] == "KeyError: no x"
 
 
+@pytest.mark.slow
 def test_a_task_may_be_named_where_its_module_is_not_at_hand(shell: Any, queue: str) -> None:
     shell.ok("job", "submit", queue, '{"x": 1}', "--task", "square")
     shell("job", "call", queue, '{"x": 1}', "--task", "square", "--timeout", "1s", "--keep")
@@ -350,6 +355,7 @@ def test_all_dead_jobs_of_a_queue_are_retried(shell: Any, worked: str) -> None:
     assert row == {"queue": worked, "retried": 2, "retried_as": f"{worked}/3-4"}
 
 
+@pytest.mark.slow
 def test_jobs_that_a_search_finds_are_cancelled_retried_and_forgotten(shell: Any, queue: str) -> None:
     for place in ("harbour", "sea"):
         shell.ok(
@@ -360,6 +366,7 @@ def test_jobs_that_a_search_finds_are_cancelled_retried_and_forgotten(shell: Any
         consumer.reject_many(consumer.receive_many(3, timeout=10)).wait()
     assert shell.json("job", "retry", queue, "--task", "harbour")[0]["retried"] == 0
     (row,) = shell.json("job", "retry", queue, "--task", "sea", "--since", "1h")
+    assert time.time() * 1000 - row.pop("since_ms") == pytest.approx(3_600_000, abs=60_000)
     assert row == {"queue": queue, "retried": 3, "retried_as": f"{queue}/6-8"}
     assert shell.json("job", "forget", queue, "--submitter", "nobody") == [{"queue": queue, "forgotten": 0}]
     assert shell.json("job", "forget", queue, "--task", "sea") == [{"queue": queue, "forgotten": 3}]

@@ -77,6 +77,7 @@ def test_pulling_from_nowhere_is_3(shell: Any) -> None:
     assert shell("pull", "nowhere").returncode == 3
 
 
+@pytest.mark.slow
 def test_a_reader_that_leaves_ends_the_pull_quietly(shell: Any, queue: str) -> None:
     shell.ok("push", queue, "-", stdin="".join(f"{'x' * 100} {number}\n" for number in range(20_000)))
     command = f"{sys.executable} -m penstock.cli pull {queue} -n 0 --wait 100ms | head -n 1"
@@ -90,6 +91,7 @@ def test_a_reader_that_leaves_ends_the_pull_quietly(shell: Any, queue: str) -> N
     assert shell.json("queue", "show", queue)[0]["done"] == 0
 
 
+@pytest.mark.slow
 def test_an_interrupted_pull_exits_130_and_gives_back_what_it_held(shell: Any, queue: str) -> None:
     shell.ok("push", queue, "x")
     process = subprocess.Popen(
@@ -120,6 +122,7 @@ def test_a_pull_whose_daemon_dies_does_not_say_that_no_message_came() -> None:
     assert b"no daemon answers" in err
 
 
+@pytest.mark.slow
 def test_a_command_whose_output_pipe_is_closed_exits_141(shell: Any, queue: str) -> None:
     shell.ok("push", queue, "-", stdin="line\n" * 20_000)
     words = [sys.executable, "-m", "penstock.cli", "pull", queue, "-n", "0", "--endpoint", shell.endpoint]

@@ -98,7 +98,7 @@ def test_a_body_reaches_a_pipe_byte_by_byte_and_a_terminal_as_text(shell: Any) -
 def test_a_terminal_shows_times_and_sizes_in_their_best_unit(monkeypatch: pytest.MonkeyPatch) -> None:
     header, line = show(monkeypatch, oldest_ms=483_219, retry_delay_ms=90_000, ahead_ms=-40, room_bytes=4_804_610)
     assert header.split() == ["oldest", "retry_delay", "ahead", "room_bytes"]
-    assert re.split("  +", line) == ["8 min", "1m30s", "-40 ms", "4.6 MiB"]
+    assert re.split("  +", line) == ["8.1 min", "1m30s", "-40 ms", "4.6 MiB"]
 
 
 def test_no_line_ends_with_spaces_which_a_narrow_terminal_would_show_as_empty_lines(

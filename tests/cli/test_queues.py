@@ -106,6 +106,7 @@ def test_peek_looks_without_taking(shell: Any, queue: str) -> None:
     assert shell.json("queue", "show", queue)[0]["ready"] == 3
 
 
+@pytest.mark.slow
 def test_every_group_of_a_topic_sees_every_message(shell: Any, name: str) -> None:
     (made,) = shell.json("topic", "create", name, "--retention", "7d")
     assert made["kind"] == "topic"

@@ -142,7 +142,7 @@ def test_jobs_say_what_they_need_and_the_demand_shows_it(shell: Any, queue: str)
         [queue, "penstock.command", "0", "2", "0", "0", "0.0", "1", "0", "-", "0"],
     ]
     refused = shell("job", "submit", queue, "{}", "--memory", "much")
-    assert (refused.returncode, 'such as "64MiB"' in refused.stderr) == (2, True)
+    assert (refused.returncode, '"much"' in refused.stderr.replace("'", '"')) == (2, True)
 
 
 def test_a_queue_has_all_its_options(shell: Any, name: str) -> None:

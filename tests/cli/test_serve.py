@@ -92,6 +92,7 @@ def serve(start: Start, data: Path, *words: str) -> tuple[Running, str]:
     return run, wait_endpoint(data / "endpoint", run.process, run.log)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_a_signal_ends_the_daemon_cleanly(start: Start, tmp_path: Path, number: int) -> None:
     run, endpoint = serve(start, tmp_path / "data")
@@ -137,6 +138,7 @@ def test_a_data_folder_that_cannot_be_written_to_is_named(start: Start, tmp_path
     assert "Traceback" not in run.output()
 
 
+@pytest.mark.slow
 def test_a_second_daemon_on_the_same_data_is_refused(start: Start, tmp_path: Path) -> None:
     serve(start, tmp_path / "data")
     second = start("serve", "--data", str(tmp_path / "data"), "--listen", "tcp://127.0.0.1:*")

@@ -126,7 +126,7 @@ CLIENT = ClientInfo(4, HOSTILE, HOSTILE, "login", None, "10.0.0.1:99", 0, 12, 1)
 def test_each_rank_shows_its_job_with_progress() -> None:
     lines = shown(sample(pools=[pool()]), View(tab=POOLS), width=120)
     rows = {line.split()[0]: line for line in lines[6:10]}
-    assert re.search(r"render/17 .* ███░░░░░  40%    10 s   98 %   120 MiB", rows["0"])
+    assert re.search(r"render/17 .* ███░░░░░  40%     10 s   98 %   120 MiB", rows["0"])
     assert re.search(r"pages/3 \+99 +fetch", rows["1"])
     assert "a job of anot" in rows["2"]
     assert "idle" in rows["3"]

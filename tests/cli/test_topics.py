@@ -10,6 +10,8 @@ from kit.waiting import wait_until
 
 import penstock
 
+pytestmark = pytest.mark.slow  # quick tests cover its modules, too
+
 
 def error_of(done: Any) -> Any:
     return json.loads(done.stderr.splitlines()[-1])["error"]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import stat
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -11,6 +12,7 @@ from typing import Any
 import pytest
 
 import penstock
+from penstock.cli.commands.transfer import _is_open_to_others
 from penstock.cli.files.records import Importer
 from penstock.cli.local.private_daemon import PrivateDaemon
 
@@ -19,6 +21,7 @@ from .test_users import USERS, Person
 
 LATER = "3650d"
 EXISTS = 7
+OF_BODY: dict[str, Any] = {"own_id": None, "size": None, "arguments": None}
 
 
 def fill(client: penstock.Client) -> None:
@@ -62,14 +65,15 @@ def fill(client: penstock.Client) -> None:
 
 
 def all_of(client: penstock.Client) -> dict[str, Any]:
-    """What users see of a cluster, but for the counters and times of its own."""
+    """What users see of a cluster, but for the counters and times of its own. Jobs that are done come without their id
+    and arguments."""
     found: dict[str, Any] = {}
     for info in [*client.list_queues(), *client.list_topics()]:
         groups = [(group.name, group.ready, group.floor) for group in info.groups]
         found[info.name] = info.kind, info.options, info.paused, info.next, groups
         for job in client.search_jobs(info.name, limit=100).jobs if info.kind == "queue" else ():
             details = client.job(job.id).describe()
-            found[job.id] = replace(details, own_id=None) if details.status == "done" else details
+            found[job.id] = replace(details, **OF_BODY) if details.status == "done" else details
     found["news"] = *found["news"], [(message.offset, message.body) for message in client.replay("news")]
     found["menu"] = [(row.key, row.value, row.expires is None) for row in client.table("menu").scan()]
     found["schedules"] = [
@@ -291,6 +295,21 @@ def test_an_import_says_what_is_wrong_with_its_input(exported: str, target: Priv
         pytest.raises(penstock.InvalidArgument, match="which are not all"),
     ):
         Importer(client, users=False).run(lines[:3])  # as from a pipe that breaks
+
+
+def test_an_export_is_for_its_owner_alone(source: PrivateDaemon, exported: str, tmp_path: Path) -> None:
+    file = tmp_path / "today.jsonl"
+    file.write_text("of yesterday")
+    file.chmod(0o644)
+    shell = Shell("")
+    assert shell.json("export", str(source.data), "--out", str(file)) == [{"exported_to": str(file)}]
+    assert stat.S_IMODE(file.stat().st_mode) == 0o600
+    assert file.read_text().splitlines()[1:] == exported.splitlines()[1:]
+    assert "cannot write /no/such/file" in shell("export", str(source.data), "--out", "/no/such/file").stderr
+    for mode, is_open in ((0o600, False), (0o644, True)):
+        file.chmod(mode)
+        with file.open("a") as stdout:
+            assert _is_open_to_others(stdout) == is_open
 
 
 def test_a_backup_can_be_exported(source: PrivateDaemon, exported: str, tmp_path: Path) -> None:

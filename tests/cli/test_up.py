@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import dataclasses
 import importlib.util
 import shutil
+import subprocess
 import sys
 from collections.abc import Callable
 from importlib.machinery import ModuleSpec
@@ -15,7 +17,10 @@ from click.testing import CliRunner, Result
 
 from penstock.broker.config import Pool
 from penstock.cli.commands import daemon
+from penstock.cli.commands.pools import start
+from penstock.cli.local.supervisor import _PoolProcess, _start_arguments
 from penstock.cli.main import cli
+from penstock.compute.pool.config import PoolPlan
 from penstock.peers.errors import NotFound
 
 ALONE = "@task(queue='study', name='alone')\ndef alone() -> int:\n    return 1\n\n"
@@ -34,14 +39,15 @@ def missing(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> 
 
 @pytest.fixture
 def up(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Callable[..., tuple[Result, list[Pool]]]:
-    """up(code): runs the command with these tasks, but no process. Returns also the pools that it would start."""
+    """up(code): runs the command with these tasks, but no process. The pool is ready for the jobs of `study`. Returns
+    also the pools that it would start."""
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.delitem(sys.modules, "tasks_without_mpi", raising=False)
     started: list[Pool] = []
 
-    def run(_source: Any, _settings: Any, pools: tuple[Pool, ...], ready: Callable[[str], None]) -> None:
+    def run(_source: Any, _settings: Any, pools: tuple[Pool, ...], ready: Callable[..., None]) -> None:
         started.extend(pools)
-        ready("tcp://127.0.0.1:7470")
+        ready("tcp://127.0.0.1:7470", ["study"])
 
     def begin(code: str) -> tuple[Result, list[Pool]]:
         (tmp_path / "tasks_without_mpi.py").write_text(f"from penstock import task\n\n{code}")
@@ -72,3 +78,41 @@ def test_up_is_refused_if_all_tasks_need_mpi(up: Any, missing: str) -> None:
     assert isinstance(done.exception, NotFound)
     assert missing in str(done.exception)
     assert not started
+
+
+def test_up_names_only_queues_whose_jobs_the_pool_runs(up: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    """MPI is installed, and only the pool finds that it does not work."""
+    monkeypatch.setattr(PoolPlan, "check_mpi", lambda plan: None)
+    done, (pool,) = up(TOGETHER.replace("together", "most").replace("study", "wide") + TOGETHER + ALONE)
+    assert (done.exception, pool.queue) == (None, ("wide", "study"))
+    assert "a pool runs the jobs of study. Try" in done.stderr
+    assert "penstock job submit study '{}' --wait" in done.stderr
+    assert "wide" not in done.stderr
+
+
+def test_each_key_of_a_pool_in_the_configuration_reaches_its_command() -> None:
+    values: dict[str, Any] = {
+        "queue": ("a=3",), "tasks": ("m",), "allow": ("m",), "allow_commands": True, "ranks": 3, "memory_bytes": 2**30,
+        "gpus": 1, "jobs_per_process": 7, "launcher": "mpiexec", "hosts": "n1", "mpi": "none",
+    }  # fmt: skip
+    assert values.keys() == {field.name for field in dataclasses.fields(Pool)}
+    plain = _start_arguments(Pool(), "", [])
+    for name, value in values.items():
+        words = _start_arguments(Pool(**{name: value}), "m" if name == "tasks" else "", [])
+        assert words != plain, name
+        start.make_context("start", words[2:])  # it knows all of them
+
+
+def test_a_pool_that_was_stopped_starts_again_without_a_longer_pause(caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level("INFO", "penstock")
+    pool = _PoolProcess("study", [])
+    pauses = []
+    for command, lived_s in (("false", 1), ("false", 1), ("true", 9), ("true", 9), ("true", 1), ("true", 1)):
+        pool.process = subprocess.Popen([command])
+        pool.process.wait()
+        pool.restart_if_ended(now_s=lived_s)
+        assert pool.process is None
+        pauses.append(pool.due_s - lived_s)
+    assert pauses == [0.5, 1.0, 0.5, 0.5, 1.0, 2.0], "one that ends by itself at once would do so again"
+    assert caplog.text.count("was stopped") == 4
+    assert caplog.text.count("2 times in a row") == 1

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import os
 import pty
+import re
+import socket
 import subprocess
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -18,9 +21,16 @@ import penstock
 from penstock.cli.common.options import DEFAULT_ENDPOINT, Options
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.cli.local.processes import PENSTOCK, spawn, stop
-from penstock.peers.users.addresses import Token
+from penstock.client.connection.operations import report_pool
+from penstock.client.login import known_address
+from penstock.client.types.info import PoolInfo
+from penstock.peers import wire
+from penstock.peers.transport.curve import new_keys, raw
+from penstock.peers.users.addresses import Address, Token
 
 from .conftest import Shell
+
+pytestmark = pytest.mark.slow  # quick tests cover its modules, too
 
 USERS = "[security]\nauth = true\n"
 PASSWORD = "four random words"
@@ -111,6 +121,16 @@ def test_a_job_of_one_person_runs_in_the_pool_of_another(
         stop(process)
 
 
+def test_a_list_of_all_jobs_has_those_that_one_may_see(admin: Person, ana: Person) -> None:
+    for queue in ("shared", "secret", "counted"):
+        admin.ok("queue", "create", queue)
+        admin.ok("job", "submit", queue, "{}")
+    admin.ok("role", "set", "guest", "pull:shared", "see:counted")
+    admin.ok("user", "roles", "ana", "guest")
+    assert [row["id"] for row in ana.json("job", "list")] == ["shared/0"]
+    assert {"shared/0", "secret/0", "counted/0"} <= {row["id"] for row in admin.json("job", "list")}
+
+
 def test_an_admin_sees_who_is_connected_and_cuts_a_client_off(admin: Person, ana: Person) -> None:
     with penstock.connect(token=ana.ok("token", "add", "script"), name="script.py") as client:
         (row,) = [row for row in admin.json("client", "list") if row["name"] == "script.py"]
@@ -156,7 +176,6 @@ def test_a_disabled_user_is_out_at_once(admin: Person, ana: Person) -> None:
     assert ana.json("whoami")[0]["user"] == "ana"
 
 
-@pytest.mark.slow
 def test_a_new_password_ends_all_logins(ana: Person) -> None:
     ana.ok("token", "add", "ci")
     changed = ana("user", "password", "--password-stdin", "--json", stdin=f"{PASSWORD}\nfour other words\n")
@@ -201,7 +220,6 @@ def test_a_program_with_a_token_makes_short_ones_for_its_jobs(ana: Person, tmp_p
     assert ana.json("token", "list") == []
 
 
-@pytest.mark.slow
 def test_without_passwords_people_work_with_tokens(tmp_path: Path) -> None:
     with PrivateDaemon(USERS) as daemon:
         node = ("--config", str(daemon.folder / "daemon.toml"), "--data", str(daemon.data))
@@ -231,7 +249,6 @@ def test_without_passwords_people_work_with_tokens(tmp_path: Path) -> None:
         ana.ok("login", address, "--user", "ana", "--password-stdin", stdin=PASSWORD)
 
 
-@pytest.mark.slow
 def test_a_password_file_may_have_spaces_at_the_ends(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     file = tmp_path / "password"
     file.write_bytes(b"  four random words \r\n")
@@ -271,6 +288,42 @@ def test_one_of_several_logins_is_used(
         raise penstock.Timeout("nobody is there")
 
 
+def test_logins_and_tokens_follow_their_cluster_to_new_nodes(
+    ana: Person, address: str, daemon: PrivateDaemon, tmp_path: Path
+) -> None:
+    """At another address, with the keys that the logins know; or at one that was published, whatever its keys are."""
+    file = ana.home / ".config" / "penstock" / "contexts.toml"
+    known = Address.parse(address)
+    (key,) = known.nodes.values()
+    with socket.create_server(("127.0.0.1", 0)) as closed:
+        gone = f"tcp://127.0.0.1:{closed.getsockname()[1]}"
+
+    def left_behind(key: str) -> None:
+        """The login knows a node that is gone, by this key."""
+        text = file.read_text()
+        (token,) = re.findall('token = "(.*)"', text)
+        old = Token.parse(token)._replace(address=known._replace(nodes={gone: key}))
+        file.write_text(text.replace(token, str(old)))
+
+    left_behind(key)
+    assert "If the cluster has moved" in ana("--timeout", "300ms", "whoami").stderr
+    assert ana.json("whoami", "--endpoint", daemon.endpoint)[0]["user"] == "ana"
+    assert ana.json("whoami")[0]["user"] == "ana", "the login has learned it"
+    left_behind(new_keys().public)
+    assert ana("whoami", "--endpoint", daemon.endpoint).returncode == DENIED, "nobody has told who that is"
+    assert ana.json("login", address)[0]["nodes"] == [*known.nodes]
+    assert ana.json("whoami")[0]["user"] == "ana"
+    (tmp_path / "address").write_text(address)
+    ana.ok("login", f"file://{tmp_path}/address")
+    left_behind(new_keys().public)
+    assert ana.json("whoami")[0]["user"] == "ana"
+    assert ana.json("context", "list")[0]["nodes"] == [*known.nodes]
+    stranger = Person("", tmp_path / "stranger")
+    assert "add --user NAME" in stranger("login", address).stderr
+    assert "has no address" in stranger("login", f"file://{file}", "--user", "ana").stderr
+    assert "cannot read the address" in stranger("whoami", "--endpoint", "file:///no/such/file").stderr
+
+
 def test_a_token_is_pasted_at_a_terminal_which_does_not_show_it(admin: Person, tmp_path: Path) -> None:
     token, person = admin.ok("token", "add", "pasted"), Person("", tmp_path)
     terminal, stdin = pty.openpty()
@@ -296,7 +349,6 @@ def test_a_token_is_pasted_at_a_terminal_which_does_not_show_it(admin: Person, t
         (USAGE, "this is no address", "login tcp://127.0.0.1:7470 --user ana"),
         (USAGE, "its checksum is wrong", "login penstock1:k9kg --user ana"),
         (USAGE, "its checksum is wrong", "login pstk1_k9kg"),
-        (USAGE, "add --user NAME", "login ADDRESS"),
         (
             USAGE,
             "Password of ana is missing\nhint: run this at a terminal, or add --password",
@@ -329,12 +381,12 @@ def test_a_token_is_pasted_at_a_terminal_which_does_not_show_it(admin: Person, t
         (USAGE, "admin is the last admin", "user disable admin"),
         (USAGE, "admin is the last admin", "user remove admin --yes"),
         (USAGE, "add --yes", "user remove admin"),
-        (USAGE, "'read:a' has no right", "role set lab read:a"),
+        (USAGE, "'look:a' has no right", "role set lab look:a"),
         (USAGE, "does not say for which queues", "role set lab push"),
         (USAGE, "role manager is built in", "role set manager push:a"),
         (USAGE, "role manager is built in", "role remove manager --yes"),
         (NOT_FOUND, "there is no role 'lab'", "role remove lab --yes"),
-        (USAGE, "'read:a' has no right", "token add t --scope read:a"),
+        (USAGE, "'look:a' has no right", "token add t --scope look:a"),
         (USAGE, "is not a duration", "token add t --ttl soon"),
         (NOT_FOUND, "there is no user 'bob'", "token add t --of bob"),
         (USAGE, "--of is missing", "token add t --data ."),
@@ -356,6 +408,61 @@ def test_a_mistake_is_named_and_changes_nothing(
     assert (done.returncode, done.stdout) == (code, ""), done.stderr
     assert wanted in done.stderr
     assert state() == before
+
+
+def test_another_user_takes_over_what_ends_with_one_who_leaves(client: penstock.Client, admin: Person) -> None:
+    """Pools and CI get new tokens before the old ones end."""
+    users = client.users
+    client.create_queue("reports")
+    users.add("olaf", roles=["manager"])
+    users.add("services", roles=["other"])
+    key, address = new_keys(), known_address(client._connection)
+    client._connection.call("key_add", {"public": raw(key.public), "kind": "login", "user": "olaf"})
+    with (
+        penstock.connect(token=users.add_token("ci", ["push:reports"], user="olaf"), name="ci") as ci,
+        penstock.connect(token=str(Token(address, key.secret))) as pool,
+    ):
+        ci.schedules.add("nightly", "reports", cron="@daily")
+        about = PoolInfo("n1", 7, "work", "ready", ("reports",), 2, 1, 3, 0, 0, "tasks", 0)
+        pool._run(report_pool(about, wire.REVISION))
+        hand_over = ("user", "delete", "olaf", "--hand-over-to", "services")
+        refused = admin(*hand_over)
+        assert (refused.returncode, "push:reports, pull:reports" in refused.stderr) == (USAGE, True)
+        assert [info.user for info in client.schedules.list() if info.name == "nightly"] == ["olaf"]
+        users.set_roles("services", ["manager"])
+        handed = admin(*hand_over, "--json")
+        made = json.loads(handed.stdout)["tokens"]
+        assert made.keys() == {"ci", "pool-n1"}
+        for line in ("the token ci for push:reports", "the pool work on n1, which works on reports and has 3 jobs"):
+            assert line in handed.stderr
+        assert "olaf is still there" in handed.stderr
+        assert ci.whoami().user == pool.whoami().user == "olaf"
+        assert admin.json("user", "delete", "olaf", "--yes") == [
+            {"removed": "olaf", "tokens": ["ci"], "clients": ["ci", pool._connection.name], "pools": ["work"]}
+        ]
+        with pytest.raises(penstock.PenstockError):
+            ci.whoami()
+    with penstock.connect(token=made["ci"]) as ci, penstock.connect(token=made["pool-n1"]) as pool:
+        assert (ci.whoami().user, ci.whoami().scope) == ("services", ("push:reports",))
+        assert pool.whoami().scope == ("pull:reports",)
+    info = client.schedules.get("nightly")
+    assert (info.user, info.paused) == ("services", False)
+
+
+def test_a_schedule_that_stops_with_a_right_is_reported_at_once(client: penstock.Client, admin: Person) -> None:
+    client.create_queue("chores")
+    client.users.add("nora", roles=["manager"])
+    with penstock.connect(token=client.users.add_token("all", user="nora")) as nora:
+        nora.schedules.add("sweep", "chores", every="1h")
+    assert (
+        "have stopped, since their owners may not push any more: sweep"
+        in admin("user", "roles", "nora", "other").stderr
+    )
+    assert "Schedule sweep" in admin("health", "--all").stdout
+    assert "sweep" not in admin("user", "roles", "nora", "manager").stderr
+    assert client.users.remove("nora") == ("sweep",)
+    assert admin.json("schedule", "give", "sweep", "admin")[0]["paused"] is False
+    client.delete("chores")
 
 
 def test_the_python_client_manages_users_too(client: penstock.Client, address: str) -> None:

@@ -21,8 +21,8 @@ FAILED, USAGE, NOT_FOUND, DENIED, TIMED_OUT, REFUSED = 1, 2, 3, 4, 6, 7
 
 # (exit code, words of the message, the command)
 CASES: list[tuple[int, str, str]] = [
-    (USAGE, "No such command 'queues'", "queues list"),
-    (USAGE, "No such command 'make'", "queue make a"),
+    (USAGE, "No such command 'stop'", "stop jobs"),
+    (USAGE, "No such command 'brew'", "queue brew a"),
     (USAGE, "--colour", "queue list --colour"),
     (USAGE, "Missing argument 'NAME'", "queue create"),
     (USAGE, "a name of", "queue create a/b"),
@@ -70,8 +70,27 @@ CASES: list[tuple[int, str, str]] = [
     ),
     (NOT_FOUND, "'jobs.dead'\nhint: see `penstock queue list`", "queue peek jobs.dead"),
     (NOT_FOUND, "creates it: `penstock pool start --tasks MODULE`", "job submit nowhere 1"),
-    (NOT_FOUND, "creates it: `penstock pool start --allow-commands`", "job run -- true"),
     (NOT_FOUND, "there is no table 'people'\nhint: see `penstock table list`", "table scan people"),
+    *[
+        (NOT_FOUND, f"hint: did you mean `penstock {right}`?", wrong)
+        for right, wrong in (("push jobs hello", "push hello jobs"), ("group show news g", "group show g news"))
+    ],
+    (NOT_FOUND, "there is no schedule 'dayly'\nhint: see `penstock schedule list`", "schedule show dayly"),
+    *[
+        (
+            USAGE,
+            f"{right.split()[-1]} is a {right.split()[0]}, not a {wrong.split()[0]}\nhint: `penstock {right}`",
+            wrong,
+        )
+        for right, wrong in (
+            ("topic delete news", "queue delete news --yes"),
+            ("topic trim news", "queue purge news --yes"),
+            ("queue delete jobs", "topic delete jobs --yes"),
+            ("queue purge jobs", "topic trim jobs --before 1 --yes"),
+            ("table delete stock", "queue delete stock --yes"),
+            ("table clear stock", "queue purge stock --yes"),
+        )
+    ],
     (USAGE, "is a queue", "group create jobs g"),
     (USAGE, "jobs is a queue, not a topic", "topic replay jobs"),
     (USAGE, "is a topic", "queue purge news --yes"),
@@ -82,8 +101,9 @@ CASES: list[tuple[int, str, str]] = [
     (USAGE, "'nowhere'\nhint: go to the folder in which it lies", "up --tasks nowhere"),
     (USAGE, "it has tasks for 'forecast'", "up --queue jobs"),
     (TIMED_OUT, "jobs/0 is queued and did not end yet\nhint: wait longer, such as --wait 10m", "job result jobs/0"),
-    (USAGE, "--endpoint is 'localhost:7470'\nhint: give one or more such as", "--endpoint localhost:7470 status"),
-    (USAGE, "--listen is '7475'\nhint: give HOST:PORT", "web --listen 7475"),
+    (USAGE, "http:// does not lead to a daemon\nhint: give", "--endpoint http://localhost:7470 status"),
+    (USAGE, "--listen is '7475': it has no host\nhint: give HOST:PORT", "web --listen 7475"),
+    (USAGE, "'127.0.0,1:7475': this must be a single one", "web --listen 127.0.0,1:7475"),
     (USAGE, "--root-path is 'lab/'", "web --root-path lab/"),
     (USAGE, "a site without a path", "web --cors-origin https://lab.example/x"),
     (USAGE, "https://traces.example", "web --trace-url https://traces.example"),
@@ -116,7 +136,7 @@ CASES: list[tuple[int, str, str]] = [
     (USAGE, "value is 0", "topic create new --retention-bytes 0"),
     (USAGE, "value is 99999999999999999", "queue create new --max-messages 99999999999999999"),
     (USAGE, "--every is 1ms", "schedule add s --queue jobs --every 1ms"),
-    (USAGE, "--cron is None, --every is None", "schedule add s --queue jobs"),
+    (USAGE, "neither --every nor --cron is given", "schedule add s --queue jobs"),
     (USAGE, "is not a rate", "queue create new --rate 99999999999/s"),
     (USAGE, "'nowhere'", "pull news --group new --start nowhere"),
     (NOT_FOUND, "''", "pull news"),
@@ -156,6 +176,7 @@ def shop() -> Iterator[penstock.Client]:
     with PrivateDaemon() as daemon, penstock.connect(daemon.endpoint) as client:
         client.create_queue("jobs")
         client.create_topic("news", retention="7d")
+        client.create_table("stock")
         client.create_group("news", "g")
         client.submit_many("jobs", [1, 2, 3])
         with client.producer("news") as producer:

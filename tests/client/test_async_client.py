@@ -73,6 +73,7 @@ def test_flush_raises_a_refusal_that_no_receipt_has_raised(with_client: Play) ->
     with_client(play)
 
 
+@pytest.mark.slow
 def test_leases_are_renewed_while_the_loop_does_other_things(with_client: Play) -> None:
     async def play(client: AsyncClient, queue: str) -> None:
         async with client.producer(queue) as producer:
@@ -140,6 +141,7 @@ def test_many_tasks_share_a_client(with_client: Play) -> None:
     with_client(play)
 
 
+@pytest.mark.slow
 def test_answers_find_the_tasks_that_asked(run: Run, fake: FakeDaemon) -> None:
     fake.handle = lambda request: ("ok", dict(request.args), None)
 
@@ -160,6 +162,7 @@ def test_answers_find_the_tasks_that_asked(run: Run, fake: FakeDaemon) -> None:
 # -- jobs, topics, the rest --------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_jobs_are_submitted_called_and_gathered(with_client: Play) -> None:
     async def play(client: AsyncClient, queue: str) -> None:
         gathered = f"{queue}-sum"

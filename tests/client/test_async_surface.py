@@ -20,7 +20,9 @@ TWINS: list[tuple[type, type]] = [
     if name.startswith("Async")
 ]
 TWINS += [(Schedules, AsyncSchedules), (Users, AsyncUsers)]  # what `client.schedules` and `client.users` are
-NAMES = {sync.__name__: twin.__name__ for sync, twin in TWINS} | {"Iterator": "AsyncIterator"}
+NAMES = {sync.__name__: twin.__name__ for sync, twin in TWINS} | {
+    "Iterator": "AsyncIterator", "Completed": "AsyncCompleted"
+}  # fmt: skip
 # What `with` and `for` are to the one, `async with` and `async for` are to the other, but for arrays and mirrors.
 ASYNC = {"__enter__": "__aenter__", "__exit__": "__aexit__", "__iter__": "__aiter__", "__next__": "__anext__"}
 

@@ -310,7 +310,8 @@ def test_jobs_are_searched_page_by_page_or_as_an_array(client: penstock.Client, 
     began = time.time()
     jobs = client.submit_many(queue, [f"frame {number}" for number in range(5)], task="draw")
     jobs[3].cancel()
-    page = client.search_jobs(queue, task="draw", since=began - 60, limit=2)
+    assert not client.jobs(queue, until="1h ago")
+    page = client.search_jobs(queue, task="draw", since="1 min", limit=2)
     assert [job.id for job in page.jobs] == [f"{queue}/4", f"{queue}/3"]
     assert (page.jobs[1].status, page.jobs[1].reason, page.jobs[1].task) == ("cancelled", "it was cancelled", "draw")
     assert (page.id, page.next) == (f"{queue}/3-4", 3)
@@ -338,7 +339,7 @@ def test_jobs_come_as_they_are_completed(client: penstock.Client, queue: str) ->
 def test_jobs_that_were_acked_plainly_are_ended_too(client: penstock.Client, queue: str) -> None:
     jobs = client.submit_many(queue, range(3))
     with pool(client, queue, lambda consumer, message: message.ack()):
-        assert [job.status() for job in client.as_completed(jobs, timeout=LIMIT_S)] == ["expired"] * 3
+        assert [job.status() for job in client.as_completed(jobs, timeout=LIMIT_S)] == ["done"] * 3
 
 
 def test_a_second_round_does_not_read_the_first_one_again(client: penstock.Client, queue: str) -> None:
@@ -354,9 +355,9 @@ def test_a_timeout_error_contains_the_time(client: penstock.Client, queue: str) 
     with pytest.raises(penstock.Timeout, match=r"job .*/0 is (queued|expired) and did not end within 0\.05 s"):
         client.call(queue, 1, timeout="50ms")
     jobs = client.submit_many(queue, [1, 2])
-    with pytest.raises(penstock.Timeout, match=r"2 jobs did not end within 0\.05 s"):
+    with pytest.raises(penstock.Timeout, match=r"2 jobs, such as .*/\d, did not end within 0\.05 s"):
         jobs.results(timeout=0.05)
-    with pytest.raises(penstock.Timeout, match="2 jobs did not end yet"):
+    with pytest.raises(penstock.Timeout, match=r"2 jobs.* did not end yet"):
         jobs.results(timeout=0)
 
 

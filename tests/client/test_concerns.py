@@ -3,9 +3,14 @@
 from typing import Any
 from unittest.mock import Mock
 
-from penstock.client.concerns import explained, of_queues, of_schedules
+import pytest
+
+from penstock.client.concerns import explained, filled, of_clients, of_cluster, of_queues, of_schedules
 from penstock.client.overview import QueueCounts
+from penstock.client.types.cluster_info import ClusterInfo, MemberInfo
 from penstock.client.types.info import PoolInfo, WorkerInfo
+from penstock.client.types.queues import QueueInfo
+from penstock.client.types.users import ClientInfo
 
 
 def counts(name: str, **figures: Any) -> QueueCounts:
@@ -30,16 +35,66 @@ def test_dead_jobs_come_first_then_what_waits_for_longest() -> None:
     assert [it.command for it in of_schedules(["report"])] == ["penstock schedule show report"]
 
 
+def test_a_client_that_holds_tens_of_thousands_of_messages_is_named() -> None:
+    def holder(id: int, name: str, leased: int) -> ClientInfo:
+        return ClientInfo(id, name, "ana", "token", "ci", "10.0.0.7:99", 0, leased, 0)
+
+    found = of_clients([holder(3, "a.py", 9_999), holder(4, "b.py on n1:7", 50_000), holder(5, "c.py", 120_000)])
+    assert [(it.name, it.text, it.command) for it in found] == [
+        ("Client c.py", "has leased 120k messages", "penstock client kick 5"),
+        ("Client b.py on n1:7", "has leased 50,000 messages", "penstock client kick 4"),
+    ]
+
+
+def test_who_fills_a_queue_is_named() -> None:
+    (late,) = of_queues([counts("pdf", ready=5, oldest_s=900.0)])
+
+    def text(*submitters: str | None) -> str:
+        return filled(late, [Mock(submitter=each) for each in submitters]).text.removeprefix(late.text)
+
+    assert text("a.py on n1:7", "b.py", "a.py on n1:7") == ", mostly by a.py on n1:7"
+    assert text("a.py", "b.py") == text(None, None) == text() == ""
+
+
 def test_a_queue_that_waits_is_explained_by_its_consumers() -> None:
     (late,) = of_queues([counts("pdf", ready=5, oldest_s=900.0)])
     workers = tuple(WorkerInfo(rank, 1, "pdf", 7 - rank, since_ms=1_000 - rank) for rank in range(2))
     pool = PoolInfo("host", 1, "pdf", "ready", ("pdf",), 2, 2, 2, 0, 0, "tasks", 0, workers=workers)
 
-    def text(consumers: int, *pools: PoolInfo) -> str:
-        info = Mock(kind="queue", ready=5, paused=False, consumers=consumers)
+    def text(consumers: int, *pools: PoolInfo, fullness: float = 0.5) -> str:
+        info = Mock(spec=QueueInfo, kind="queue", ready=5, paused=False, consumers=consumers, fullness=fullness)
         info.name = "pdf"
         return explained(late, info, pools, 600_999).text.removeprefix(late.text)
 
     assert text(0) == ", no consumer"
+    assert text(1, fullness=1.0) == ", full"
     assert text(1, pool) == ", all ranks are busy, one with pdf/6 for 10 min"
     assert text(1, pool, pool._replace(busy=1)) == text(1) == ""
+
+
+def cluster(voters: str, learners: str = "", down: str = "", listen: str | None = "ipc://x") -> ClusterInfo:
+    """Node 1 is the primary. One digit for each node."""
+    members = [
+        MemberInfo(int(node), node in voters, None, 9, 0, 0, 0, node not in down, listen=listen)
+        for node in sorted(voters + learners)
+    ]
+    return ClusterInfo(1, "primary", 3, 1, 9, 9, 0, tuple(members))
+
+
+@pytest.mark.parametrize(
+    ("seen", "risk"),
+    [
+        (cluster("123"), None),
+        (cluster("12345", down="2"), None),
+        (cluster("1", listen=None), None),
+        (cluster("123", down="2"), "2 of 3 nodes with a vote answer; start node 2, or replace it"),
+        (cluster("1"), "only node 1 has a vote; add a node"),
+        (cluster("13"), "only nodes 1, 3 have a vote; add a node"),
+        (cluster("1", "456"), "only node 1 has a vote; nodes 4, 5, 6 will get one after copying the log"),
+        (cluster("12", "45", down="4"), "only nodes 1, 2 have a vote; node 4 would get one, but the primary does not "
+                                        "reach it"),
+    ],
+)  # fmt: skip
+def test_a_cluster_that_cannot_lose_another_node_needs_attention(seen: ClusterInfo, risk: str | None) -> None:
+    texts = [it.text for it in of_cluster(seen) if it.name == "Cluster"]
+    assert texts == ([] if risk is None else [f"one more loss stops it: {risk}"])

@@ -279,12 +279,35 @@ def test_after_a_fork_the_child_has_to_connect_again(fake: FakeDaemon, connectio
     connection.call("ping", {})  # the parent's goes on
 
 
+def test_a_client_can_be_closed_after_a_fork_while_another_thread_used_it(client: penstock.Client) -> None:
+    producer = client.producer("any")
+    is_held, may_end = threading.Event(), threading.Event()
+
+    def use() -> None:
+        with client._connection.lock:
+            is_held.set()
+            may_end.wait(LIMIT_S)
+
+    user = threading.Thread(target=use)
+    user.start()
+    assert is_held.wait(LIMIT_S)
+    child = os.fork()
+    if child == 0:
+        signal.alarm(10)
+        producer.close()
+        client.close()
+        os._exit(0)
+    may_end.set()
+    user.join()
+    assert os.waitpid(child, 0)[1] == 0
+
+
 def test_connecting_without_a_daemon_fails_after_retry_for() -> None:
     with pytest.raises(penstock.Timeout, match=r"no daemon at ipc:///nowhere/at/all within 0\.2 s.*`penstock up`"):
         penstock.connect("ipc:///nowhere/at/all", retry_for=0.2)
 
 
-@pytest.mark.parametrize("endpoint", ["127.0.0.1:7470", [], [1], ""])
+@pytest.mark.parametrize("endpoint", ["127.0.0,1:7470", [], [1], ""])
 def test_an_invalid_endpoint_is_refused_at_once(endpoint: object) -> None:
     with pytest.raises(penstock.InvalidArgument, match="endpoint"):
         penstock.connect(endpoint)  # type: ignore[arg-type]
@@ -302,7 +325,7 @@ def test_the_default_endpoint_comes_from_the_environment(
     with penstock.connect() as other:
         assert other.status()["primary"] == client.status()["primary"]
     monkeypatch.setenv("PENSTOCK_ENDPOINT", "nonsense")
-    with pytest.raises(penstock.InvalidArgument, match="endpoint is"):
+    with pytest.raises(penstock.InvalidArgument, match="PENSTOCK_ENDPOINT is"):
         penstock.connect()
 
 

@@ -14,6 +14,7 @@ from penstock.peers import wire
 class Onlooker:
     """As much of a consumer as a delivery needs."""
 
+    group = ""
     queue = "q"
     MESSAGE = Message
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import operator
+import os
+import signal
 import subprocess
 import sys
 import threading
@@ -211,10 +213,14 @@ def test_a_result_that_cannot_be_read_fails_its_future_only(broker: Broker, clie
         assert good.result(LIMIT_S) == 16
 
 
+@pytest.mark.slow
 def test_a_program_is_told_why_no_pool_takes_its_calls(
     broker: Broker, client: penstock.Client, caplog: pytest.LogCaptureFixture
 ) -> None:
-    with Executor(client, pickled=True) as executor, client.consumer(FUNCTIONS_QUEUE, tasks=[FUNCTION]) as consumer:
+    with (
+        Executor(client, pickled=True) as executor,
+        client.consumer(FUNCTIONS_QUEUE, tasks=[FUNCTION], prefetch=1) as consumer,
+    ):
         assert consumer.receive(timeout=0) is None
         call = executor.submit(pow, 2, 3)
         wait_until(lambda: "1 call waits" in caplog.text, "the warning")
@@ -222,13 +228,19 @@ def test_a_program_is_told_why_no_pool_takes_its_calls(
         call.cancel()
 
 
+@pytest.mark.slow
 def test_on_a_new_broker_calls_wait_for_the_first_pool(broker: Broker, caplog: pytest.LogCaptureFixture) -> None:
     with Executor(broker.endpoints) as executor:
         call = executor.submit(pow, 2, 3)
         wait_until(lambda: "1 call waits" in caplog.text, "the warning")
         assert "no pool runs jobs of functions: start one with `penstock pool start --allow MODULE`" in caplog.text
-        with pytest.raises(NotFound, match="start its pool, which creates it: penstock pool start --tasks MODULE"):
-            executor.submit(square, 3.0)
+        task_call = executor.submit(square, 3.0)
+        with (
+            Executor(broker.endpoints, queue="functoins") as mistyped,
+            pytest.raises(NotFound, match="start its pool, which creates it: penstock pool start --allow MODULE"),
+        ):
+            mistyped.submit(pow, 2, 3)
+        task_call.cancel()
         broker.run_tasks(FUNCTIONS_QUEUE, allow=ALLOWED)
         assert call.result(LIMIT_S) == 8
 
@@ -256,6 +268,20 @@ def test_a_program_ends_although_its_daemon_is_gone(broker: Broker, client: pens
         assert program.stdout.readline() == b"functions/0\n"
         broker.crash()
         assert program.wait(LIMIT_S) == 0
+
+
+def test_a_program_that_ctrl_c_has_ended_does_not_wait_for_its_calls(broker: Broker, client: penstock.Client) -> None:
+    code = (  # a shell has its programs in the background ignore SIGINT, and these tests may run there
+        "import signal; signal.signal(signal.SIGINT, signal.default_int_handler);"
+        f"import penstock; call = penstock.Executor({broker.endpoints!r}).submit(pow, 2, 3);"
+        "print(call.job_id, flush=True); call.result()"
+    )
+    with subprocess.Popen([sys.executable, "-c", code], stdout=subprocess.PIPE, stderr=subprocess.PIPE) as program:
+        assert program.stdout is not None
+        job = client.job(program.stdout.readline().decode().strip())
+        program.send_signal(signal.SIGINT)
+        assert program.wait(LIMIT_S) == -signal.SIGINT
+        assert job.status() == "cancelled"
 
 
 def test_the_futures_of_a_deleted_queue_and_of_a_closed_client_fail(broker: Broker, client: penstock.Client) -> None:
@@ -287,6 +313,29 @@ def test_shutdown_cancels_what_has_not_begun_and_waits_for_the_rest(broker: Brok
     with pytest.raises(RuntimeError, match="after shutdown"):
         executor.submit(pow, 2, 3)
     executor.shutdown()
+
+
+@pytest.mark.parametrize("in_map", [True, False])
+def test_ctrl_c_ends_the_calls_that_run_as_well(client: penstock.Client, in_map: bool) -> None:
+    jobs = client.job_array(f"{FUNCTIONS_QUEUE}/0-2")
+
+    def program() -> None:
+        with client.consumer(FUNCTIONS_QUEUE, prefetch=0) as consumer, Executor(client) as executor:
+            results = executor.map(abs, range(3))
+            first = consumer.receive(LIMIT_S)
+            assert first is not None
+            first.complete(0)
+            assert next(results) == 0
+            assert consumer.receive(LIMIT_S) is not None
+            if in_map:
+                with pytest.raises(KeyboardInterrupt):
+                    results.throw(KeyboardInterrupt)  # type: ignore[attr-defined]  # it is a generator
+                assert jobs.statuses() == {"done": 1, "cancelled": 2}
+            raise KeyboardInterrupt
+
+    with pytest.raises(KeyboardInterrupt):
+        program()
+    assert jobs.statuses() == {"done": 1, "cancelled": 2}
 
 
 def test_shutdown_cancels_calls_whose_place_in_the_queue_is_just_being_read(
@@ -322,6 +371,28 @@ def test_a_timeout_of_map_counts_from_the_call(broker: Broker, client: penstock.
             list(executor.map(str, range(3), timeout=0.1))
         assert time.monotonic() - began < LIMIT_S
         assert client.describe(FUNCTIONS_QUEUE).ready == 0  # nobody waits for them any more
+
+
+def test_after_a_fork_the_child_needs_an_executor_of_its_own(executor: Executor) -> None:
+    waiting = executor.submit(time.sleep, 1)
+    reader, writer = os.pipe()
+    with executor._lock, waiting._reader._changed:  # as if other threads used them at this moment
+        child = os.fork()
+    if child == 0:
+        try:
+            executor.shutdown()
+            for use in (lambda: executor.submit(abs, -1), lambda: waiting.result(LIMIT_S)):
+                try:
+                    use()
+                except penstock.Closed as closed:
+                    os.write(writer, f"{closed}\n".encode())
+        finally:
+            os._exit(0)
+    os.close(writer)
+    with os.fdopen(reader) as pipe:
+        assert ["after the fork" in line for line in pipe] == [True, True]
+    os.waitpid(child, 0)
+    assert waiting.result(LIMIT_S) is None, "that of the parent goes on"
 
 
 def test_what_cannot_run_is_refused_at_once(client: penstock.Client) -> None:

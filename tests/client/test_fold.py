@@ -93,6 +93,7 @@ def test_an_error_that_is_not_of_a_message_ends_the_fold_and_fails_no_message(cl
     assert client.describe_group("payments", "balance").dead == 0
 
 
+@pytest.mark.slow
 def test_folds_beside_each_other_and_a_fail_over_count_nothing_twice(
     broker: Broker, client: penstock.Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:

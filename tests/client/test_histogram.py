@@ -26,3 +26,9 @@ def test_the_difference_of_two_is_what_came_in_between() -> None:
     before, now = Histogram(BOUNDS, (1, 2, 3, 4), 50), Histogram(BOUNDS, (1, 4, 3, 5), 70)
     assert now - before == Histogram(BOUNDS, (0, 2, 0, 1), 20)
     assert before - now == before, "the node was restarted"
+
+
+def test_a_later_answer_may_have_more_bounds() -> None:
+    before, now = Histogram((1, 4), (0, 2, 1), 10), Histogram((1, 2, 3, 4), (0, 0, 5, 2, 1), 22)
+    assert now - before == Histogram((1, 2, 3, 4), (0, 0, 5, 0, 0), 12)
+    assert before - now == before, "the node was restarted"

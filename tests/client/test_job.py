@@ -16,6 +16,7 @@ import penstock
 from penstock import Client, InvalidArgument, JobCancelled, JobFailed, LeaseLost, NotFound, QueueFull, Timeout
 from penstock.client.messages.consumer import Message
 from penstock.peers import values
+from penstock.testing import Broker
 
 
 @contextmanager
@@ -48,6 +49,38 @@ def test_a_call_submits_waits_and_leaves_nothing_behind(client: Client, queue: s
     assert client.job(f"{queue}/3").status() == "expired"
 
 
+def test_an_acked_job_is_done_without_a_result(client: Client, queue: str) -> None:
+    jobs = client.submit_many(queue, [1, 2, 3])
+    with client.consumer(queue, prefetch=0) as consumer:
+        for _ in range(2):
+            consumer.receive(20).ack().wait()
+    client.purge(queue)
+    assert [client.job(job.id).wait(20) for job in jobs] == ["done", "done", "expired"], "nobody has done the last one"
+    acked = client.job(f"{queue}/0")
+    assert (acked.status(), acked.describe().status) == ("done", "done")
+    with pytest.raises(NotFound, match="is done, and has no result"):
+        acked.result(20)
+    assert acked.explain()[0].text == "it has ended: done"
+
+
+def test_an_acked_job_is_still_done_after_a_restart() -> None:
+    with Broker() as broker:
+        client = broker.connect()
+        client.create_queue("work")
+        client.submit_many("work", [1, 2])
+        with client.consumer("work", prefetch=0) as consumer:
+            consumer.receive(20).ack().wait()
+        client.snapshot_node()  # a restart reads the ack from disk, and not from the log
+        broker.restart()
+        assert [client.job(f"work/{offset}").status() for offset in range(2)] == ["done", "queued"]
+
+
+def test_who_waits_for_many_jobs_learns_of_acked_ones(client: Client, queue: str) -> None:
+    jobs = client.submit_many(queue, [1, 2])
+    with worker(client, queue, lambda message: message.ack()):
+        assert {job.outcome.status for job in client.as_completed(jobs, 20)} == {"done"}
+
+
 def test_many_calls_at_once_get_each_its_own_answer(client: Client, queue: str) -> None:
     answers: dict[int, Any] = {}
 
@@ -63,6 +96,7 @@ def test_many_calls_at_once_get_each_its_own_answer(client: Client, queue: str) 
     assert answers == {number: number * number for number in range(40)}
 
 
+@pytest.mark.slow
 def test_a_call_that_waits_holds_up_no_publish_of_its_client(client: Client, queue: str) -> None:
     """However many counted requests go by meanwhile: more than the daemon remembers."""
     got: list[Any] = []
@@ -306,6 +340,7 @@ with penstock.connect(sys.argv[1], retry_for=20) as client:
 """
 
 
+@pytest.mark.slow
 def test_a_future_outlives_the_process_that_made_it(client: Client, queue: str, daemon: Any) -> None:
     def python(code: str, *words: str) -> str:
         done = subprocess.run(
@@ -353,3 +388,31 @@ def test_submitting_through_a_closed_client_raises_closed(own_daemon: Any) -> No
     client.close()
     with pytest.raises(penstock.Closed, match="the client is closed"):
         client.submit("work", 2)
+
+
+def test_whoever_waits_in_vain_learns_why(timed: penstock.Client, caplog: pytest.LogCaptureFixture) -> None:
+    why = r"no pool runs jobs of q: start one with `penstock pool start --tasks MODULE`"
+    job, jobs = timed.submit("q", 1), timed.submit_many("q", [2, 3])
+    for wait in (job.result, job.wait, jobs.results, jobs.wait):
+        with pytest.raises(penstock.Timeout, match=why):
+            wait(timeout=0.01)
+    for keep in (True, False):
+        with pytest.raises(penstock.Timeout, match=why):
+            timed.call("q", 1, timeout=0.01, keep=keep)
+    timed.pause("q")
+    with pytest.raises(penstock.Timeout, match="queue q is paused: resume it"):
+        job.result(timeout=0.01)
+    assert not caplog.records
+
+
+def test_whoever_waits_long_is_told_once_why(
+    timed: penstock.Client, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("penstock.client.jobs.idle.PATIENCE_S", 0.01)
+    job = timed.submit("q", 1)
+    waiting = threading.Thread(target=job.wait)
+    waiting.start()
+    wait_until(lambda: "no pool runs jobs of q" in caplog.text, "the warning")
+    job.cancel()
+    waiting.join()
+    assert len(caplog.records) == 1

@@ -1,9 +1,13 @@
 """Which nodes a client of a cluster with users knows."""
 
+from random import Random
 from typing import Any
 
 from penstock.client.session.known_nodes import KnownNodes
-from penstock.peers.errors import NotPrimary
+from penstock.client.session.request import Request
+from penstock.client.session.session import Session
+from penstock.peers import wire
+from penstock.peers.errors import NoQuorum, NotPrimary
 from penstock.peers.users.addresses import Address
 
 
@@ -33,3 +37,33 @@ def test_without_users_a_client_goes_where_it_is_sent() -> None:
     known = KnownNodes(["a"], None)
     known.learn({"nodes": ["a", "b"]})
     assert (known.keys, known.primary_of(NotPrimary("", "", "b"))) == ({}, "b")
+
+
+def test_an_address_of_loopback_counts_only_on_the_machine_that_named_it() -> None:
+    """Behind a tunnel, another broker may be at this address here."""
+    known = KnownNodes(["tcp://127.0.0.1:9000", "tcp://127.0.0.1:7490"], None, "laptop")
+    for endpoint, machine, followed in (
+        ("tcp://127.0.0.1:7480", "server", False),
+        ("tcp://localhost:7480", "server", False),
+        ("tcp://127.0.0.1:7480", "laptop", True),
+        ("tcp://127.0.0.1:7480", "", True),  # an older node does not say where it runs
+        ("tcp://127.0.0.1:7490", "server", True),  # the client was told to use it
+        ("tcp://10.0.0.2:7480", "server", True),
+    ):
+        assert known.primary_of(NotPrimary("", "", endpoint, "", machine)) == (endpoint if followed else None)
+
+
+def test_a_client_behind_a_tunnel_says_that_the_primary_is_elsewhere() -> None:
+    tunnel, primary = "tcp://127.0.0.1:9000", "tcp://127.0.0.1:7480"
+    session = Session([tunnel], {"version": wire.VERSION}, 1_000, Random(1), 0, None, "laptop")
+    request = Request("ping", {})
+    session.ask(request, 0)
+    refusal = {"message": "node 1 is a replica", "endpoint": primary, "machine": "server"}
+    for now_ms in range(0, 3_000, 10):
+        session.tick(now_ms)
+        assert session.endpoint in (None, tunnel)
+        if session.endpoint is not None:
+            session.connected(now_ms)
+            session.receive(wire.reply(0, "NotPrimary", refusal), now_ms)
+    assert isinstance(request.error, NoQuorum)
+    assert f"the primary is at {primary} on the machine of {tunnel}" in request.error.message

@@ -334,6 +334,7 @@ def test_closing_the_client_returns_what_is_in_hand(daemon: Any, client: penstoc
     assert client.describe(queue).ready == 1
 
 
+@pytest.mark.slow
 def test_leases_are_renewed_in_the_background(client: penstock.Client, queue: str) -> None:
     with client.producer(queue) as producer:
         producer.send(b"x")
@@ -475,7 +476,7 @@ def test_groups_are_made_and_deleted(client: penstock.Client) -> None:
 def test_nothing_is_lost_or_done_twice_when_the_daemon_is_killed(own_daemon: Any) -> None:
     with penstock.connect(own_daemon.endpoint, retry_for=LIMIT_S) as client:
         client.create_queue("q")
-        with client.producer("q") as producer, client.consumer("q", lease="1m") as consumer:
+        with client.producer("q") as producer, client.consumer("q", lease="1m", prefetch=1000) as consumer:
             for turn in range(3):
                 receipts = [producer.send(b"%d" % (1000 * turn + i)) for i in range(1000)]
                 own_daemon.kill()

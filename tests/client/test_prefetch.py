@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import threading
 import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
@@ -109,7 +111,7 @@ def test_a_pull_that_has_its_answer_when_the_consumer_closes_leases_nothing_more
     with penstock.connect(broker.endpoints) as client:
         client.create_queue("q")
         client.producer("q").send(b"body").wait(LIMIT_S)
-        consumer = client.consumer("q", renew=False)
+        consumer = client.consumer("q", renew=False, prefetch=1000)
         assert consumer.receive(timeout=LIMIT_S) is not None
         wait_until(lambda: client.status()["parked"], "the next pull to wait")
         with client._connection.lock:  # the client reads no answer
@@ -152,3 +154,70 @@ def test_a_lease_may_be_lost_after_the_consumer_has_closed(fake: Any) -> None:
         late.set()
         wait_until(lambda: consumer.lost == 1, "the client to hear that the lease has ended")
         client.status()  # the client works
+
+
+def share(queue: str, clients: list[penstock.Client], work: Callable[[int], None]) -> list[list[int]]:
+    """Consumers with default settings do the jobs of a queue. Returns which ones each has done."""
+    done: list[list[int]] = [[] for _ in clients]
+
+    def consume(client: penstock.Client, mine: list[int]) -> None:
+        with client.consumer(queue) as consumer:
+            while (message := consumer.receive(timeout=1)) is not None:
+                work(message.arguments)
+                mine.append(message.arguments)
+                message.ack()
+
+    with ThreadPoolExecutor(len(clients)) as threads:
+        list(threads.map(consume, clients, done))
+    return done
+
+
+@pytest.mark.slow
+def test_consumers_share_a_few_jobs_that_nobody_has_begun(timed: penstock.Client, broker: Broker) -> None:
+    """None has a second one while another has nothing to do: each waits until all have one."""
+    timed.submit_many("q", [0, 1, 2])
+    together = threading.Barrier(3)
+    done = share("q", [broker.connect() for _ in range(3)], lambda _: together.wait(LIMIT_S) and None)
+    assert sorted(map(len, done)) == [1, 1, 1]
+
+
+@pytest.mark.slow
+def test_jobs_behind_a_long_one_are_given_back(timed: penstock.Client, broker: Broker) -> None:
+    """The first ones are so short that the consumer leases many ahead."""
+    timed.submit_many("q", range(60))
+    others = threading.Event()
+
+    def work(number: int) -> None:
+        if number == 40:
+            assert others.wait(LIMIT_S), "the job after the long one was never begun"
+        elif number == 59:
+            others.set()
+
+    done = share("q", [broker.connect() for _ in range(2)], work)
+    assert sorted(done[0] + done[1]) == list(range(60))
+
+
+def test_a_consumer_asks_for_more_only_after_the_answer(timed: penstock.Client) -> None:
+    """If the answers to two pulls were lost, the first one could bring later messages than the second has leased."""
+    with timed.consumer("q") as consumer:
+        prefetcher, most_open = consumer._prefetcher, []
+        pull = prefetcher._pull
+
+        def counted(credit: int, wait_ms: int) -> None:
+            pull(credit, wait_ms)
+            most_open.append(len(prefetcher._pulls))
+
+        prefetcher._pull = counted
+        with ThreadPoolExecutor(3) as threads:
+            assert list(threads.map(consumer.receive, [0.1] * 3)) == [None] * 3
+    assert set(most_open) == {1}
+
+
+@pytest.mark.parametrize("timeout", [0, 2 * prefetch.PAUSE_MS / 1000])
+def test_what_is_there_is_received_without_waiting(timed: penstock.Client, timeout: float) -> None:
+    """Also by a program that looks only now and then: no message is on its way to it meanwhile."""
+    with timed.consumer("q") as consumer, timed.producer("q") as producer:
+        assert consumer.receive(timeout=timeout) is None
+        producer.send(b"for anybody").wait(LIMIT_S)
+        assert (timed.describe("q").ready, timed.describe("q").leased) == (1, 0)
+        assert consumer.receive(timeout=0) is not None

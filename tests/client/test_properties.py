@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from datetime import UTC, datetime
 from types import SimpleNamespace
 from typing import Any
@@ -68,12 +69,23 @@ def test_a_time_is_of_each_message_not_of_the_shape() -> None:
     assert pack_properties({"delay": "10s"}) == Properties(Shape({}, "delay_ms"), 10_000, None)
     moment = datetime(2030, 1, 1, tzinfo=UTC)
     assert pack_properties({"due": moment}) == pack_properties({"due": moment.timestamp()})
-    assert pack_properties({"due": 1.5}) == Properties(Shape({}, "due_ms"), 1500, None)
+    assert pack_properties({"due": 1.9e9 + 0.5}) == Properties(Shape({}, "due_ms"), 1_900_000_000_500, None)
 
 
 def test_a_datetime_without_a_zone_is_local_time() -> None:
     moment = datetime(2030, 7, 1, 12)
     assert pack_properties({"due": moment}) == pack_properties({"due": moment.astimezone()})
+
+
+def test_a_due_time_may_be_a_text_and_what_is_so_far_from_now_is_a_delay() -> None:
+    moment = pack_properties({"due": datetime(2030, 7, 1, 12)})
+    for written in ("2030-07-01 12:00", "2030-07-01T12:00"):
+        assert pack_properties({"due": written}) == moment
+    for written in ("+15m", "in 15 minutes"):
+        assert pack_properties({"due": written}) == pack_properties({"delay": 900})
+    found = pack_batch({"dues": ["2030-07-01T12:00Z", datetime(2030, 7, 1, 12, tzinfo=UTC), "+1h"]}, 3)["due_ms"]
+    assert found[0] == found[1] == 1_909_137_600_000
+    assert abs(time.time() + 3600 - found[2] / 1000) < 60
 
 
 @pytest.mark.parametrize(
@@ -86,9 +98,11 @@ def test_a_datetime_without_a_zone_is_local_time() -> None:
         ({"priority": "high"}, "priority is 'high'"),
         ({"delay": "soon"}, "delay is 'soon'"),
         ({"delay": -1}, "delay is -1"),
-        ({"delay": 1, "due": 1}, "delay and due"),
-        ({"due": "tomorrow"}, "due is 'tomorrow'.*datetime"),
-        ({"due": 1.7e12}, "not a time"),
+        ({"delay": 1, "due": 1.9e9}, "delay and due"),
+        ({"due": "tomorrow"}, "due is 'tomorrow'.*write tomorrow 08:00"),
+        ({"due": "15m"}, r"due is '15m'.*write \+15m"),
+        ({"due": "+15m", "delay": 1}, "delay and due"),
+        ({"due": 3600}, r"not a time.*add time\.time\(\)"),
         ({"due": float("nan")}, "not a time"),
         ({"ttl": 0}, "ttl is 0"),
         ({"id": ""}, "id is ''"),
@@ -114,7 +128,7 @@ def test_a_wrong_option_is_named_with_what_would_be_right(options: dict[str, Any
 
 def test_a_batch_has_an_id_and_a_time_for_each_message_or_one_time_for_all() -> None:
     assert pack_batch({"ids": ["a", "b"], "delays": [1, "2s"]}, 2) == {"ids": ["a", "b"], "delay_ms": [1000, 2000]}
-    assert pack_batch({"dues": [1, 2]}, 2) == {"due_ms": [1000, 2000]}
+    assert pack_batch({"dues": [1.9e9, 2e9]}, 2) == {"due_ms": [1_900_000_000_000, 2_000_000_000_000]}
     assert pack_batch({"delay": "1m", "priority": 3}, 5) == {"delay_ms": 60_000, "priority": 3}
     assert pack_batch({}, 5) == {}
 
@@ -125,7 +139,7 @@ def test_a_batch_has_an_id_and_a_time_for_each_message_or_one_time_for_all() -> 
         ({"ids": ["a"]}, "1 ids for 2"),
         ({"delays": [1, 2, 3]}, "3 delays for 2"),
         ({"delay": 1, "delays": [1, 2]}, "delay and delays"),
-        ({"delays": [1, 2], "dues": [1, 2]}, "delays and dues"),
+        ({"delays": [1, 2], "dues": [1.9e9, 2e9]}, "delays and dues"),
         ({"ids": ["a", ""]}, "id is ''"),
         ({"delays": [1, "x"]}, "delay is 'x'"),
         ({"id": "a"}, "no option 'id'"),

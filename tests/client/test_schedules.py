@@ -94,3 +94,37 @@ def test_a_schedule_needs_its_queue_and_a_name_of_its_own(client: penstock.Clien
         client.schedules.add("mine", queue, every="2h")
     assert client.schedules.add("mine", queue, every="2h", replace=True).every_ms == 7_200_000
     client.schedules.remove("mine")
+
+
+def test_a_schedule_that_is_added_again_goes_on(broker: Broker, timed: penstock.Client) -> None:
+    """As by an application that adds it at each start."""
+
+    def add(**changed: Any) -> Any:
+        same = {"args": {"n": 1}, "task": "sweep", "every": "24h", "priority": 3, "ttl": "9h", "headers": {"a": 1}}
+        return timed.schedules.add("sweep", "q", **{**same, **changed}, replace=True)
+
+    add()
+    broker.advance("25h")
+    fired = timed.schedules.get("sweep")
+    assert fired.fired == 1
+    again = add()
+    assert (again.fired, again.next_ms, again.last_job) == (1, fired.next_ms, fired.last_job)
+    timed.schedules.pause("sweep")
+    assert add().paused
+    for changed in ({"args": {"n": 2}}, {"every": "25h"}, {"priority": 4}, {"overlap": False}, {"headers": {"a": 2}}):
+        again = add(**changed)
+        assert (again.paused, again.fired) == (False, 0)
+
+
+def test_adding_a_schedule_again_resumes_it_if_its_queue_is_back(timed: penstock.Client) -> None:
+    def add() -> Any:
+        return timed.schedules.add("sweep", "chores", every="1h", replace=True)
+
+    timed.create_queue("chores")
+    add()
+    timed.delete("chores")
+    assert timed.schedules.get("sweep").paused
+    with pytest.raises(penstock.NotFound):
+        add()
+    timed.create_queue("chores")
+    assert not add().paused

@@ -315,17 +315,19 @@ def test_the_nodes_are_tried_in_turn() -> None:
     assert tried == [A, B, C, A]
 
 
-def test_the_pauses_between_tries_rise_up_to_a_second() -> None:
-    script = Script()
-    pauses = []
-    for _ in range(100):
-        before = script.now_ms
-        while script.session.state is State.DISCONNECTED:
-            script.pass_time(1)
-        pauses.append(script.now_ms - before)
+@pytest.mark.parametrize("nodes", [(A,), (A, B, C)])
+def test_the_pauses_between_rounds_spread_over_a_part_of_the_outage(nodes: tuple[str, ...]) -> None:
+    script, pauses, began_ms = Script(*nodes), [], 0
+    for _ in range(2_000):
         script.lose()
-    assert max(pauses[:5]) <= 40 < min(pauses[40:]) <= max(pauses) <= 1000
-    assert 500 <= pauses[-1] <= 1000
+        before = began_ms = began_ms or script.now_ms
+        if script.session.state is State.DISCONNECTED:
+            before = script.now_ms
+            script.pass_time(script.session.next_ms(before) - before)
+            pauses.append((before - began_ms, script.now_ms - before))
+    assert all(pause <= max(60, outage // 6) for outage, pause in pauses)
+    late = [pause for outage, pause in pauses if outage > 60_000]
+    assert min(late) < 100 < 1_900 < max(late) <= 2_000
 
 
 def test_a_connection_that_does_not_come_about_in_time_is_given_up() -> None:
@@ -545,6 +547,22 @@ def test_a_limit_that_a_node_names_is_the_error_when_retry_for_is_over() -> None
     assert str(append.error) == "ana has 9 sessions (close some clients)"
 
 
+def test_a_limit_of_this_machine_is_told_at_once_but_ends_no_session() -> None:
+    script, limit = Script(), LimitReached("this process has no file descriptor left")
+    script.pass_time(1)
+    first = script.ask("list")
+    script.session.rejected(limit, script.now_ms)
+    assert first.error is limit
+    script.ready()
+    script.lose()
+    later = script.ask("list")
+    script.session.rejected(limit, script.now_ms)
+    assert not later.done
+    script.ready()
+    script.answer(later.sequence)
+    assert later.done
+
+
 def test_a_daemon_that_stops_is_looked_for_again(script: Script) -> None:
     append = script.ask("append")
     script.answer(1, Closed("stopping"))
@@ -561,7 +579,7 @@ def test_two_replicas_that_point_at_each_other_are_not_asked_without_pause() -> 
         script.link_up()
         other = (A, B)[turn % 2]
         script.session.receive(wire.reply(0, "NotPrimary", {"message": "not me", "endpoint": other}), script.now_ms)
-    assert script.now_ms - began_ms > 5_000
+    assert script.now_ms - began_ms > 3_000
 
 
 def test_after_a_loss_the_other_nodes_are_asked_first_and_without_a_pause() -> None:
@@ -581,7 +599,7 @@ def test_a_round_in_vain_is_followed_by_a_short_pause() -> None:
     for _ in range(4):
         script.lose()
     assert script.session.state is State.DISCONNECTED
-    assert 20 <= script.session.next_ms(script.now_ms) - script.now_ms <= 40
+    assert 1 <= script.session.next_ms(script.now_ms) - script.now_ms <= 60
 
 
 def test_a_node_that_names_one_already_asked_in_this_round_is_not_followed() -> None:

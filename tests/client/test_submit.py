@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import threading
 from collections.abc import Iterator
 from typing import Any
@@ -11,8 +12,11 @@ import pytest
 import penstock
 from penstock.peers import values, wire
 from penstock.peers.errors import AlreadyExists, to_body
+from penstock.testing import Broker
 
 Answer = tuple[str, dict[str, Any], bytes | None]
+
+LIMIT_S = 20.0
 
 
 def plain(value: Any) -> Any:
@@ -29,6 +33,7 @@ class Queue:
         self.appends: list[tuple[dict[str, Any], list[bytes], list[Any] | None]] = []
         self.hidden: set[str] = set()  # ids of jobs that belong to somebody else
         self.asked: list[tuple[str, dict[str, Any]]] = []
+        self.ends = ("done", "done")  # how jobs with even and with odd numbers end
         self.gate = threading.Event()
         self.gate.set()
 
@@ -42,14 +47,20 @@ class Queue:
             case "job_status":
                 jobs = [{"offset": offset, "status": "dead" if offset % 2 else "done"} for offset in args["offsets"]]
                 return "ok", {"jobs": jobs}, None
+            case "job_ranges":
+                first, count = args["offset"], args["count"]
+                kinds = [(offset, 1, self.ends[offset % 2], True) for offset in range(first, first + count)]
+                return "ok", {"ranges": kinds, "next": first + count}, None
             case "job_find":
                 return "ok", {"offsets": [self.ids.get(id) for id in args["ids"]]}, None
             case "job_result":
                 result = values.pack(args["offset"] * 10)
                 return "ok", {"status": "done", "reason": ""}, wire.pack_payload([result])
             case "outcomes":
-                rows = [[0, self.next, "done", ""]]
-                bodies = [values.pack(offset * 10) for offset in range(self.next)]
+                rows = [[first, count, "done", ""] for first, count in args["jobs"]]
+                bodies = [
+                    values.pack(offset * 10) for first, count, *_ in rows for offset in range(first, first + count)
+                ]
                 return "ok", {"next": 99, "outcomes": rows}, wire.pack_payload(bodies)
             case "job_cancel":
                 return "ok", {"cancelled": args["count"]}, None
@@ -124,12 +135,12 @@ def test_messages_that_differ_in_their_delay_share_a_batch(client: penstock.Clie
             producer.send(b"x", delay=delay, ttl="1h")
         for _ in range(2):
             producer.send(b"y", delay=7)
-        producer.send(b"z", due=1000)
+        producer.send(b"z", due=1_900_000_000)
         book.gate.set()
     assert [properties for properties, _ in book.batches[1:]] == [
         {"ttl_ms": 3_600_000, "delay_ms": [1000, 2000, 3000]},
         {"delay_ms": 7000},
-        {"due_ms": 1_000_000},
+        {"due_ms": 1_900_000_000_000},
     ]
 
 
@@ -240,6 +251,24 @@ def test_a_long_array_is_cut_and_its_lists_with_it(client: penstock.Client, book
     assert (last["ids"][0], last["delay_ms"][-1]) == ("10000", 11_999_000)
 
 
+def test_jobs_that_are_read_from_a_file_need_not_all_be_in_memory(client: penstock.Client, book: Queue) -> None:
+    count, ahead = 150_000, 0
+
+    class Stored:
+        def __len__(self) -> int:
+            return count
+
+        def __iter__(self) -> Iterator[bytes]:
+            nonlocal ahead
+            for number in range(count):
+                ahead = max(ahead, number - book.next)
+                yield values.pack(number)
+
+    jobs = client._run(client._submit_packed("work", Stored(), None, {}))
+    assert (jobs.id, book.next) == (f"work/0-{count - 1}", count)
+    assert 0 < ahead <= 100_000  # some batches are under way
+
+
 def test_a_gather_job_waits_for_the_whole_array(client: penstock.Client, book: Queue) -> None:
     jobs = client.submit_many("work", [1, 2, 3], gather=("sums", {"by": "n"}))
     args, bodies, headers = book.appends[-1]
@@ -284,20 +313,79 @@ def test_results_come_in_the_order_of_submission(client: penstock.Client, book: 
     jobs = client.submit_many("work", range(200))
     assert jobs.results(timeout=20) == [10 * n for n in range(200)]
     assert jobs.wait() == {"done": 200}
-    assert {op for op, _ in book.asked} == {"outcomes"}  # not one question for each
+    assert [op for op, _ in book.asked].count("outcomes") == 1  # not one question for each
 
 
-def test_an_array_of_another_process_is_looked_up_by_status_first(client: penstock.Client, book: Queue) -> None:
+def test_an_array_of_another_process_is_read_in_the_same_way(client: penstock.Client, book: Queue) -> None:
     outcomes = client.job_array("work/0-299").outcomes(timeout=20)
     assert [outcome.value for outcome in outcomes] == [10 * n for n in range(300)]
-    assert [op for op, _ in book.asked[:2]] == ["status", "job_status"]
-    assert "outcomes" not in {op for op, _ in book.asked}
+    assert {op for op, _ in book.asked} == {"status", "job_ranges", "outcomes"}
+
+
+def test_jobs_of_an_array_know_their_outcome_when_somebody_has_waited_for_it(
+    client: penstock.Client, book: Queue, fake: Any
+) -> None:
+    jobs = client.submit_many("work", range(3))
+    first = jobs[0]
+    assert first.outcome is None
+    assert jobs.wait() == {"done": 3}
+    assert [job.outcome.value for job in jobs] == [0, 10, 20]
+    assert first.outcome.status == "done"
+    assert client.job("work/0").outcome is None
+
+    async def asynchronously() -> None:
+        async with penstock.connect_async(fake.endpoint, retry_for=20) as connected:
+            jobs = connected.job_array("work/0-2")
+            await jobs.wait()
+            assert [job.outcome.value for job in jobs] == [0, 10, 20]
+
+    asyncio.run(asynchronously())
 
 
 def test_an_array_counts_cancels_and_retries_by_ranges(client: penstock.Client, book: Queue) -> None:
+    book.ends = "done", "dead"
     jobs = client.job_array("work/0-4,10-12")
     assert jobs.statuses() == {"done": 5, "dead": 3}
     assert jobs.cancel() == 8
     assert jobs.retry().id == "work/1000-1001,1000-1001"
-    ranges = [(args["offset"], args["count"]) for op, args in book.asked if op != "job_status"]
-    assert ranges == [(0, 5), (10, 3)] * 2
+    ranges = [(args["offset"], args["count"]) for op, args in book.asked if op in ("job_cancel", "job_retry")]
+    assert ranges == [(0, 5), (10, 3), (1, 3), (11, 1)]  # only dead ones are retried
+
+
+def test_a_task_is_submitted_before_its_pool_has_made_the_queue(broker: Broker) -> None:
+    """And so is any job with `create`. A name alone may be a typing error, and creates nothing."""
+    with broker.connect() as client:
+
+        @penstock.task(queue="squares", max_failures=2)
+        def square(x: float) -> float:
+            return x * x
+
+        assert square.submit(client, x=3).id == "squares/0"
+        assert client.describe("squares").max_failures == 2
+        for submit in (client.submit, client.submit_many):
+            with pytest.raises(penstock.NotFound):
+                submit("sqaures", [1])
+        assert len(client.submit_many("many", iter([1, 2]), create=True)) == 2
+        assert client.submit("one", 1, create={"max_failures": 7}).status() == "queued"
+        assert client.describe("one").max_failures == 7
+        with pytest.raises(penstock.Timeout):
+            client.call("called", 1, create=True, timeout=0.01)
+        with pytest.raises(penstock.InvalidArgument, match="create is 'yes'"):
+            client.submit("one", 1, create="yes")  # type: ignore[typeddict-item]
+        assert [queue.name for queue in client.list_queues()] == ["called", "many", "one", "squares"]
+
+
+def test_a_program_waits_for_the_first_pool_that_runs_programs(broker: Broker) -> None:
+    with broker.connect() as client:
+        job = client.submit_command(["true"])
+        with pytest.raises(penstock.Timeout, match="start one with `penstock pool start --allow-commands`"):
+            job.result(timeout=0.01)
+        with pytest.raises(penstock.NotFound, match="penstock pool start --allow-commands --queue others"):
+            client.submit_command(["true"], queue="others")
+
+
+def test_a_purged_job_is_not_said_to_be_old(timed: penstock.Client) -> None:
+    job = timed.submit("q", 1)
+    timed.purge("q")
+    with pytest.raises(penstock.NotFound, match="it was purged or forgotten, or"):
+        job.result(timeout=LIMIT_S)

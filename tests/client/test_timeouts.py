@@ -16,6 +16,8 @@ import penstock
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.client.connection import base_connection
 
+pytestmark = pytest.mark.slow  # quick tests cover its modules, too
+
 WAITS: dict[str, Callable[[penstock.Client, penstock.Job], Any]] = {
     "job.result": lambda client, job: job.result(timeout=0.1),
     "job.wait": lambda client, job: job.wait(timeout=0.1),
@@ -67,7 +69,6 @@ def test_a_program_without_a_daemon_is_told_once_that_it_waits(
         assert [record.getMessage() for record in caplog.records] == warnings
 
 
-@pytest.mark.slow
 def test_a_job_can_be_used_after_the_daemon_was_frozen() -> None:
     with PrivateDaemon() as daemon, penstock.connect(daemon.endpoint, retry_for="120s") as client:
         client.create_queue("q")

@@ -10,6 +10,7 @@ import pytest
 from kit.waiting import wait_until
 
 import penstock
+from penstock.testing import Broker
 
 _numbers = count()
 
@@ -51,6 +52,8 @@ def test_a_group_begins_at_an_offset_or_a_time(client: penstock.Client, topic: s
     assert client.create_group(topic, "by-offset", 1).floor == 1
     assert client.create_group(topic, "by-seconds", between).floor == 1
     assert client.create_group(topic, "by-datetime", datetime.fromtimestamp(between, UTC)).floor == 1
+    assert client.create_group(topic, "by-text", datetime.fromtimestamp(between, UTC).isoformat()).floor == 1
+    assert client.create_group(topic, "by-age", "1h ago").floor == 0
     assert client.create_group(topic, "from-the-epoch", 0.0).floor == 0
     assert client.create_group(topic, "to-come", "latest").floor == 2
 
@@ -246,9 +249,23 @@ def test_a_group_reports_its_lag_and_the_age_of_its_oldest_message(client: penst
     assert described.lag == 2
 
 
+@pytest.mark.slow
 def test_more_queues_than_one_answer_holds_are_listed(timed: penstock.Client) -> None:
     many = [f"page-{at:04}" for at in range(1_100)]
     for name in many:
         timed.create_queue(name)
     listed = [info.name for info in timed.list_queues() if info.name.startswith("page-")]
     assert listed == many
+
+
+def test_an_ack_of_a_message_that_the_topic_has_deleted_names_the_retention(broker: Broker) -> None:
+    with broker.connect() as client:
+        client.create_topic("news", retention="1m")
+        client.producer("news").send(b"old").wait()
+        with client.consumer("news", group="readers", lease="1h") as consumer:
+            message = consumer.receive()
+            assert message is not None
+            broker.advance("5m")
+            client.producer("news").send(b"new").wait()
+            with pytest.raises(penstock.LeaseLost, match="its retention is shorter than the work on it"):
+                message.ack().wait()

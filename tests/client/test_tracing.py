@@ -18,7 +18,7 @@ import penstock
 from penstock import InvalidArgument, NotFound, current_job, task
 from penstock.client import trace_choice
 from penstock.client.installation import install_hint
-from penstock.client.tracing import Tracing
+from penstock.client.tracing import Tracing, _names_of_system
 from penstock.peers import wire
 from penstock.testing import Broker, Ran
 
@@ -86,6 +86,27 @@ def test_a_message_continues_the_trace_of_its_sender(traced: penstock.Client) ->
         "messaging.system": "penstock", "messaging.destination.name": "q", "messaging.operation.name": "process",
         "messaging.operation.type": "process", "messaging.message.id": "q/0", "penstock.attempt": 1,
     }  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    ("wanted", "names"),
+    [
+        ("", {"messaging.system"}),
+        ("http,messaging", {"messaging.system.name"}),
+        ("messaging, messaging/dup", {"messaging.system", "messaging.system.name"}),
+    ],
+)
+def test_the_new_name_of_the_system_is_sent_to_who_asks_for_it(
+    traced: penstock.Client, monkeypatch: pytest.MonkeyPatch, wanted: str, names: set[str]
+) -> None:
+    monkeypatch.setenv("OTEL_SEMCONV_STABILITY_OPT_IN", wanted)
+    _names_of_system.cache_clear()
+    try:
+        with traced.producer("q") as producer:
+            producer.send(b"x").wait(LIMIT_S)
+        assert {name for name, value in attributes(Spans().one("send q")).items() if value == "penstock"} == names
+    finally:
+        _names_of_system.cache_clear()
 
 
 def test_a_batch_is_one_span_and_has_one_caller(traced: penstock.Client) -> None:

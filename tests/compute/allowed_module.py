@@ -7,6 +7,7 @@ import subprocess
 from os import system
 from typing import Any
 
+import penstock
 from penstock.compute.tasks.task import task
 
 shell = subprocess.run
@@ -19,6 +20,15 @@ def swap(pair: tuple[Any, Any], times: int = 1) -> tuple[Any, Any]:
 
 def fail(message: str) -> None:
     raise LookupError(message, len(message))
+
+
+def nested(levels: int) -> int:
+    """Each level waits for the next one."""
+    if not levels:
+        return 0
+    with penstock.Executor() as executor:
+        below: int = executor.submit(nested, levels - 1).result()
+        return below + 1
 
 
 class Model:

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import ctypes
+import locale
 import multiprocessing
 import os
 import random
 import signal
 import sys
+import tempfile
 import time
 from typing import Any
 
@@ -134,6 +136,43 @@ def ends_its_child() -> int | None:
     child.terminate()
     child.join()
     return child.exitcode
+
+
+@task(queue=QUEUE, name="forks")
+def forks(how: str) -> int:
+    """How a child ends that leaves the function."""
+    child = os.fork()
+    if not child:
+        if how == "exit":
+            sys.exit(3)
+        if how == "raise":
+            raise ValueError(how)
+        return -1
+    return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
+
+
+@task(queue=QUEUE, name="surroundings")
+def surroundings() -> list[Any]:
+    """What a job finds in its process."""
+    os.umask(umask := os.umask(0))
+    handlers = [str(signal.getsignal(number)) for number in (signal.SIGTERM, signal.SIGALRM)]
+    variables = {name: os.environ.get(name) for name in ("PENSTOCK_ADDED", "HOME", "PATH", "PENSTOCK_OF_MODULE")}
+    return [os.getcwd(), umask, handlers, variables, locale.setlocale(locale.LC_ALL), signal.getitimer(0)[0] > 0]
+
+
+@task(queue=QUEUE, name="disturbs")
+def disturbs() -> None:
+    import module_with_variable  # noqa: F401  it sets PENSTOCK_OF_MODULE
+
+    with tempfile.TemporaryDirectory() as folder:
+        os.chdir(folder)
+    os.umask(0o077)
+    signal.signal(signal.SIGTERM, signal.SIG_DFL)
+    signal.signal(signal.SIGALRM, signal.SIG_IGN)
+    signal.alarm(1)
+    os.environ.update(PENSTOCK_ADDED="1", HOME="/elsewhere")
+    del os.environ["PATH"]
+    locale.setlocale(locale.LC_ALL, "C")
 
 
 @task(queue=QUEUE, name="halve", batch=True)

@@ -12,8 +12,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from penstock.compute.dispatch.chunks import AGEING_MS, CHUNK_MAX, FIRST_CHUNK, Assignment, ChunkScheduler, Span
+from penstock.compute.dispatch.chunks import AGEING_MS, Assignment, ChunkScheduler
+from penstock.compute.dispatch.job_times import CHUNK_MAX, FIRST_CHUNK
 from penstock.compute.dispatch.placement import ONE_RANK, Shape
+from penstock.compute.dispatch.waiting_jobs import Span
 
 ALL = Shape(2, is_collective=True)
 WIDE = {"all": ALL, "heavy": Shape(each=2)}
@@ -316,14 +318,18 @@ def test_suspects_are_not_given_back_to_other_pools() -> None:
     assert scheduler.take_waiting() == [Span(1, 3, 1)]
 
 
-def test_collective_jobs_can_be_kept_from_running_at_once() -> None:
+def test_collective_jobs_run_one_after_the_other_as_long_as_some_of_them_are_suspects() -> None:
     scheduler = ChunkScheduler(4)
     scheduler.add(1, "all", 3, 10, 0, ALL)
-    scheduler.one_collective = True
-    (first,) = scheduler.assign(0)
-    scheduler.one_collective = False
-    (second,) = scheduler.assign(0)
-    assert first.ranks + second.ranks == (0, 1, 2, 3)
+    first, second = scheduler.assign(0)
+    for lost in (second, first):
+        scheduler.requeue(lost.chunk, [(lost.first, 1)], is_suspect=True)
+    for place in range(2):
+        (alone,) = scheduler.assign(0)
+        assert (alone.first, scheduler.assign(0)) == (place, [])
+        scheduler.ended(alone.chunk, 1, 0.1)
+    scheduler.add(2, "all", 1, 10, 0, ALL)
+    assert [each.batch for each in scheduler.assign(0)] == [1, 2]
 
 
 @given(

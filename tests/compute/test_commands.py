@@ -157,6 +157,27 @@ def test_a_script_without_an_interpreter_says_what_is_missing(broker: Broker, te
         run(broker, tested, "./script", cwd=str(tmp_path))
 
 
+@pytest.mark.parametrize("text", ["#!/bin/sh\r\necho hi\r\n", "\ufeff#!/bin/sh\necho hi\n"])
+def test_a_script_from_windows_is_refused_with_a_remedy(
+    broker: Broker, tested: Client, tmp_path: Path, text: str
+) -> None:
+    script = tmp_path / "script"
+    script.write_text(text, newline="")
+    script.chmod(0o755)
+    with pytest.raises(JobFailed, match="was saved as on Windows") as refusal:
+        run(broker, tested, "./script", cwd=str(tmp_path), max_failures=5)
+    remedy = str(refusal.value).partition("convert it: ")[2].rstrip(")")
+    subprocess.run(remedy, shell=True, check=True)
+    assert run(broker, tested, "./script", cwd=str(tmp_path))["stdout"] == "hi\n"
+
+
+def test_too_many_bytes_of_arguments_are_a_final_failure(broker: Broker, tested: Client) -> None:
+    job = tested.submit_command(["echo", *["x" * 100_000] * 100], max_failures=5)
+    assert broker.run_tasks(QUEUE, allow_commands=True, until_empty=True) == Ran(failed=1)
+    with pytest.raises(JobFailed, match=r"bytes of arguments, more than .* takes at once.*write them to a file"):
+        job.result(LIMIT_S)
+
+
 @pytest.mark.parametrize(
     ("command", "options", "expected"),
     [

@@ -56,7 +56,7 @@ def process(folder: Path, **functions: Callable[..., Any]) -> Iterator[Superviso
     ours.settimeout(LIMIT_S)
     slots, flags = RunningSlots.create(folder / "slots", 1), CancelFlags.create(folder / "cancelled")
     tasks = {name: Task(function, name=name, concurrency=9) for name, function in functions.items()}
-    worker = WorkerProcess(slots, flags, tasks, JobOrigin(()), theirs)
+    worker = WorkerProcess(slots, flags, tasks, JobOrigin(()), theirs, lambda: None)
     thread = threading.Thread(target=worker.serve)
     thread.start()
     with ours, theirs:

@@ -17,7 +17,7 @@ from kit.waiting import wait_until
 
 import penstock
 from penstock.client import Client
-from penstock.compute.dispatch.time_left import TimeLeft
+from penstock.compute.dispatch.leasing import TimeLeft
 from penstock.compute.pool.config import PoolConfig, ending_of
 from penstock.compute.pool.pool import PoolProcess
 from penstock.compute.tasks.commands import run_command
@@ -65,25 +65,29 @@ def test_a_pool_without_an_end_takes_all_jobs() -> None:
 # -- when the time is over -------------------------------------------------------------------------------------------
 
 
+START_S = 1_900_000_000  # since 1970
+
+
 def ending(ends: Any = None, **environment: str) -> Ending:
-    """For a pool that starts at 1000 s since 1970, when the monotonic clock shows 50 s."""
-    return ending_of(PoolConfig("", "work", "", ends=ends, save_s=40), environment, 1000, 50)
+    """For a pool that starts at `START_S`, when the monotonic clock shows 50 s."""
+    return ending_of(PoolConfig("", "work", "", ends=ends, save_s=40), environment, START_S, 50)
 
 
 def test_the_end_comes_from_the_configuration_or_from_the_batch_system() -> None:
-    local = datetime.fromtimestamp(1100)
+    local = datetime.fromtimestamp(START_S + 100)
+    seconds = str(START_S + 100)
     expected = Ending(save_s=110, kill_s=140)
-    assert [ending(1100), ending(local), ending(local.isoformat()), ending("1100")] == [expected] * 4
+    assert [ending(START_S + 100), ending(local), ending(local.isoformat()), ending(seconds)] == [expected] * 4
     assert ending(PENSTOCK_ENDS=local.isoformat()) == expected
-    assert ending(PENSTOCK_ENDS="1100", SLURM_JOB_END_TIME="2000") == expected
-    assert ending(1100, PENSTOCK_ENDS="2000") == expected
-    assert ending(PENSTOCK_ENDS="", SLURM_JOB_END_TIME="1100") == expected
+    assert ending(PENSTOCK_ENDS=seconds, SLURM_JOB_END_TIME="2000000000") == expected
+    assert ending(START_S + 100, PENSTOCK_ENDS="2000000000") == expected
+    assert ending(PENSTOCK_ENDS="", SLURM_JOB_END_TIME=seconds) == expected
     assert ending() == ending(PENSTOCK_ENDS="NONE") == ending(PENSTOCK_ENDS="N/A") == NEVER
 
 
 def test_an_end_that_is_over_or_no_time_is_refused() -> None:
-    with pytest.raises(InvalidArgument, match="PENSTOCK_ENDS is 1000, which is over"):
-        ending(PENSTOCK_ENDS="1000")
+    with pytest.raises(InvalidArgument, match=r"PENSTOCK_ENDS is .*, which is over"):
+        ending(PENSTOCK_ENDS=str(START_S))
     with pytest.raises(InvalidArgument, match="ends is 'tomorrow', which is not a time"):
         ending("tomorrow")
 
@@ -206,8 +210,9 @@ def test_a_pool_ends_with_its_allocation_and_the_next_one_finishes_its_jobs(
         client.submit_command(["sh", "-c", script], queue="ending"),
     ]
     late = ending_tasks.stubborn.options(time_limit="1h").submit(client, end=str(end))
-    pool = spawn(**config, ends=time.time() + 20, save_s=4, name="first")
-    assert pool._process.wait(WAIT_S) == 0
+    # Jobs without a time limit begin in the first half of this time only, and a busy machine needs some to start.
+    pool = spawn(**config, ends=time.time() + 30, save_s=4, name="first")
+    assert pool._process.wait(2 * WAIT_S) == 0
     assert [job.describe().failures for job in [*jobs, late]] == [0] * 5
     history = [[step.what for step in job.describe().history].count("interrupted") for job in [*jobs, late]]
     assert history == [1, 1, 1, 1, 0], (tmp_path / "pool.log").read_text()

@@ -166,7 +166,7 @@ def test_a_bad_csv_is_refused_with_line_and_column(tmp_path: Path, text: str, ex
 def test_bytes_that_are_no_text_are_refused(tmp_path: Path) -> None:
     path = tmp_path / "bad.csv"
     path.write_bytes(b"a,b\n\xff\xfe,1\n")
-    with pytest.raises(InvalidArgument, match="is no CSV file"):
+    with pytest.raises(InvalidArgument, match="line 2: the byte 0xff is no UTF-8"):
         read_csv(path)
 
 

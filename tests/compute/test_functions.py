@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import functools
 import operator
 from pathlib import Path
@@ -125,6 +126,20 @@ def test_functions_without_a_name_need_a_pickle_on_both_sides(broker: Broker) ->
         job = client.submit("functions", call, task=task)
         broker.run_tasks("functions", allow=["*"])
         assert job.result(LIMIT_S) == 6
+
+
+@pytest.mark.parametrize("error", [ValueError("no"), SystemExit(2), KeyboardInterrupt(), asyncio.CancelledError()])
+def test_a_function_that_fails_runs_once_whatever_it_raises(broker: Broker, error: BaseException) -> None:
+    def fail() -> None:
+        raise error
+
+    task, call = function_job(fail, (), {}, pickled=True)
+    with connect(broker.endpoints) as client:
+        client.create_queue("functions")
+        job = client.submit("functions", call, task=task)
+        assert broker.run_tasks("functions", allow=["*"]).failed == 1
+        with pytest.raises(JobFailed, match=type(error).__name__):
+            job.result(LIMIT_S)
 
 
 def test_jobs_that_name_no_task_do_not_notice_that_a_pool_also_runs_functions() -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from kit.waiting import wait_until
 
-from penstock.compute.dispatch.job_source import QueueSource
+from penstock.compute.pool.queue_source import QueueSource
 from penstock.peers.errors import TooLarge
 from penstock.peers.values import pack
 from penstock.testing import Broker

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 
 import pytest
 
 from penstock.compute.dispatch.placement import Shape, shape_of
 from penstock.compute.pool.config import PoolConfig, resources_of
-from penstock.compute.process.resources import Resources, gpus_of, gpus_of_mpi_process, memory_of
+from penstock.compute.process.resources import Resources, cores_of, gpus_of, gpus_of_mpi_process, memory_of
 from penstock.peers.errors import InvalidArgument
 from penstock.peers.job_needs import Needs
 
@@ -86,3 +87,25 @@ def test_memory_is_limited_by_slurm_and_by_each_cgroup_around_the_pool(tmp_path:
     (tmp_path / "sys/fs/cgroup/job/step/memory.max").write_text("max\n")
     (tmp_path / "sys/fs/cgroup/job/memory.max").write_text("50000000\n")
     assert memory_of({"SLURM_MEM_PER_NODE": "100"}, tmp_path) == 50_000_000
+
+
+@pytest.mark.parametrize(
+    ("files", "cores"),
+    [
+        ({"cpu.max": "max 100000"}, 8),
+        ({"cpu.max": "50000 100000"}, 1),
+        ({"cpu.max": "350000 100000"}, 3),
+        ({"cpu/cpu.cfs_quota_us": "-1", "cpu/cpu.cfs_period_us": "100000"}, 8),
+        ({"cpu/cpu.cfs_quota_us": "200000", "cpu/cpu.cfs_period_us": "100000"}, 2),
+    ],
+)
+def test_a_container_with_a_part_of_the_cores_has_so_many(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, files: dict[str, str], cores: int
+) -> None:
+    monkeypatch.setattr(os, "sched_getaffinity", lambda pid: set(range(8)))
+    (tmp_path / "proc/self").mkdir(parents=True)
+    (tmp_path / "proc/self/cgroup").write_text("0::/\n1:cpu,cpuacct:/kubepods/x\n")
+    (tmp_path / "sys/fs/cgroup/cpu").mkdir(parents=True)
+    for name, text in files.items():
+        (tmp_path / "sys/fs/cgroup" / name).write_text(text + "\n")
+    assert cores_of(tmp_path) == cores

@@ -18,6 +18,8 @@ from typing import Any
 import psutil
 import pytest
 import two_queues
+from allowed_module import nested
+from kit.waiting import wait_until
 from needing_tasks import GPUS, THREADS, compare, look
 from sample_tasks import (
     die,
@@ -29,12 +31,14 @@ from sample_tasks import (
     submits,
     together,
     total,
+    where,
     who,
     who_everywhere,
     who_together,
 )
 from waiting_tasks import fetch, polls
 
+from penstock import Executor
 from penstock.client import Client, Job
 from penstock.compute.pool.config import PoolConfig, PoolPlan, plan_of
 from penstock.compute.pool.pool import PoolProcess
@@ -105,6 +109,22 @@ def test_a_task_finds_the_daemon_of_its_pool_and_the_log_has_the_time(
     assert re.match(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z INFO pool work: 2 ranks are ready for work\n", expected)
 
 
+def test_a_rank_gets_a_new_process_after_so_many_jobs(client: Client, spawn: Spawn) -> None:
+    jobs = where.submit_many(client, [{}] * 9)
+    spawn(mpi=False, ranks=1, jobs_per_process=2)
+    pids = [job.result(timeout=3 * WAIT_S)["pid"] for job in jobs]
+    assert sorted(pids.count(each) for each in {*pids}) == [1, 2, 2, 2, 2]
+    assert {job.describe().attempt for job in jobs} == {1}
+
+
+def test_calls_may_wait_for_calls_in_a_full_pool(client: Client, spawn: Spawn) -> None:
+    """The only rank is lent to those for which its job waits."""
+    spawn(queue="functions", tasks="", allow=("allowed_module",), ranks=1, mpi=False)
+    with Executor(client) as executor:
+        assert executor.submit(nested, 2).result(5 * WAIT_S) == 2
+    wait_until(lambda: [pool.name for pool in client.pools()] == ["functions"], "the lent rank is taken back")
+
+
 @pytest.mark.quick
 def test_a_task_knows_its_job(client: Client, spawn: Spawn) -> None:
     spawn()
@@ -158,7 +178,7 @@ def test_a_job_that_always_ends_the_mpi_ranks_runs_as_often_as_it_may_fail(clien
     good = square.submit_many(client, [{"n": n} for n in range(100)])
     spawn()
     error = error_of(poison)
-    assert "MPI rank 1 was killed by SIGKILL" in str(error)
+    assert re.search("MPI rank 1 on .* was killed by SIGKILL", str(error))
     assert error.rank == 1
     assert [job.result(timeout=WAIT_S) for job in good] == [n * n for n in range(100)]
     assert client.describe("work").delayed == 0
@@ -247,6 +267,7 @@ def test_a_clean_stop_gives_back_what_has_not_begun(
     assert [each.pid for each in pool_status(tmp_path)] == [pool.pid]
     processes = family(pool_status(tmp_path)[0])
     stop_pool("mine", tmp_path)
+    eventually(lambda: pool.poll() is not None, "the exit code")  # its last threads may end after the first one
     assert pool.poll() == 0
     assert pool_status(tmp_path) == []
     assert all_gone(processes)

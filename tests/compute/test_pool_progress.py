@@ -15,8 +15,8 @@ from sample_tasks import nap
 
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.client import Client, Job, connect
-from penstock.compute.dispatch.job_source import QueueSource
 from penstock.compute.pool.pool import PoolProcess
+from penstock.compute.pool.queue_source import QueueSource
 from penstock.compute.pool.registry import PoolState
 from penstock.compute.tasks.progress import JobReport
 from penstock.peers.errors import JobCancelled

@@ -6,7 +6,7 @@ import select
 from collections.abc import Sequence
 from typing import Any
 
-from penstock.compute.dispatch.prefetch import WAIT_S, JobPrefetcher
+from penstock.compute.pool.prefetch import WAIT_S, JobPrefetcher
 
 
 class FakeSource:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import Any
 
-from penstock.compute.dispatch.progress_sender import ProgressSender
+from penstock.compute.pool.progress_sender import ProgressSender
 from penstock.compute.tasks.progress import JobReport
 
 

@@ -6,7 +6,7 @@ from collections import Counter
 
 import pytest
 
-from penstock.compute.dispatch.queue_shares import HALF_LIFE_S, QueueShares
+from penstock.compute.dispatch.leasing import HALF_LIFE_S, QueueShares
 
 
 @pytest.mark.parametrize(

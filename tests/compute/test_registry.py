@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -11,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from penstock.compute.pool.registry import PoolState, StateFile, own_folder, pool_status, stop_pool
+from penstock.compute.pool.registry import FOLDER_PREFIX, PoolState, StateFile, own_folder, pool_status, stop_pool
 from penstock.compute.process.process_table import started_ticks
 from penstock.peers.errors import InvalidArgument, NotFound, PermissionDenied, Timeout
 
@@ -51,6 +52,41 @@ def test_a_file_of_a_pid_that_belongs_to_another_process_by_now_is_cleared_away(
     file.write(replace(state_of(os.getpid()), pid_started=1))
     assert pool_status(tmp_path) == []
     assert not file.path.exists()
+
+
+def test_a_pool_goes_on_when_somebody_cleans_the_temporary_folder(tmp_path: Path) -> None:
+    folder = tmp_path / "pools"
+    file = StateFile(folder, os.getpid())
+    file.write(state_of(os.getpid()))
+    shutil.rmtree(folder)
+    file.write(state_of(os.getpid(), "again"))
+    assert [state.name for state in pool_status(folder)] == ["again"]
+    shutil.rmtree(folder)
+    folder.write_text("no folder")
+    file.write(state_of(os.getpid()))
+
+
+def test_the_files_of_a_pool_on_another_host_are_left_alone(
+    tmp_path: Path,
+) -> None:
+    folder = tmp_path / f"{FOLDER_PREFIX}x"
+    folder.mkdir()
+    file = StateFile(tmp_path, os.getpid())
+    file.write(replace(state_of(os.getpid()), pid_started=1, folder=str(folder)))
+    elsewhere = file.path.rename(tmp_path / f"{os.getpid()}-0123456789ab.json")
+    assert pool_status(tmp_path) == []
+    assert elsewhere.exists()
+    assert folder.exists()
+
+
+def test_a_pool_of_version_0_2_is_found_and_its_file_is_left_alone(tmp_path: Path) -> None:
+    file = StateFile(tmp_path, os.getpid())
+    file.write(state_of(os.getpid()))
+    old = file.path.rename(tmp_path / f"{os.getpid()}.json")
+    assert pool_status(tmp_path) == [state_of(os.getpid())]
+    old.write_text(old.read_text().replace(f'"pid_started": {started_ticks(os.getpid())}', '"pid_started": 1'))
+    assert pool_status(tmp_path) == []
+    assert old.exists()
 
 
 def test_stopping_ends_the_process_of_that_name(tmp_path: Path, sleeper: subprocess.Popen[bytes]) -> None:

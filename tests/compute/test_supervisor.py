@@ -6,6 +6,7 @@ from __future__ import annotations
 import os
 import re
 import signal
+import socket
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -247,10 +248,11 @@ def test_ranks_that_wait_for_one_that_raised_are_ended_and_the_job_is_named(star
 def test_a_collective_job_that_kills_a_rank_fails_with_rank_and_signal_and_no_other_is_charged(
     start: Start, how: str, signal: str
 ) -> None:
-    run = start([*SQUARES, ("one_dies", {"rank": 1, "how": how}), ("together", {"n": 1}), *SQUARES]).finish()
+    jobs = [*SQUARES, ("one_dies", {"rank": 2, "how": how}), ("together", {"n": 1}), *SQUARES]
+    run = start(jobs, ranks=4).finish()
     outcome, error = run.outcomes[300]
-    assert (outcome, error["rank"]) == ("failed", 1)
-    assert f"MPI rank 1 was killed by {signal}" in error["message"]
+    assert (outcome, error["rank"]) == ("failed", 2)
+    assert f"MPI rank 2 on {socket.gethostname()} was killed by {signal}" in error["message"]
     assert stack_is_in(error, "one_dies") == (how == "segfault")
     assert {place for place, (how, _) in run.outcomes.items() if how != "done"} == {300}
     assert run.state.restarts == 1
@@ -274,7 +276,7 @@ def test_the_log_names_the_jobs_that_ran_when_the_mpi_ranks_ended(
 ) -> None:
     start([("one_dies", {"rank": 1})]).finish()
     (message,) = [record.getMessage() for record in caplog.records if "have ended" in record.getMessage()]
-    assert "MPI rank 1 was killed by SIGKILL" in message
+    assert f"MPI rank 1 on {socket.gethostname()} was killed by SIGKILL" in message
     assert "they ran work/0 (one_dies); `penstock job show work/0` shows" in message
 
 
@@ -356,11 +358,30 @@ def test_what_fails_after_a_stop_goes_back(start: Start) -> None:
     assert (run.outcomes, run.source.released, run.counters.returned) == ({}, [0], 1)
 
 
-def test_a_worker_process_goes_on_after_sigterm_and_what_it_has_started_ends(start: Start) -> None:
+def test_a_job_finds_its_process_as_the_first_one_did(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("LC_ALL", "C.UTF-8")
+    run = start([("surroundings", {}), ("disturbs", {}), ("surroundings", {}), ("nap", {"seconds": 1.2})], ranks=1)
+    run.finish()
+    assert run.state.restarts == 0
+    before, after = (run.outcomes[offset][1] for offset in (0, 2))
+    assert before[3].pop("PENSTOCK_OF_MODULE") is None
+    assert after[3].pop("PENSTOCK_OF_MODULE") == "kept", "the module is not imported again"
+    assert after == before
+
+
+def test_the_child_of_a_task_that_forks_ends_where_the_task_ends(start: Start) -> None:
+    run = start([("forks", {"how": how}) for how in ("return", "exit", "raise")], ranks=1)
+    run.finish()
+    assert run.outcomes == {0: ("done", 0), 1: ("done", 3), 2: ("done", 1)}
+    assert run.state.restarts == 0
+
+
+def test_a_worker_process_goes_on_after_signals_of_a_batch_system_and_what_it_has_started_ends(start: Start) -> None:
     run = start([("nap", {"seconds": 0.5}), ("ends_its_child", {})], ranks=1)
     run.until(lambda: run.source.taken, "the first lease")
     for pid in run.supervisor.processes["workers"]:
-        os.kill(pid, signal.SIGTERM)
+        for number in (signal.SIGUSR1, signal.SIGUSR2, signal.SIGTERM):
+            os.kill(pid, number)
     run.finish()
     assert run.outcomes == {0: ("done", 0.5), 1: ("done", -signal.SIGTERM)}
     assert run.state.restarts == 0

@@ -22,14 +22,17 @@ class FakeClient:
     def __init__(self) -> None:
         self.sent: list[tuple[str, Any, str | None]] = []
         self.options: list[dict[str, Any]] = []
+        self.created: list[dict[str, Any]] = []
 
     def submit(self, queue: str, args: Any, task: str | None = None, **options: Any) -> str:
         self.sent.append((queue, args, task))
+        self.created.append(options.pop("create"))
         self.options.append(options)
         return f"{queue}/0"
 
     def submit_many(self, queue: str, many: list[Any], task: str | None = None, **options: Any) -> list[str]:
         self.sent.append((queue, many, task))
+        self.created.append(options.pop("create"))
         self.options.append(options)
         return [f"{queue}/{place}" for place in range(len(many))]
 
@@ -95,6 +98,7 @@ def test_jobs_carry_the_policy_of_their_task_and_the_options_of_their_submission
         {"max_failures": 1, "priority": 5},
         {"max_failures": 3, "ids": ["a"], "gather": ("sum", {})},
     ]
+    assert client.created == [{"max_failures": 3}] * 3  # what a new queue gets, as from a pool
 
 
 def test_only_jobs_of_collective_tasks_can_choose_their_ranks() -> None:

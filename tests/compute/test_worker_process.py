@@ -31,7 +31,7 @@ def test_the_result_of_a_short_job_does_not_wait_for_the_end_of_the_next_one(tmp
     ours, theirs = socket.socketpair()
     ours.settimeout(LIMIT_S)
     slots, flags = RunningSlots.create(tmp_path / "slots", 1), CancelFlags.create(tmp_path / "cancelled")
-    worker = WorkerProcess(slots, flags, {"work": Task(work)}, JobOrigin(()), theirs)
+    worker = WorkerProcess(slots, flags, {"work": Task(work)}, JobOrigin(()), theirs, lambda: None)
     thread = threading.Thread(target=worker.serve)
     thread.start()
     with ours, theirs:

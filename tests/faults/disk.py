@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -25,8 +26,19 @@ def small_disk(folder: Path, size: int) -> Iterator[Path]:
         subprocess.run(["umount", "--lazy", str(folder)], check=True)
 
 
+def fill_at_once(path: Path) -> None:
+    """Take all that is free in one system call. Others may take some of it first."""
+    with path.open("wb") as file:
+        for _ in range(1000):
+            disk = os.statvfs(path.parent)
+            with contextlib.suppress(OSError):
+                os.posix_fallocate(file.fileno(), 0, disk.f_bavail * disk.f_frsize)
+                return
+    raise AssertionError(f"others take all that is free at {path.parent}")
+
+
 def fill_to_the_last_byte(path: Path) -> None:
-    with path.open("wb", buffering=0) as file:
+    with path.open("ab", buffering=0) as file:
         for size in (1 << 20, 4096, 1):
             try:
                 while file.write(b"x" * size):

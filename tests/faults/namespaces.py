@@ -123,6 +123,10 @@ class Hosts(Namespaces):
             self._settings(node).mkdir(parents=True)
             (self._settings(node) / "hosts").write_text(f"127.0.0.1 localhost\n{self.host(1)} {socket.gethostname()}\n")
 
+    def write_hosts(self, node: int, text: str) -> None:
+        """Replace /etc/hosts of this machine, for the commands that start from now on."""
+        (self._settings(node) / "hosts").write_text(text)
+
     def _raze(self) -> None:
         super()._raze()
         for node in self.nodes:

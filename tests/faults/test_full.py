@@ -8,13 +8,14 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 from kit.waiting import wait_until
 
 import penstock
-from faults.disk import fill_to_the_last_byte, small_disk
+from faults.disk import fill_at_once, fill_to_the_last_byte, small_disk
 from faults.workers import daemon_at
 from penstock import Client, Producer, StorageFull
 from penstock.cli.local.private_cluster import PrivateCluster
@@ -33,7 +34,14 @@ cluster_room.PATIENCE_MS = 3000
 from penstock.cli.main import main
 main()
 """
+WITHOUT_SPACE_AHEAD = """
+from penstock.broker.storage import space_ahead
+space_ahead.SpaceAhead.keep = lambda *sizes: True
+from penstock.cli.main import main
+main()
+"""
 AGAIN = b"again" * (BODY_BYTES // 5)
+QUEUES = 200  # each is written to the disk
 
 
 def fill(producer: Producer, queue: str = "q") -> int:
@@ -132,8 +140,33 @@ def test_a_full_disk_is_refused_before_it_is_an_error_and_goes_on_after_a_purge(
             wait_until(lambda: publishes(producer), "the purge has made room")
 
 
+def test_a_daemon_runs_on_when_others_fill_its_disk_at_once_and_take_all_that_becomes_free(
+    short: Path, disk: Path
+) -> None:
+    with daemon_at(short, data=disk / "data") as daemon, penstock.connect(daemon.endpoint, retry_for=1) as client:
+        client.create_queue("q")
+        with client.producer("q") as producer, ThreadPoolExecutor(1) as threads:
+            publishing = threads.submit(fill, producer)
+            wait_until(lambda: client.describe("q").ready > 50, "the producer is at work")
+            fill_at_once(disk / "another-file")
+            taken = publishing.result()
+            wait_until(lambda: not (disk / "data" / "reserve").exists(), "the daemon has seen it")
+            fill_to_the_last_byte(disk / "another-file")
+            for number in range(QUEUES):
+                client.create_queue(f"q{number}")
+            take(client, 5, first=0)
+            assert not publishes(producer)
+            (disk / "another-file").unlink()
+            wait_until(lambda: publishes(producer), "there is room again")
+            take(client, taken - 5, first=5)
+        assert daemon.running
+
+
 def test_a_commit_that_fails_ends_the_daemon_and_loses_nothing_that_was_acknowledged(short: Path, disk: Path) -> None:
     with daemon_at(short, data=disk / "data") as daemon:
+        daemon.stop()
+        daemon.program = (sys.executable, "-P", "-c", WITHOUT_SPACE_AHEAD)
+        daemon.start()
         with penstock.connect(daemon.endpoint, retry_for=1) as client:
             client.create_queue("q")
             with client.producer("q") as producer:
@@ -174,9 +207,9 @@ def test_a_daemon_starts_on_a_disk_that_others_have_filled_and_a_purge_makes_roo
             daemon.kill()
             fill_to_the_last_byte(disk / "another-file")
             daemon.start()
-            assert not publishes(producer)
+            more = fill(producer)  # into the space that was set aside
             take(client, 5, first=0)
-            assert client.purge("q") == 95
+            assert client.purge("q") == 95 + more
             (disk / "another-file").unlink()
             wait_until(lambda: publishes(producer), "there is room again")
 
@@ -207,8 +240,15 @@ def test_a_replica_with_less_room_is_named_before_it_is_full_and_a_purge_helps()
             while publishes(producer):  # for a moment, what the replica had yet to copy counted twice
                 taken += 1
             assert 20 < taken < 8 * 2**20 // BODY_BYTES, "what it reports about its room is a moment old"
+
+            def publish_on() -> None:
+                nonlocal taken
+                while True:  # its next report may still find room for some
+                    producer.send(AGAIN).wait()
+                    taken += 1
+
             with pytest.raises(StorageFull, match=f"the storage of node {small} is 90 % full"):
-                producer.send(AGAIN).wait()
+                publish_on()
             assert client.purge("q") == taken
             # Before the others go on without this node, which would take half a minute.
             wait_until(lambda: publishes(producer), "the purge has made room there, too", 15)
@@ -228,9 +268,7 @@ def test_a_replica_on_a_full_disk_lives_on_and_catches_up_when_there_is_room(sho
             for number in range(100):
                 producer.send(body(number)).wait()
             cluster.settle(lag_max=0)
-            daemon.kill()
             fill_to_the_last_byte(disk / "another-file")
-            daemon.start()
             wait_until(lambda: "copies no more of the log" in daemon.log.read_text(), "it takes no more entries")
             wait_until(lambda: not publishes(producer), "the primary knows it")
             daemon.kill()

@@ -1,5 +1,6 @@
 """`make fuzz`: hostile clients at a real daemon until FRAMES messages are sent, and the verdict of an honest client.
-First at a daemon without users, then at one with users: clients without a key, and a user without any right.
+First at a daemon without users, then at one with users: clients without a key, and a user without any right, who also
+wants the keys of others.
 
 The seed decides what is sent. In which order the daemon receives the messages of different clients is up to the system,
 so a failure also prints the latest requests.

@@ -15,9 +15,11 @@ import penstock
 from penstock.cli.local.private_cluster import PrivateCluster
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.client.login import log_in
+from penstock.peers.transport.curve import pair_of, raw
 from penstock.peers.users.addresses import Address, Token
 
 from .actors import ACTORS, SECRET, Actor, WithoutRight
+from .keys import Guesser, KeyTaker
 from .without_key import WithoutKey
 
 SETTINGS = '[storage]\nmap_size = "4GiB"\nmax_message = "64MiB"\n'
@@ -82,8 +84,14 @@ def without_right() -> Iterator[World]:
             admin.users.add("eve", "four random words", ["other"])
             eve = Token.parse(admin.users.add_token("eve", user="eve"))
 
+        known = [raw(cluster.keys[1]), raw(pair_of(token.secret).public)]  # of the node, and of the honest client
+
         def make_actors(random: Random) -> list[Actor]:
-            return [WithoutRight(daemon.endpoint, Random(random.random()), number, eve) for number in range(4)]
+            actors: list[Actor] = [
+                WithoutRight(daemon.endpoint, Random(random.random()), number, eve) for number in range(4)
+            ]
+            actors.append(KeyTaker(daemon.endpoint, Random(random.random()), 4, eve, known))
+            return [*actors, Guesser(daemon.endpoint, Random(random.random()), 5, eve)]
 
         yield World(daemon, make_actors, 5, str(token))
 

@@ -24,6 +24,8 @@ ip link set lo up
 ip address add "$address/24" dev eth0
 ip link set eth0 up
 mkdir /run/munge /run/slurm
+printf '#!/bin/sh\n[ ! -e /run/broken ]\n' >/run/prolog  # a test breaks a node by this file
+chmod +x /run/prolog
 munged --key-file="$shared/munge.key" --log-file=/run/munge/log --seed-file=/run/munge/seed --pid-file=/run/munge/pid
 dropbear -s -r "$shared/host.key" -P /run/dropbear.pid
 if [ "$name" = head ]; then slurmctld -c; else slurmd -N "$name"; fi

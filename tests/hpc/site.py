@@ -61,7 +61,9 @@ class Site:
             for name in ADDRESSES:
                 self._start(name)
             self._connect()
-            wait_until(lambda: self.run("head", "sinfo -h -N -t idle").stdout.count("\n") == 2, "two idle nodes", 20.0)
+            wait_until(
+                lambda: self.run("head", "sinfo -h -N -t idle -p main").stdout.count("\n") == 2, "two idle nodes", 20.0
+            )
         except BaseException:
             for log in self._shared.glob("*.log"):
                 print(f"-- {log.name}\n{log.read_text()}")  # noqa: T201 (why)

@@ -7,83 +7,27 @@ import re
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack
-from pathlib import Path
 from typing import Any
 
 import pytest
+from hpc.alloc_desk import GUIDE, Desk
 from hpc.site import Site
 from kit.waiting import wait_until
 
-from penstock.alloc.allocation import Allocation
 from penstock.alloc.allocator import Allocator
 from penstock.alloc.reasons import reasons
 from penstock.alloc.records import Records
-from penstock.client import connect
 
 pytestmark = pytest.mark.slow
 
-GUIDE = (Path(__file__).parents[2] / "docs" / "clusters.md").read_text()
-TASKS = """
-import time
-from pathlib import Path
-from penstock import task
-
-def work(number: int) -> int:
-    while not Path("gate").exists():
-        time.sleep(0.01)
-    return number
-
-for name in ("one", "two", "three"):
-    globals()[name] = task(queue="short", name=name)(work)
-"""
 HOUR_MS = 3_600_000
 KILL_AGENT = "kill -9 $(cut -d' ' -f4 /proc/$PPID/stat)"  # the parent of the script is `timeout`
-
-
-class Desk:
-    """Somebody on the login node, in a home folder of his own, with a daemon."""
-
-    def __init__(self, site: Site, stack: ExitStack) -> None:
-        self.site = site
-        self.home = site.home / "alloc"
-        self.home.mkdir()
-        (self.home / "short.py").write_text(TASKS)
-        (waves,) = re.findall(r"```python\n(# waves.py\n.*?)```", GUIDE, re.DOTALL)
-        (self.home / "waves.py").write_text(waves)
-        socket = f"ipc://{self.home}/socket"
-        log = stack.enter_context(self.running(f"penstock serve --listen tcp://0.0.0.0:7470 --listen {socket}"))
-        wait_until(lambda: " started " in log.read_text(), "the daemon")
-        self.type("penstock login $(penstock address) --user admin --password-stdin < penstock-data/admin.login")
-        # No more than the guide says.
-        scope = "--scope issue --scope pull:* --scope pull:allocators --scope push:allocators"
-        self.type(f"penstock token add agent {scope} > agent.token")
-        self.client = stack.enter_context(connect(socket, token=self.type("penstock token add tests")))
-
-    def running(self, line: str) -> Any:
-        return self.site.running("head", f"env -C {self.home} HOME={self.home} {line}")
-
-    def agent(self, options: str = "--every 500ms", path: str = "") -> str:
-        return f"env PENSTOCK_TOKEN_FILE={self.home}/agent.token PATH={path}$PATH penstock alloc agent {options}"
-
-    def type(self, line: str) -> str:
-        return self.site.ok("head", f"export HOME={self.home}; cd; {line}")
-
-    def allocations(self, name: str) -> tuple[Allocation, ...]:
-        return Records(self.client).get(name).allocations
-
-    def replaced(self, program: str, script: str) -> str:
-        """The beginning of a PATH in which a program is a script."""
-        folder = self.home / f"instead-of-{program}"
-        folder.mkdir()
-        (folder / program).write_text(f"#!/bin/sh\n{script}\n")
-        (folder / program).chmod(0o700)
-        return f"{folder}:"
 
 
 @pytest.fixture(scope="module")
 def desk(site: Site) -> Iterator[Desk]:
     with ExitStack() as stack:
-        yield Desk(site, stack)
+        yield Desk(site, stack, "alloc")
 
 
 def test_the_guide_leads_to_nodes_on_demand(desk: Desk) -> None:
@@ -94,7 +38,7 @@ def test_the_guide_leads_to_nodes_on_demand(desk: Desk) -> None:
         assert desk.type(submit).count(" m on n") == 16, log.read_text()
         assert desk.type(listed).startswith("waves\tactive\t")
         assert "no_work" in desk.type(explain)
-        desk.type("penstock alloc remove waves --now --yes")
+        desk.type("penstock alloc delete waves --now --yes")
         wait_until(lambda: not Records(desk.client).names(), "the agent to forget the allocator")
     assert not desk.site.ok("head", "squeue -h")
 

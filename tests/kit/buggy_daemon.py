@@ -5,7 +5,7 @@ import sys
 from typing import Any
 
 from penstock.broker.commands import state_machine
-from penstock.broker.config import load
+from penstock.broker.config_file import load
 from penstock.broker.daemon.loop import serve
 from penstock.broker.requests import reads
 from penstock.peers.commands import AppendMessages

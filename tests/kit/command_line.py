@@ -24,13 +24,13 @@ _processes.set_forkserver_preload(
 
 
 def run_command(
-    words: Sequence[str], stdin: bytes, environment: Mapping[str, str], timeout_s: float
+    words: Sequence[str], stdin: bytes, environment: Mapping[str, str], timeout_s: float, cwd: Path | None = None
 ) -> subprocess.CompletedProcess[bytes]:
     """What `subprocess.run(["penstock", *words], capture_output=True)` returns. Raises TimeoutExpired."""
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
         (folder / "0").write_bytes(stdin)
-        process = _processes.Process(target=_run, args=(words, dict(environment), folder))
+        process = _processes.Process(target=_run, args=(words, dict(environment), folder, cwd))
         process.start()
         process.join(timeout_s)
         if process.is_alive():
@@ -43,13 +43,15 @@ def run_command(
         )
 
 
-def _run(words: Sequence[str], environment: Mapping[str, str], folder: Path) -> None:
+def _run(words: Sequence[str], environment: Mapping[str, str], folder: Path, cwd: Path | None) -> None:
     gc.freeze()  # a collection would copy all memory that this process shares with the one it is forked from
     for number, flags in enumerate((os.O_RDONLY, os.O_WRONLY | os.O_CREAT, os.O_WRONLY | os.O_CREAT)):
         opened = os.open(folder / str(number), flags)
         os.dup2(opened, number)
         os.close(opened)
     sys.stdin, sys.stdout, sys.stderr = open(0), open(1, "w"), open(2, "w")  # noqa: SIM115
+    if cwd is not None:
+        os.chdir(cwd)
     os.environ.clear()
     os.environ.update(environment)
     sys.argv = ["penstock", *words]

@@ -10,7 +10,7 @@ import sys
 from statistics import median
 from types import FrameType
 
-from penstock.broker.config import load
+from penstock.broker.config_file import load
 from penstock.broker.daemon.client_socket import ClientSocket
 from penstock.broker.daemon.loop import serve
 from penstock.broker.node.turn_context import TurnContext

@@ -16,11 +16,23 @@ from .waiting import wait_until
 
 
 @contextmanager
-def function_pool(folder: Path, ranks: int, python_path: str = "", tasks: str = "") -> Iterator[str]:
-    """The endpoint of the daemon. `folder`: for the files of the pool; `tasks`: a module with tasks."""
+def function_pool(
+    folder: Path, ranks: int, python_path: str = "", tasks: str = "", programs: bool = False
+) -> Iterator[str]:
+    """The endpoint of the daemon. `folder`: for the files of the pool; `tasks`: a module with tasks; `programs`: the
+    pool runs them, too."""
     with PrivateDaemon() as daemon, connect(daemon.endpoint) as client:
-        config = PoolConfig(daemon.endpoint, (), tasks, ranks=ranks, mpi=False, allow=(EVERYTHING,), state_dir=folder)
-        config.env["PYTHONPATH"] = python_path
+        config = PoolConfig(
+            daemon.endpoint,
+            (),
+            tasks,
+            ranks=ranks,
+            mpi=False,
+            allow=(EVERYTHING,),
+            allow_commands=programs,
+            env={"PYTHONPATH": python_path},
+            state_dir=folder,
+        )
         pool = spawn_pool(config, log=folder / "pool.log")
         try:
             wait_until(client.pools, "the pool to begin")

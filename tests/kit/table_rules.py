@@ -9,7 +9,7 @@ import msgpack
 from kit.job_rules import EACH, JobRules, picks
 from kit.naive_tables import NaiveTables, size_of
 from kit.random_steps import always, lists, one_of, step, tuples
-from penstock.broker.queues.cells import BOUND, ROW, ROW_EXPIRY, TABLE
+from penstock.broker.rows.cells import BOUND, ROW, ROW_EXPIRY, TABLE
 from penstock.broker.tables.table import ONCE
 from penstock.peers import commands as cmd
 from penstock.peers.wire import pack_payload
@@ -150,7 +150,7 @@ class TableRules(JobRules):
 
     def the_disk_has_the_rows_and_no_others(self) -> None:
         """After a checkpoint, when nothing is left to sweep."""
-        state, cells = self.model.state, self.disk.cell_rows
+        state, cells = self.model.state, self.disk.tables["cells"]
         assert {key[1:] for key in cells if key[:1] == TABLE} == {id.to_bytes(4, "big") for id in state.tables_by_id}
         found = [(table, *item) for table in state.tables.values() for item in table.all_rows()]
         ids = {table.id: table.id.to_bytes(4, "big") for table in state.tables.values()}

@@ -8,7 +8,7 @@ from typing import Any
 
 from penstock.broker.node import checkpoint
 from penstock.broker.node.node import Node, Turn
-from penstock.broker.node.turn_context import Limits
+from penstock.broker.node.turn_context import Limits, Surroundings
 from penstock.broker.storage.recovery import recover
 from penstock.broker.storage.store import Store
 from penstock.peers import wire
@@ -49,7 +49,7 @@ class Client:
         self.world = world
         self.route = name.encode()
         if key is not None:
-            world.node.keys[self.route] = key
+            world.node.around.keys[self.route] = key
         self.sequence = 0
         self.other = 0
         args = {"version": 1, "client": name} | ({} if session is None else {"session": session})
@@ -119,7 +119,7 @@ class World:
         start = recover(self.disk, Members((1,)), self.limits.cache_bytes, folder=None)
         raft = start.raft(1, Timing(), Random(2), self.now_ms)
         about = {"node": 1, "cluster": "test", "primary": "inproc://test", "started_ms": self.now_ms}
-        node = Node(start.state_machine, raft, self.disk, self.random, self.limits, about, self.now_ms)
+        node = Node(start.state_machine, raft, self.disk, self.random, self.limits, Surroundings(about), self.now_ms)
         self._carry_out(node.begin(self.now_ms))
         return node
 

@@ -1,5 +1,10 @@
 """Addresses and tokens as texts, and the keys of passwords."""
 
+import zlib
+from base64 import urlsafe_b64encode
+from typing import Any
+
+import msgpack
 import pytest
 
 from penstock.client.connection.credentials import Credentials
@@ -35,6 +40,40 @@ def test_a_part_of_a_text_is_refused(text: str) -> None:
     for kind in (Address, Token):
         with pytest.raises(InvalidArgument, match=r"damaged|is no"):
             kind.parse(text)
+
+
+def text_of(prefix: str, content: Any) -> str:
+    """As anybody can write it: the checksum is right, whatever is in it."""
+    packed = content if type(content) is bytes else msgpack.packb(content)
+    return prefix + urlsafe_b64encode(packed + zlib.crc32(packed).to_bytes(4)).rstrip(b"=").decode()
+
+
+ODD = (
+    None, -1, 2**63, 1.5, True, "", "x", "x" * 40, "#" * 40, "\u00e9" * 40, b"x", [], {}, [[]], [["a", "b", "c"]],
+    [[[], KEYS.public]], [["tcp://host:7470", "short"]], [["host", KEYS.public]], msgpack.Timestamp(1), [1] * 1000,
+)  # fmt: skip
+
+
+def test_a_text_with_a_right_checksum_and_wrong_parts_is_refused_like_any_other() -> None:
+    realm, nodes, index = ADDRESS
+    fields = [realm, [*nodes.items()], index, *TOKEN[1:]]
+    assert text_of("pstk1_", fields) == str(TOKEN)
+    for kind, prefix, right in ((Address, "penstock1:", fields[:3]), (Token, "pstk1_", fields)):
+        contents = [b"\xc1", b"\x91", b"\x91" * 2000, b"\xdd\x7f\xff\xff\xff", b"\x01\x01", b"\xa1\xff", *ODD]
+        contents += [[*right[:at], odd, *right[at + 1 :]] for at in range(len(right)) for odd in ODD]
+        refused = 0
+        for content in contents:
+            try:
+                found = kind.parse(text_of(prefix, content))
+            except InvalidArgument:
+                refused += 1
+            else:  # then it can be used
+                assert kind.parse(str(found)) == found
+                if isinstance(found, Token):
+                    str(Credentials.of(found).refused("tcp://host:7470"))
+        assert refused > len(contents) // 2
+    with pytest.raises(InvalidArgument, match="this is no token"):
+        Token.parse(None)  # type: ignore[arg-type]
 
 
 def test_the_secret_of_a_token_is_not_shown() -> None:

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from kit.peers import report
 
-from penstock.peers.commands import CODES, AppendMessages, Command, Create, ExpireLease, Noop, SetMembers
+from penstock.peers.commands import CODES, Address, AppendMessages, Command, Create, ExpireLease, Noop, SetMembers
 from penstock.peers.entry import CorruptEntry, Entry, decode, encode
 from penstock.peers.raft.messages import (
     AppendEntries,
@@ -40,11 +40,13 @@ from penstock.peers.transport.messages import (
     SnapshotChunk,
     SnapshotChunkAck,
     make_chunk,
+    pack_members,
 )
 
 numbers = st.integers(0, 2**63 - 1)
 nodes = st.integers(1, 2**31)
 payloads = st.binary(max_size=200) | st.integers(0, 3 * SMALL).map(bytes)
+addresses = st.builds(Address, *[st.text(max_size=50)] * 4)
 commands: st.SearchStrategy[Command] = st.one_of(
     st.just(Noop()),
     st.builds(ExpireLease, numbers, numbers),
@@ -89,6 +91,7 @@ messages: st.SearchStrategy[AnyMessage] = st.one_of(
     st.builds(RequestEntry, numbers, nodes, numbers),
     st.builds(given_entry, numbers, nodes, numbers, payloads),
     st.builds(IdentityMessage, nodes, numbers, numbers, numbers, st.booleans(), st.integers(0, 2), numbers),
+    st.builds(pack_members, nodes, numbers, st.dictionaries(nodes, addresses, max_size=9)),
 )
 
 

@@ -280,7 +280,7 @@ def test_a_key_is_never_overwritten(tmp_path: Path) -> None:
     assert read_keys(tmp_path / "key") == made
 
 
-@pytest.mark.parametrize("mode", [0o640, 0o604, 0o660, 0o620])
+@pytest.mark.parametrize("mode", [0o604, 0o660, 0o620])
 def test_a_key_that_others_may_read_is_refused_with_a_remedy(tmp_path: Path, mode: int) -> None:
     make_keys(tmp_path / "key")
     os.chmod(tmp_path / "key", mode)

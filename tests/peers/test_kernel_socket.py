@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
+import resource
 import socket
 from collections.abc import Iterator
 from pathlib import Path
@@ -40,6 +42,27 @@ def test_a_connection_is_closed_by_its_descriptor(pair: Pair) -> None:
     found.shut()
     assert client.recv(1) == b""
     assert daemon.fileno() >= 0, "the descriptor stays that of libzmq"
+
+
+def test_a_connection_that_has_taken_the_last_descriptor_is_known_all_the_same(pair: Pair) -> None:
+    daemon, client = pair
+    assert KernelSocket.of(client.fileno()) is not None  # from then on there is a reserve
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    taken = [os.dup(0)]
+    highest = max(int(each.name) for each in Path("/proc/self/fd").iterdir())  # the reserve is one of them
+    resource.setrlimit(resource.RLIMIT_NOFILE, (highest + 50, hard))
+    try:
+        with contextlib.suppress(OSError):  # there are too many
+            while True:
+                taken.append(os.dup(0))
+        found = KernelSocket.of(daemon.fileno())
+        assert found is not None
+        found.shut()
+    finally:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
+        for fd in taken:
+            os.close(fd)
+    assert client.recv(1) == b""
 
 
 def test_a_descriptor_that_another_connection_has_now_is_left_alone(pair: Pair) -> None:
@@ -83,3 +106,12 @@ def test_the_kernel_knows_what_the_other_side_has_read(pair: Pair) -> None:
     with pytest.raises(BlockingIOError):
         list(iter(lambda: daemon.send(bytes(1 << 20)), 0))  # until nothing fits any more
     assert found.sending()[1] > 0
+
+
+def test_a_small_reply_over_ipc_that_was_not_read_yet_holds_nobody_back(tmp_path: Path) -> None:
+    daemon, client = connect(socket.AF_UNIX, tmp_path)
+    with daemon, client:
+        found = KernelSocket.of(daemon.fileno())
+        assert found is not None
+        daemon.sendall(bytes(100))
+        assert found.sending() == (None, 0)

@@ -1,4 +1,4 @@
-"""docs/protocol.md lists the operations, options and properties that the tables declare."""
+"""docs/protocol.md and protocol-arguments.md list the operations, options and properties that the tables declare."""
 
 from __future__ import annotations
 
@@ -11,19 +11,28 @@ import pytest
 from kit.world import World
 
 from penstock.peers import limits, wire
-from penstock.peers.kinds import Kind
+from penstock.peers.kinds import Kind, Name
 from penstock.peers.message_options import PROPERTIES
 from penstock.peers.operations import OPERATIONS, Operation
 from penstock.peers.queue_options import OPTIONS
+from penstock.testing import Broker
 
-PAGE = (Path(__file__).parents[2] / "docs" / "protocol.md").read_text()
+DOCS = Path(__file__).parents[2] / "docs"
+PAGE = (DOCS / "protocol.md").read_text()
+ARGUMENTS = (DOCS / "protocol-arguments.md").read_text()
 OF_MESSAGES = {option.name: option.kind for option in PROPERTIES.values()}
 
 
-def table(first_column: str) -> list[str]:
+def table(first_column: str, page: str = PAGE) -> list[str]:
     """The rows of the table whose first column has this title."""
-    (rows,) = re.findall(rf"^\| {first_column} \|.*\n\|[-|]+\|\n((?:\|.*\n)+)", PAGE, re.MULTILINE)
+    (rows,) = re.findall(rf"^\| {first_column} \|.*\n\|[-|]+\|\n((?:\|.*\n)+)", page, re.MULTILINE)
     return str(rows).splitlines()
+
+
+def brief(words: str) -> str:
+    """As the pages say it: section 1 explains what a name is, and that ranges are of integers."""
+    words = words.replace(Name.words, "a name")
+    return re.sub(r"an integer from (\S+) to", r"\1 to", words).replace("an integer from", "from")
 
 
 def default(value: Any) -> str:
@@ -32,7 +41,7 @@ def default(value: Any) -> str:
 
 def test_the_options_of_queues_and_topics() -> None:
     assert table("option") == [
-        f"| `{option.name}` | {' and '.join(f'{of}s' for of in option.of)} | {option.kind.words} "
+        f"| `{option.name}` | {' and '.join(f'{of}s' for of in option.of)} | {brief(option.kind.words)} "
         f"| {default(option.default)} | {option.help} |"
         for option in OPTIONS.values()
     ]
@@ -40,7 +49,9 @@ def test_the_options_of_queues_and_topics() -> None:
 
 def test_the_properties_of_messages() -> None:
     assert table("property") == [
-        f"| `{option.name}` | {option.kind.words} | {option.help} |" for option in PROPERTIES.values()
+        f"| `{option.name}` | {brief(option.kind.words)} | {option.help} |"
+        for option in PROPERTIES.values()
+        if option.name not in OPTIONS or option.help != OPTIONS[option.name].help  # the others are as for queues
     ]
 
 
@@ -81,17 +92,20 @@ def test_the_limits_of_a_frame() -> None:
 
 
 def arguments() -> list[str]:
-    """The rows of the table of all arguments."""
+    """The rows of the table of all arguments. Only the first one of an operation has its name."""
     rows = []
     for op, operation in OPERATIONS.items():
+        title = f"`{op}` "
         for name, kind in own_arguments(operation).items():
             value = "required" if name in operation.required else default(operation.defaults.get(name))
-            rows.append(f"| `{op}` | `{name}` | {kind.words} | {value} |")
+            words = re.sub(r", each \[.*?\]", "", brief(kind.words))  # docs/protocol.md says what is in these
+            rows.append(f"| {title}| `{name}` | {words} | {value} |")
+            title = ""
     return rows
 
 
 def test_all_arguments_with_their_kinds_and_defaults() -> None:
-    assert table("operation") == arguments()
+    assert table("operation", ARGUMENTS) == arguments()
 
 
 REQUESTS = (
@@ -121,4 +135,13 @@ def exchange() -> list[str]:
 
 
 def test_the_recorded_exchange() -> None:
-    assert "\n".join(exchange()) in PAGE
+    assert "\n".join(exchange()) in ARGUMENTS
+
+
+def test_the_first_client_receives_its_message(capsys: pytest.CaptureFixture[str]) -> None:
+    (code,) = re.findall(r"```python\n(.*?)```", PAGE, re.DOTALL)
+    names: dict[str, Any] = {}
+    with Broker() as broker:
+        exec(code.replace("tcp://127.0.0.1:7470", broker.endpoints[0]), names)
+        names["socket"].context.destroy()
+    assert capsys.readouterr().out == "[b'hello']\n"

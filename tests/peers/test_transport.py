@@ -27,6 +27,7 @@ from penstock.peers.raft.messages import (
 )
 from penstock.peers.transport.codec import MAGIC, PeerMessage, encode_message
 from penstock.peers.transport.entry_cache import EntryCache
+from penstock.peers.transport.listening import CannotListen
 from penstock.peers.transport.message_filter import MessageFilter
 from penstock.peers.transport.messages import IdentityMessage, SnapshotChunkAck, make_chunk
 from penstock.peers.transport.node_identity import IdentityConflict, NodeIdentities
@@ -393,6 +394,7 @@ def test_rule_20_a_connection_with_too_large_a_frame_is_closed(make: Make, raw_c
 # -- slow and disconnected peers --------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_rule_18_a_peer_that_does_not_read_misses_broadcasts_and_stops_nobody(make: Make) -> None:
     one, slow, three = make(1), make(2), make(3)
     join(one, slow, three)
@@ -453,7 +455,7 @@ def test_rule_20_every_socket_has_its_limits(monkeypatch: pytest.MonkeyPatch, ma
 
 def test_the_error_names_an_endpoint_in_use_and_nothing_stays_open(make: Make) -> None:
     taken = make(1).transport.address.publish
-    with zmq.Context() as context, pytest.raises(InvalidArgument, match=f"cannot listen for other nodes on {taken}"):
+    with zmq.Context() as context, pytest.raises(CannotListen, match=f"cannot listen on {taken}"):
         PeerTransport(context, "c", 2, ANY, taken, {}, NodeIdentities(2, report(), {}))
 
 
@@ -474,6 +476,7 @@ def meet(one: Node, process: "subprocess.Popen[str]") -> PeerAddress:
     return address
 
 
+@pytest.mark.slow
 def test_a_peer_whose_process_is_killed_is_lost_and_comes_back(make: Make, spawn: Spawn) -> None:
     one = make(1)
     process = spawn(one)

@@ -11,6 +11,7 @@ from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
+import ml_dtypes
 import msgpack
 import numpy
 import pytest
@@ -73,6 +74,12 @@ def test_a_time_keeps_the_offset_of_its_zone() -> None:
     assert (back, back.utcoffset()) == (there, timedelta(hours=2))
 
 
+def test_the_second_hour_of_two_stays_the_second_one() -> None:
+    second = datetime(2030, 10, 27, 2, 30, fold=1)
+    assert unpack(pack(second)).fold == 1
+    assert unpack(pack(second.replace(tzinfo=UTC))).fold == 0, "its offset says which one it is"
+
+
 def test_a_timestamp_of_another_language_is_a_time_in_utc() -> None:
     assert unpack(msgpack.packb(msgpack.Timestamp(0, 5000))) == datetime(1970, 1, 1, 0, 0, 0, 5, tzinfo=UTC)
 
@@ -110,6 +117,8 @@ def test_other_languages_can_read_what_an_extension_holds() -> None:
         numpy.array([(1, 2.5), (3, 4.5)], [("x", "i4"), ("y", "f8")]),
         numpy.zeros(2, numpy.dtype([("x", "i1"), ("y", "f8")], align=True)),
         numpy.zeros((2, 2), [("name", "U5"), ("at", [("when", "M8[s]"), ("where", "f4", (3,))])]),
+        numpy.arange(3).astype(ml_dtypes.bfloat16),
+        numpy.arange(3).astype(ml_dtypes.float8_e4m3fn),
     ],
     ids=lambda array: f"{array.dtype.str}-{array.shape}",
 )
@@ -148,7 +157,8 @@ class DataFrame:
         (object(), "object"),
         (numpy.array([object()]), "dtype object"),
         (numpy.zeros(2, [("x", "O")]), "dtype"),
-        (numpy.ma.array([1, 2], mask=[True, False]), r"MaskedArray.*numpy.asarray\(x\)"),
+        (numpy.zeros(2, [("x", ml_dtypes.bfloat16)]), "dtype"),
+        (numpy.ma.masked, r"MaskedConstant.*x\.filled\(numpy\.nan\)"),
         (numpy.datetime64("2030-01-01"), r"datetime64.*x\.item\(\)"),
         ("\ud800", "surrogates"),
         (Position(1), r"Position.*dataclasses\.asdict"),

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from penstock.broker import config
+from penstock.broker import config_file
 from penstock.broker.daemon import loop
 from penstock.peers.stderr_log import log_to_stderr
 
@@ -17,4 +17,4 @@ def serve(folder: Path, data: Path, listen: str) -> None:
     os.dup2(os.open(folder / LOG_FILE, os.O_WRONLY | os.O_APPEND), 2)
     log_to_stderr("info")
     file = str(folder / "daemon.toml")
-    loop.serve(config.override(config.load(file), str(data), (listen,)), file)
+    loop.serve(config_file.override(config_file.load(file), str(data), (listen,)), file)

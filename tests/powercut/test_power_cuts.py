@@ -21,6 +21,7 @@ def folder() -> Iterator[Path]:
         yield folder
 
 
+@pytest.mark.slow
 def test_a_daemon_starts_after_a_power_cut_with_all_that_it_confirmed(folder: Path) -> None:
     assert [*record_one(folder, seed=1, rounds=60).failures(images=6, seed=1)] == []
 

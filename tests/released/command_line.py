@@ -75,7 +75,7 @@ def _documented_variables() -> Iterator[Promise]:
     package = Path(importlib.import_module("penstock").__file__ or "").parent
     folders = [package / name for name in ("cli", "client", "compute", "broker", "web", "adapters", "alloc")]
     code = {name for folder in folders for path in folder.rglob("*.py") for name in QUOTED.findall(path.read_text())}
-    documents = [package / "README.md", *(package / "docs").glob("*.md")]
+    documents = [package / "README.md", *(package / "docs").rglob("*.md")]
     yield from (
         Promise(f"variable {name}") for path in documents for name in VARIABLE.findall(path.read_text()) if name in code
     )

@@ -15,7 +15,7 @@ IMPORT = re.compile(r"\bfrom (penstock\.[\w.]+) import (\w+(?:, \w+)*)")
 def imports() -> Iterator[Promise]:
     """Those of this release, and those in the lists of others, as far as they are there."""
     package = Path(importlib.import_module("penstock").__file__ or "").parent
-    documents = [package / "README.md", *(package / "docs").glob("*.md"), *(package / "examples").rglob("*.py")]
+    documents = [package / "README.md", *(package / "docs").rglob("*.md"), *(package / "examples").rglob("*.py")]
     found = {
         f"import {module} {name}"
         for path in documents

@@ -45,6 +45,8 @@ CHOSEN = (
     ),
     (LAST, "examples/data_service", "examples/food_orders", "examples/forecast_office"),
 )  # fmt: skip
+ACKED_IS_DONE = "a job that was acked is done, and not expired"
+SMALLEST_RIGHT = "a refusal names the smallest right that helps"
 # By release, the tests that are left out, each with the reason: most fail with today's package.
 EXCLUDED = {
     PREVIEW: {
@@ -63,6 +65,7 @@ EXCLUDED = {
             "there are histograms, whose lines have other names than their type",
         "tests/cli/test_queues.py::test_a_queue_is_created_shown_listed_and_deleted": "the table has one more column",
         "tests/client/test_arrays.py::test_a_submit_whose_reply_was_lost_is_done_once": "it takes half a minute",
+        "tests/client/test_client.py::test_jobs_that_were_acked_plainly_are_ended_too": ACKED_IS_DONE,
         "tests/client/test_client.py::test_who_gave_no_name_is_known_by_host_and_process": "programs are named, too",
         "tests/client/test_jobs.py::test_what_a_job_tells_while_it_runs_can_be_read": "the history has more steps",
         "tests/client/test_topics.py::test_more_queues_than_one_answer_holds_are_listed": "it takes half a minute",
@@ -70,10 +73,28 @@ EXCLUDED = {
             "it replaces a function of its own release",
         "tests/testing/test_tasks.py::test_a_batch_task_gets_its_jobs_together": "a tuple comes back as a tuple",
     },
+    FIRST: {
+        "examples/job_results/test_job_results.py::test_roles[jobs]": SMALLEST_RIGHT,
+        "examples/job_results/test_job_results.py::test_roles[results]": SMALLEST_RIGHT,
+    },
+    LAST: {
+        "tests/client/test_client.py::test_jobs_that_were_acked_plainly_are_ended_too": ACKED_IS_DONE,
+        "tests/client/test_executor.py::test_a_program_is_told_why_no_pool_takes_its_calls":
+            "a consumer that waits for nothing counts as none, which is said in other words",
+    },
 }  # fmt: skip
 
 
-@pytest.mark.parametrize("chosen", CHOSEN, ids=lambda chosen: f"{chosen[0]} {chosen[1]}")
+def is_long(chosen: tuple[str, ...]) -> bool:
+    """Of the preview, `make check` plays the programs, and `make soak` the commands, too."""
+    return chosen[0] == PREVIEW and "tests/cli" in chosen[1]
+
+
+@pytest.mark.parametrize(
+    "chosen",
+    [pytest.param(each, marks=[pytest.mark.long] if is_long(each) else []) for each in CHOSEN],
+    ids=lambda chosen: f"{chosen[0]} {chosen[1]}",
+)
 def test_programs_and_tests_of_earlier_releases_pass(chosen: tuple[str, ...], tmp_path: Path) -> None:
     version, *files = chosen
     unpack_release(tmp_path, version)

@@ -49,7 +49,6 @@ def check(part: str) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.quick
 def test_all_names_of_the_releases_are_there() -> None:
     check(CODE)
 

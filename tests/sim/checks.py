@@ -312,9 +312,8 @@ class Checks:
         elif kind is FetchEntries:
             self._fetch(host, message)
         elif kind is TimeoutNow:
-            raft = host.machine.raft
-            if raft.is_primary and raft.term == message.term and self.hosts[to].disk.last < raft.log.last:
-                ends = self.hosts[to].disk.last
+            raft, ends = host.machine.raft, self.hosts[to].promised_disk.last
+            if raft.is_primary and raft.term == message.term and ends < raft.log.last:
                 what = f"primary {host.node} to {to}, which ends at {ends} of {raft.log.last} (rule 8)"
                 raise Broken("hasty transfer", what)
         elif kind is RequestVoteResponse and message.granted and not message.pre and host.disk.hard.term < message.term:

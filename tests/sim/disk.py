@@ -76,6 +76,10 @@ class Disk(MemoryDisk):
             if type(entry.command) is SetMembers:
                 self.changes.append((entry.index, Members(entry.command.voters, entry.command.learners)))
 
+    def keep_members(self, consensus: bytes) -> None:
+        super().keep_members(consensus)
+        self.write_number += 1
+
     def keep_disks(self, disks: dict[int, int]) -> None:
         self.disks = dict(disks)
         self.write_number += 1
@@ -126,7 +130,7 @@ class Disk(MemoryDisk):
         return index
 
 
-OWN = {"room", "hard", "disks", "_sorted", "_decoded", "_decoded_key"}  # what is not part of a snapshot
+OWN = {"room", "hard", "disks", "_sorted"}  # what is not part of a snapshot
 KEPT = {name: type(value) for name, value in vars(MemoryDisk()).items() if name not in OWN}  # whatever is kept there
 
 
@@ -170,10 +174,11 @@ class Export:
     """The last checkpoint of a disk and the entries up to it, in pieces that are the same each time."""
 
     def __init__(self, disk: Disk) -> None:
-        assert disk.meta is not None, "there is no checkpoint yet, so nothing is gone that anybody could lack"
-        assert disk.consensus is not None
-        self.index = int(msgpack.unpackb(disk.meta)["applied"])
-        known = unpack_consensus(disk.consensus)
+        saved = disk.saved_state()
+        assert saved.meta is not None, "there is no checkpoint yet, so nothing is gone that anybody could lack"
+        assert saved.consensus is not None
+        self.index = int(msgpack.unpackb(saved.meta)["applied"])
+        known = unpack_consensus(saved.consensus)
         self.index_term = known.term
         for index, raw in disk.log.items():
             if index <= self.index:
@@ -225,9 +230,10 @@ class Incoming:
 
     def members(self, index: int) -> Members:
         found = self.content()
-        if msgpack.unpackb(found["meta"])["applied"] != index:
+        state = found["tables"]["state"]
+        if msgpack.unpackb(state[b"meta"])["applied"] != index:
             raise BadSnapshot(f"it is not of entry {index}")
-        return unpack_consensus(found["consensus"]).history[-1][1]
+        return unpack_consensus(state[b"consensus"]).history[-1][1]
 
 
 def _packed(value: Any) -> Any:

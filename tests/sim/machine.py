@@ -14,7 +14,7 @@ from typing import Any
 from penstock.broker.daemon.peer_io import PeerIo
 from penstock.broker.node.node import Node, Turn
 from penstock.broker.node.outbox import Message
-from penstock.broker.node.turn_context import Limits
+from penstock.broker.node.turn_context import Limits, Surroundings
 from penstock.broker.storage.recovery import first_members, load_state_machine, recover
 from penstock.peers.commands import Address, OpenSession
 from penstock.peers.entry import Entry
@@ -50,9 +50,8 @@ def address_of(node: int) -> Address:
 class Wires:
     """The channels to other nodes, as `PeerTransport` offers them."""
 
-    def __init__(self, config: Config, disk: Disk, process: int) -> None:
-        opened = disk.write_number
-        report = DiskReport(config.node, process, opened, opened, disk.room)
+    def __init__(self, config: Config, disk: Disk, process: int, opened: int) -> None:
+        report = DiskReport(config.node, process, opened, disk.write_number, disk.room)
         self.identities = NodeIdentities(config.node, report, disk.disks, disk.reports)
         self.addresses = {n: PeerAddress(a.listen, a.publish) for n, a in config.peers.items() if n != config.node}
         mine = config.peers[config.node]
@@ -131,12 +130,14 @@ class Machine:
         """Raises CorruptEntry."""
         self.disk = disk
         folder: Any = disk.folder
+        opened = disk.write_number
         start = recover(disk, config.members, config.limits.cache_bytes, folder)
         raft = start.raft(config.node, timing, random, now_ms)
         about = {"node": config.node, "cluster": "sim", "primary": address_of(config.node)[0], "started_ms": now_ms}
+        around = Surroundings(about, config.peers)
         self.raft = raft
-        self.node = Node(start.state_machine, raft, disk, random, config.limits, about, now_ms, config.peers)
-        self.wires = Wires(config, disk, 1 + random.getrandbits(62))
+        self.node = Node(start.state_machine, raft, disk, random, config.limits, around, now_ms)
+        self.wires = Wires(config, disk, 1 + random.getrandbits(62), opened)
         wires: Any = self.wires
         store: Any = disk
         self.peer_io = PeerIo(self.node, store, wires, wires, timing.heartbeat_ms, (), now_ms)

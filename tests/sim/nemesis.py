@@ -10,6 +10,8 @@ from typing import Any
 from faults.history import Event
 
 from penstock.broker.node.turn_context import Limits
+from penstock.broker.storage.rows import CorruptRow
+from penstock.peers.entry import CorruptEntry
 from penstock.peers.wire import pack_payload
 
 from .checks import Broken
@@ -89,7 +91,10 @@ class Nemesis:
         for host in self.world.hosts.values():
             if host.machine is not None and not host.writing:
                 self.world.note(host.node, "has a bug")
-                host.machine.fail_next()
+                try:
+                    host.machine.fail_next()
+                except (CorruptEntry, CorruptRow) as fault:  # it reads the log anew, and the disk has rotted meanwhile
+                    self.world.stop(host, fault)
         self.world.at(self.world.now_ms + 700, self._bug)
 
     def strike(self) -> None:

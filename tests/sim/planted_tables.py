@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from penstock.broker.commands import transact
-from penstock.broker.queues.cells import ROW
+from penstock.broker.rows.cells import ROW
 from penstock.broker.tables.table import ONCE
 from penstock.peers.errors import PenstockError
 from penstock.peers.wire import unpack_payload
@@ -38,12 +38,12 @@ def _(right, change, before):
     return right(change._replace(low=None), before)
 
 
-@plant("a checkpoint lacks a changed row", 22, f"{TABLES}.table.Table.take_cells", FEATURE)
-def _(right, table):
-    cells = right(table)
-    if (rows := [key for key in cells if key.startswith(ROW)]) and len(rows) > 1:
-        del cells[max(rows)]
-    return cells
+@plant("a checkpoint lacks a changed row", 22, "penstock.broker.rows.row_store.RowStore.take", FEATURE)
+def _(right, store):
+    changes = right(store)
+    if (rows := [key for key in changes["cells"] if key.startswith(ROW)]) and len(rows) > 1:
+        del changes["cells"][max(rows)]
+    return changes
 
 
 @plant("rows stay when their lease ends", 35, f"{STATE}._remove_bound_rows", FEATURE)

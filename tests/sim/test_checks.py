@@ -6,9 +6,11 @@ import pytest
 
 from penstock.peers.commands import AppendMessages, ExpireLease, Extend, Pull, SetProtocol
 from penstock.peers.entry import Entry
+from penstock.peers.raft.messages import TimeoutNow
 from penstock.peers.wire import pack_payload
 from sim.checks import Broken, Checks
 from sim.features.tasks import PULLS_FOR_TASKS
+from sim.host import Host
 from sim.ledger import Delivery, Ledger
 
 TERM = 7
@@ -45,6 +47,26 @@ def test_a_lease_that_was_extended_to_the_very_end_that_it_had_ends_then() -> No
 def test_an_extension_of_another_lease_changes_nothing() -> None:
     with pytest.raises(Broken, match="lease cut short"):
         expire(entry(16_000, Extend((LEASE + 1,), 1000)))
+
+
+def hand_over(ends: int, ended_before: int | None = None) -> None:
+    """Primary 1, whose log ends at 235, hands its role to node 2, whose disk ends at `ends`. Perhaps an older copy
+    of it was put back since it answered the primary."""
+    raft = SimpleNamespace(is_primary=True, term=TERM, log=SimpleNamespace(last=235))
+    primary, chosen = (Host(SimpleNamespace(node=node)) for node in (1, 2))
+    primary.machine = SimpleNamespace(raft=raft)
+    chosen.disk = SimpleNamespace(last=ends)
+    if ended_before is not None:
+        chosen.lost_disk = SimpleNamespace(last=ended_before)
+    Checks({1: primary, 2: chosen}).sent(primary, TimeoutNow(TERM, 1), 2)
+
+
+def test_only_who_has_said_that_it_has_everything_is_handed_the_role() -> None:
+    hand_over(ends=235)
+    hand_over(ends=81, ended_before=235)
+    for ends, ended_before in ((81, None), (81, 234)):
+        with pytest.raises(Broken, match="hasty transfer"):
+            hand_over(ends, ended_before)
 
 
 def test_jobs_from_before_protocol_2_keep_only_their_task() -> None:

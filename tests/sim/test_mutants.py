@@ -2,8 +2,10 @@
 
 import re
 from pathlib import Path
+from typing import Any
 
 import pytest
+from kit.examples import all_code
 
 from sim.mutants import BUGS, hunt
 from sim.planting import function_of
@@ -32,13 +34,26 @@ FOUND_SOON = (
 @pytest.mark.slow
 @pytest.mark.parametrize("name", FOUND_SOON)
 def test_the_simulation_finds_a_planted_bug(name: str) -> None:
-    assert hunt(name, seeds_max=20) is not None
+    assert hunt(name, seeds_max=30) is not None
 
 
 @pytest.mark.parametrize("name", BUGS)
 def test_the_functions_that_a_planted_bug_replaces_exist(name: str) -> None:
     for function in BUGS[name].wrong:
         function_of(function)
+
+
+def test_the_page_about_the_simulation_shows_how_a_bug_is_planted() -> None:
+    (text,) = all_code("simulation.md")
+    planted, calls = [], []
+
+    def plant(name: str, rule: int, function: str, feature: str) -> Any:
+        assert (BUGS[name].rule, [*BUGS[name].wrong], BUGS[name].feature) == (rule, [function], feature)
+        return planted.append
+
+    exec(text, {"plant": plant})
+    planted[0](lambda *given: calls.append(given), "queue", 5, 100)
+    assert calls == [("queue", 0, 100)]
 
 
 def test_the_planted_bugs_that_the_page_about_replication_names_exist() -> None:

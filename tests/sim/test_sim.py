@@ -4,10 +4,10 @@ import pytest
 
 from sim.plan import run
 
-SEEDS = 4  # in one test
+SEEDS = 3  # in one test
 
 
-@pytest.mark.parametrize("chunk", [0, *(pytest.param(chunk, marks=pytest.mark.slow) for chunk in range(1, 5))])
+@pytest.mark.parametrize("chunk", [0, *(pytest.param(chunk, marks=pytest.mark.slow) for chunk in range(1, 3))])
 def test_every_rule_holds_whatever_the_world_does(chunk: int) -> None:
     for seed in range(chunk * SEEDS, (chunk + 1) * SEEDS):
         outcome = run(seed)

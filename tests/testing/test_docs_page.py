@@ -12,9 +12,13 @@ from math import log
 from pathlib import Path
 from statistics import NormalDist
 
+import numpy
 import pytest
+from kit.examples import all_code, commands, play
 
-from penstock.testing import Broker, Ran
+import penstock
+from penstock.cli.jobs.table import save_table
+from penstock.testing import Broker, LoneComm, Ran
 
 pytestmark = pytest.mark.slow
 
@@ -51,16 +55,14 @@ def python(folder: Path, *words: str, **variables: str) -> str:
 
 def test_the_simulation_tells_the_story_of_the_page(tmp_path: Path) -> None:
     page = (DOCS / "correctness.md").read_text()
+    assert page.count("```python") == len(BLOCK.findall(page))
     for name, text in BLOCK.findall(page):
         (tmp_path / name).write_text(f"# {name}\n{text}")
-    (seed,) = set(re.findall(r"--seed (\S+)", page))
-    told = "import sys; from penstock.testing import simulate; simulate('shop.py', seed=sys.argv[1])"
-    failed = subprocess.run(
-        [sys.executable, "-c", told, seed], cwd=tmp_path, capture_output=True, text=True, check=False
-    )
+    (command,) = commands("correctness.md")
+    told = play(command, os.environ, tmp_path).stdout.decode()
     story = page[page.index("    0.000 s") : page.index("Lines with `*`")]
     for line in story.split("\n"):
-        assert line.strip() in failed.stderr
+        assert line.strip() in told
     assert "1 passed" in python(tmp_path, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-p", "no:xdist")
 
 
@@ -86,12 +88,26 @@ def test_the_study_gives_its_table(tmp_path: Path, monkeypatch: pytest.MonkeyPat
         daemon = {"PENSTOCK_ENDPOINT": broker.endpoints[0]}
         assert python(tmp_path, "submit.py", **daemon) == "study/0-199\n"
         assert broker.run_tasks("study", "study") == Ran(done=200)
+        with penstock.connect(broker.endpoints[0]) as client:
+            client.submit("study", {"sigma": 0.3, "strike": 90.0, "seed": 200, "paths": -1}, max_failures=1)
+        assert broker.run_tasks("study", "study") == Ran(failed=1)
         broker.advance("29d")
-        out = python(tmp_path, "collect.py", "study/0-199", **daemon)
-    assert out == "200 of 200 jobs are in study.csv\n"
-    rows = list(csv.DictReader((tmp_path / "study.csv").read_text().splitlines()))
+        out = python(tmp_path, "collect.py", "study/0-200", **daemon)
+        for command in commands("study.md"):
+            assert play(command, {**os.environ, **daemon}, tmp_path).returncode == 0, command
+        with penstock.connect(broker.endpoints[0]) as client:
+            assert save_table(client, client.job_array("study/0-200"), str(tmp_path / "study.csv")) == 0
+    assert out.startswith("200 of 201 jobs are done, with a mean price of ")
+    *rows, failed = csv.DictReader((tmp_path / "study.csv").read_text(encoding="utf-8-sig").splitlines())
+    assert [failed["sigma"], failed["strike"], failed["result.price"], failed["paths"]] == ["0.3", "90.0", "", "-1"]
+    assert "ValueError: negative dimensions" in failed["error"]
     assert [rows[0]["sigma"], rows[0]["strike"], rows[-1]["strike"]] == ["0.1", "80.0", "120.0"]
-    assert all(abs(float(row["price"]) - black_scholes(row)) < 5 * float(row["error"]) + 1e-9 for row in rows)
+    assert len(all_code("study.md")) == len(files) + 1
+    names = {"numpy": numpy, "comm": LoneComm(), "seed": 1}
+    exec(all_code("study.md")[-1], names)
+    assert 0 <= names["random"].random() < 1
+    for row in rows:
+        assert abs(float(row["result.price"]) - black_scholes(row)) < 5 * float(row["result.error"]) + 1e-9
 
 
 def black_scholes(row: dict[str, str]) -> float:

@@ -44,6 +44,7 @@ def write(folder: Path, text: str) -> Path:
     return file
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "file",
     [
@@ -73,7 +74,7 @@ def test_a_failure_is_told_with_its_shortest_story() -> None:
     failed = run_command(["simulate", file, "--seeds", "200", "--fault", "kill_worker"], b"", dict(os.environ), 60)
     assert failed.returncode == 1, failed.stderr
     story = failed.stdout.decode()
-    assert story.count("* is killed") == 1
+    assert story.count("* is killed") == failed.stderr.decode().count("=kill_worker") <= 2
     assert "AssertionError" in story
     command = failed.stderr.decode().rpartition("penstock ")[2].split()
     again = run_command(command, b"", dict(os.environ), 60)
@@ -133,6 +134,7 @@ def test_an_unexpected_exception_is_a_failure(tmp_path: Path) -> None:
         simulate(write(tmp_path, "@process\ndef f():\n    print('divides')\n    1 / 0"), 1)
 
 
+@pytest.mark.slow
 def test_the_end_comes_after_long_work(tmp_path: Path) -> None:
     """A program that sleeps works; one that only polls has come to rest."""
     text = """
@@ -158,6 +160,7 @@ def is_done():
     simulate(write(tmp_path, text), 8)
 
 
+@pytest.mark.slow
 def test_threads_and_what_they_wait_with(tmp_path: Path) -> None:
     text = """
 import queue
@@ -206,6 +209,7 @@ def all_is_done():
     simulate(write(tmp_path, text), 10, faults=["kill_worker"])
 
 
+@pytest.mark.slow
 def test_coroutines_run_in_simulated_event_loops(tmp_path: Path) -> None:
     text = """
 import asyncio

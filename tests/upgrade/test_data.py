@@ -24,6 +24,11 @@ from .keep import Kept, unpack
 from .old_release import PREVIEW, RELEASES
 
 pytestmark = pytest.mark.slow
+ACKED = (
+    "status",
+    "status by itself",
+    "result",
+)  # of acked jobs: releases called them expired as long as the log had them
 FOLDERS = [(version, how) for version in RELEASES for how in keep.FOLDERS]
 
 
@@ -101,6 +106,9 @@ def differences(kept: Kept, now: dict[str, Any]) -> list[str]:
     """What the release has seen and today's does not show. There may be more than there was."""
     for records in (seen.get("audit", []) for seen in (kept.seen, now)):
         records[:] = [record for record in records if record["time_ms"] <= kept.at_ms]  # reading writes some, too
+    for name, job in kept.seen.items():
+        if name.startswith("job ") and (job["status"], now[name]["status"]) == ("expired", "done"):
+            job |= {key: now[name][key] for key in ACKED}
     return list(_differences(kept.seen, now, kept.at_ms, ""))
 
 

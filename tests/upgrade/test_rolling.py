@@ -16,6 +16,7 @@ from kit.waiting import wait_until
 
 import penstock
 from penstock.broker.node import checkpoint
+from penstock.broker.queues.ranges import RangeSet
 from penstock.broker.storage.recovery import recover
 from penstock.broker.storage.store import Store
 from penstock.cli.local.processes import PENSTOCK
@@ -32,7 +33,8 @@ OLD_CLIENTS = (("produce", "p1"), ("complete", "w1"))
 NEW_CLIENTS = (("submit", "s2"), ("consume", "c2"), ("complete", "w2"))
 # Commands of the log that a release does not know. A new one, or a new field, needs a new protocol, and must not be
 # written before the cluster speaks that: see docs/decisions/0039-upgrades.md.
-NEW_COMMANDS: dict[str, set[str]] = {FIRST: {"SetProtocol", "CreateBound", "Restore", "RestoreAnswers"}, LAST: set()}
+NEW_COMMANDS: dict[str, set[str]] = {LAST: {"GiveSchedule"}}
+NEW_COMMANDS[FIRST] = NEW_COMMANDS[LAST] | {"SetProtocol", "CreateBound", "Restore", "RestoreAnswers"}
 
 
 class MixedCluster(Cluster):
@@ -168,6 +170,8 @@ def digest(store: Store, last: int) -> str:
         if entry.index <= last:
             state_machine.apply(entry)
     state_machine.state.addresses = {}  # a checkpoint has those of the configuration, too
+    for queue in state_machine.state.by_id.values():
+        queue.outcomes.acked = RangeSet()  # earlier releases forget it, so each node knows it since its own upgrade
     found = checkpoint.digest(state_machine)
     store.close()
     return found

@@ -15,9 +15,10 @@ from starlette.exceptions import HTTPException
 from starlette.testclient import TestClient
 from starlette.types import Message
 
-from penstock.cli.commands.web import key_of
+from penstock.cli.commands.web import key_of, name_in
 from penstock.peers.errors import InvalidArgument, LimitReached, Unauthenticated
-from penstock.peers.users.addresses import Token
+from penstock.peers.transport.curve import new_keys
+from penstock.peers.users.addresses import Address, Token
 from penstock.testing import Broker
 from penstock.web import access, attempts, callers, connections
 from penstock.web.app import new_app
@@ -81,6 +82,21 @@ def test_a_process_without_a_broker_is_healthy_but_not_ready(monkeypatch: pytest
         assert "tcp://127.0.0.1:1" in answer.json()["problems"][0]
 
 
+def test_a_running_process_follows_the_cluster_to_new_nodes(lab: Lab) -> None:
+    gone = Address.parse(lab.address)._replace(nodes={"tcp://127.0.0.1:1": new_keys().public})
+    with TestClient(new_app(Settings((), str(gone), hosts=HOSTS))) as web:
+        assert web.get("/readyz").json()["problems"] == ["no node answers at tcp://127.0.0.1:1"]
+    with TestClient(new_app(Settings((), str(gone), hosts=HOSTS, look=lambda: lab.address))) as web:
+        assert web.get("/address").text.strip() == str(gone)
+        assert web.get("/readyz").json() == {"ok": True, "problems": []}
+        assert web.get("/address").text.strip() == lab.address
+        assert web.post("/v1/login", json={"user": "ana", "password": PASSWORD}).status_code == 200
+
+
+def test_a_broker_without_users_has_no_address(fresh: TestClient) -> None:
+    assert fresh.get("/address").status_code == 404
+
+
 def test_the_printed_link_gives_a_cookie_and_leaves_no_key_in_the_address(fresh: TestClient) -> None:
     answer = fresh.get("/", params={"key": KEY, "sort": "name"}, headers=PAGE)
     assert (answer.status_code, answer.headers["location"]) == (303, "/?sort=name")
@@ -115,6 +131,11 @@ def test_curl_may_send_the_key_as_a_password(fresh: TestClient) -> None:
 
 
 # -- other web sites ---------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("written", ["Broker.example", "https://broker.example/", "broker.example:7475"])
+def test_the_name_of_a_host_may_be_copied_from_a_browser(written: str) -> None:
+    assert name_in(written) == "broker.example"
 
 
 def test_a_name_that_points_here_by_the_will_of_a_stranger_is_refused(web: TestClient) -> None:
@@ -179,6 +200,7 @@ def test_no_page_runs_scripts_of_strangers_or_lies_in_a_frame(fresh: TestClient)
 # -- a reverse proxy ---------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("prefix", ["", "/lab"])  # some proxies take it off, others do not
 def test_all_links_lead_below_the_root_path(broker: Broker, prefix: str) -> None:
     settings = Settings(tuple(broker.endpoints), key=KEY, hosts=HOSTS, root_path="/lab")
@@ -208,6 +230,7 @@ def test_a_link_with_a_token_logs_nobody_in(browser: TestClient, lab: Lab) -> No
     assert (answer.status_code, [*browser.cookies]) == (401, [])
 
 
+@pytest.mark.slow
 def test_a_user_logs_in_works_and_logs_out(browser: TestClient, lab: Lab) -> None:
     lab.admin.create_queue("prices", exist_ok=True)
     wanted = browser.get("/queues/prices?sort=age", headers=PAGE)

@@ -135,6 +135,13 @@ def test_a_message_has_the_options_of_the_protocol(web: TestClient, client: pens
     assert "delay_ms" in wrong["detail"]
 
 
+def test_a_time_in_seconds_is_not_taken_for_one_in_1970(web: TestClient, client: penstock.Client, queue: str) -> None:
+    for written in (1_900_000_000, 1830, 20_301_231):
+        for method, path in (("POST", f"/queues/{queue}/messages?due_ms="), ("GET", f"/queues/{queue}/jobs?since_ms=")):
+            assert "give milliseconds since 1970" in call(web, method, f"{path}{written}", 400, content=b"x")["detail"]
+    assert client.describe(queue).unfinished == 0
+
+
 def test_a_message_belongs_to_the_trace_of_its_request(web: TestClient, client: penstock.Client, queue: str) -> None:
     trace = {"traceparent": "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01", "tracestate": "a=b"}
     for path in ("messages", "jobs"):
@@ -236,7 +243,7 @@ def test_a_job_from_its_arguments_to_its_result(web: TestClient, client: penstoc
     assert call(web, "GET", f"/jobs/{id}")["arguments"] == {"a": 1}
     (kind,) = call(web, "GET", f"/queues/{queue}/demand")
     assert (kind["task"], kind["cores"], kind["time_s"], kind["ready"]) == ("add", 2, 60, 1)
-    (job,) = call(web, "POST", f"/queues/{queue}/pull?jobs=true&task=add")["items"]
+    (job,) = call(web, "POST", f"/queues/{queue}/pull?jobs=True&task=add")["items"]  # as Python writes it
     assert (job["id"], job["arguments"]) == (id, {"a": 1})
     call(web, "POST", "/settle", json={"complete": {job["lease_token"]: {"sum": 3}}})
     result = call(web, "GET", f"/jobs/{id}/result?wait_ms=30000")
@@ -367,7 +374,8 @@ def test_users_roles_and_tokens(browser: TestClient, lab: Lab) -> None:
     assert call(browser, "PUT", "/roles/painters", json={"grants": ["push:render"]})["grants"] == ["push:render"]
     assert call(browser, "PUT", "/users/bob", 201, json={"roles": ["painters"]})["roles"] == ["painters"]
     assert call(browser, "PUT", "/users/bob", json={"disabled": True})["disabled"] is True
-    assert call(browser, "GET", "/users/bob") == {"name": "bob", "roles": ["painters"], "disabled": True}
+    bob = {"name": "bob", "roles": ["painters"], "disabled": True, "stopped_schedules": []}
+    assert call(browser, "GET", "/users/bob") == bob
     assert {"ana", "bob", "root"} <= {each["name"] for each in call(browser, "GET", "/users")["items"]}
     made = call(browser, "POST", "/tokens", 201, json={"name": "ci", "scope": ["see:*"], "ttl_ms": 60_000})
     assert made["token"].startswith("pstk1_")
@@ -413,14 +421,6 @@ def test_a_wrong_request_is_refused_and_the_connection_goes_on(
     assert problem["status"] == status
     assert problem["title"]
     assert call(web, "GET", "/queues")["items"] is not None
-
-
-def test_a_value_that_is_too_deep_for_json_is_cut(web: TestClient, client: penstock.Client, queue: str) -> None:
-    deep: Any = 1
-    for _ in range(400):
-        deep = [deep]
-    client.submit(queue, deep)
-    assert '"..."' in web.get(f"/v1/jobs/{queue}/0").text
 
 
 def test_large_bodies_are_refused_before_they_are_read(web: TestClient, monkeypatch: pytest.MonkeyPatch) -> None:

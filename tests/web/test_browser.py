@@ -5,7 +5,9 @@ from __future__ import annotations
 import shutil
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from datetime import datetime
 from typing import TYPE_CHECKING
+from zoneinfo import ZoneInfo
 
 import pytest
 
@@ -27,9 +29,9 @@ REFRESH_S = 0.25
 PHONE, SCREEN = 420, 1400
 
 PAGES = (
-    "/", "/queues", "/queues/render", "/jobs", "/jobs?queue=render", "/jobs/render/0", "/schedules",
-    "/schedules/nightly", "/topics", "/topics/prices", "/tables", "/tables/rooms", "/tables/rooms/row?id=a", "/cluster",
-    "/pools", "/events", "/users", "/nothing",
+    "/", "/queues", "/queues/render", "/jobs", "/jobs?queue=render", "/jobs/render/0", "/jobs/render/0-59",
+    "/schedules", "/schedules/nightly", "/topics", "/topics/prices", "/tables", "/tables/rooms",
+    "/tables/rooms/row?id=a", "/cluster", "/pools", "/events", "/users", "/nothing",
 )  # fmt: skip
 
 # The least contrast of all texts that are seen, by the rule of WCAG: 4.5 is enough for everybody.
@@ -131,6 +133,66 @@ def test_every_page_is_legible_on_screens_and_phones(tab: Tab, path: str) -> Non
     assert page.evaluate("document.documentElement.scrollWidth") <= PHONE
     page.set_viewport_size({"width": SCREEN, "height": 900})
     assert tab.faults == []
+
+
+@pytest.mark.parametrize("path", ["/", "/queues", "/jobs", "/topics", "/topics/prices"])
+def test_dead_jobs_are_on_the_screen_of_a_phone(tab: Tab, path: str) -> None:
+    page = tab.open(path)
+    page.set_viewport_size({"width": PHONE, "height": 800})
+    box = page.locator("thead th", has_text="Dead").bounding_box()
+    page.set_viewport_size({"width": SCREEN, "height": 900})
+    assert box is not None
+    assert box["x"] + box["width"] <= PHONE
+
+
+def test_a_job_is_found_among_10_000_squares(tab: Tab, shop: penstock.Client) -> None:
+    shop.create_queue("study", max_failures=1)
+    study = shop.submit_many("study", [{"seed": n} for n in range(10_000)])
+    with shop.consumer("study", prefetch=0) as consumer:
+        messages = consumer.receive_many(10_000, timeout=10)
+        messages.pop(4_321).reject("ValueError: seed 4321 is dark")
+        consumer.complete_many(messages, [None] * len(messages)).wait()
+    tab.faults.clear()
+    page = tab.open(f"/jobs/{study.id}")
+    page.get_by_text("live", exact=True).wait_for()
+    assert page.evaluate("document.querySelectorAll('*').length") < 400, "it draws neighbours together"
+    box = page.locator("a.squares svg").bounding_box()
+    assert box is not None
+    size = box["width"] / 100
+    page.mouse.move(box["x"] + 21.5 * size, box["y"] + 42.5 * size)
+    page.get_by_text("4221: done").wait_for()
+    page.mouse.click(box["x"] + 21.5 * size, box["y"] + 43.5 * size)
+    page.wait_for_url("**/jobs/study/4321")
+    page.get_by_text("seed 4321 is dark").first.wait_for()
+    page.go_back()
+    page.locator("a.squares").focus()
+    page.keyboard.press("ArrowLeft")  # the first step leads to the worst job
+    page.get_by_text("4321: dead").wait_for()
+    page.keyboard.press("ArrowRight")
+    page.keyboard.press("Enter")
+    page.wait_for_url("**/jobs/study/4322")
+    page.go_back()
+    page.get_by_role("button", name="Retry 1 dead").click()
+    page.locator(".marks").get_by_text("retried 1").wait_for()
+    assert tab.faults == []
+
+
+def test_the_log_of_a_running_job_opens_at_its_end_and_follows(tab: Tab, shop: penstock.Client) -> None:
+    shop.create_queue("talk")
+    job = shop.submit("talk", {})
+    at_end = """() => {
+      const it = document.querySelector("pre[data-follow]");
+      return it.scrollTop > 0 && it.scrollTop + it.clientHeight >= it.scrollHeight - 4;
+    }"""
+    with shop.consumer("talk", prefetch=0) as consumer:
+        (message,) = consumer.receive_many(1, timeout=5)
+        message.log(*[f"line {number}" for number in range(200)]).wait()
+        page = tab.open(f"/jobs/{job.id}")
+        page.wait_for_function(at_end)
+        message.log(*[f"more {number}" for number in range(50)]).wait()
+        page.get_by_text("more 49").wait_for()
+        page.wait_for_function(at_end)
+        message.complete(None).wait()
 
 
 def test_focus_and_selected_text_survive_refreshes_and_no_row_moves(tab: Tab, shop: penstock.Client) -> None:
@@ -266,3 +328,22 @@ def test_a_page_says_since_when_it_has_no_data(tab: Tab) -> None:
     page.unroute("**/*")
     page.evaluate("connect()")
     page.get_by_text("live", exact=True).wait_for()
+
+
+def test_times_are_typed_as_they_are_shown(browser: Browser, tab: Tab, shop: penstock.Client) -> None:
+    page = browser.new_page(timezone_id="Asia/Calcutta", locale="en-GB")
+    page.goto(f"{tab.url}/?key={KEY}")
+    page.goto(f"{tab.url}/topics/prices")
+    time = page.locator("td time").first
+    shown, at = time.inner_text(), datetime.fromisoformat(time.get_attribute("datetime") or "")
+    assert shown.endswith(at.astimezone(ZoneInfo("Asia/Kolkata")).strftime("%H:%M:%S"))
+    page.get_by_placeholder("an offset, earliest, or a time").fill(shown)
+    page.get_by_placeholder("an offset, earliest, or a time").press("Enter")
+    page.wait_for_url("**zone=Asia*")
+    page.locator("td time", has_text=shown).wait_for()
+    page.goto(f"{tab.url}/schedules")
+    page.get_by_text("New schedule").click()
+    shop.schedules.add("in-the-meantime", "render", {}, every="7d")
+    page.get_by_text("in-the-meantime", exact=True).wait_for()  # the page was renewed
+    assert page.get_by_label("Time zone").input_value() == "Asia/Calcutta"
+    page.close()

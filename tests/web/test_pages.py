@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+import csv
 import json
 import re
+import time
+from datetime import datetime
 from html import unescape
+from urllib.parse import unquote
+from zoneinfo import ZoneInfo
 
 import pytest
 from kit.waiting import wait_until
@@ -13,9 +18,11 @@ from starlette.testclient import TestClient
 import penstock
 from penstock.client.connection.operations import report_pool
 from penstock.client.types.info import PoolInfo, WorkerInfo
-from penstock.peers import wire
+from penstock.peers import values, wire
+from penstock.peers.operations import OPERATIONS
 from penstock.testing import Broker
 from penstock.web.app import new_app
+from penstock.web.console.templates import linked
 from penstock.web.settings import Settings
 
 from .conftest import HOSTS, KEY, PASSWORD, Lab
@@ -175,6 +182,190 @@ def test_selected_jobs_are_retried_and_all_that_match_cancelled(web: TestClient,
     wait_until(lambda: client.count_jobs("batch")["cancelled"] == 2_499, "all were cancelled")
 
 
+def die(client: penstock.Client, queue: str, count: int, error: str) -> None:
+    """The next jobs of a queue die of this error, in which each {} is another number."""
+    with client.consumer(queue, prefetch=0) as consumer:
+        for number, message in enumerate(consumer.receive_many(count, timeout=5)):
+            message.reject(error.format(number))
+
+
+def test_all_dead_jobs_are_counted_by_their_error(web: TestClient, client: penstock.Client) -> None:
+    client.create_queue("mine")
+    client.submit_many("mine", [{}] * 432)
+    for count, error in ((132, "MemoryError: node {} is full"), (200, "ValueError: dark"), (100, "17")):
+        die(client, "mine", count, error)
+    text = page(web, "/queues/mine")
+    assert "Why jobs died ValueError: dark 200 MemoryError: node … is full 132 … 100" in words(text)
+    assert 'href="/jobs?queue=mine&amp;status=dead&amp;text=MemoryError:%20node"' in text
+    found = page(web, "/jobs?queue=mine&status=dead&text=MemoryError:%20node")
+    assert "all 132 that match" in words(found)
+    assert "all 432 that match" in words(page(web, "/jobs?queue=mine&status=dead"))
+
+
+def test_the_errors_of_very_many_jobs_are_counted_in_part(
+    web: TestClient, client: penstock.Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client.create_queue("deep")
+    client.submit_many("deep", [{}] * 60)
+    die(client, "deep", 60, "too deep: {}")
+    monkeypatch.setattr("penstock.client.jobs.summaries.ERROR_REQUESTS", 1)
+    monkeypatch.setattr("penstock.broker.requests.job_search.SEARCH_WORK", 40)
+    assert "too deep: … 10 These are the errors of the 10 jobs that died first. There are more." in words(
+        page(web, "/queues/deep")
+    )
+    monkeypatch.setattr("penstock.web.console.pages.jobs.MATCH_REQUESTS", 1)
+    assert "or more" in words(page(web, "/jobs?queue=deep&status=dead&text=deep"))
+
+
+# -- the page of an array ----------------------------------------------------------------------------------------------
+
+
+@pytest.fixture(scope="module")
+def study(client: penstock.Client) -> penstock.Client:
+    """300 jobs: 3 are dead, 1 of 2 that failed was retried with success, and 10 still wait."""
+    client.create_queue("study.a", max_failures=1)
+    client.submit_many("study.a", [{"seed": n} for n in range(300)])
+    with client.consumer("study.a", prefetch=0) as consumer:
+        for number, message in enumerate(consumer.receive_many(290, timeout=5)):
+            if number % 70 == 17:
+                message.reject(f"ValueError: seed {number} is dark")
+            else:
+                message.complete(number)
+    client.job("study.a/17").retry()
+    with client.consumer("study.a", prefetch=0) as consumer:
+        *others, again = consumer.receive_many(11, timeout=5)
+        again.complete(1)
+        consumer.release_many(others).wait()
+    return client
+
+
+def test_an_array_has_a_page_with_its_dead_jobs(web: TestClient, study: penstock.Client) -> None:
+    text = page(web, "/jobs/study.a/0-299")
+    assert words(text).partition(" 300 jobs ")[2].startswith("dead 3 queued 10 retried 1 done 286 ")
+    assert 'data-label="dead" stroke="url(#square-dead)" d="M37 1.5h1M7 3.5h1M27 4.5h1"' in text
+    assert "study.a/87" in words(text)
+    assert '{"seed": 87}</code>' in unescape(text)
+    assert "ValueError: seed 87 is dark" in words(text)
+    assert "4 jobs dead 1 done 3" in words(page(web, "/jobs/study.a/86-88,90"))
+    assert "up to" in words(page(web, "/jobs/study.a/0-299?by=duration"))
+
+
+def test_the_table_of_an_array_is_saved(web: TestClient, study: penstock.Client) -> None:
+    assert 'href="/jobs/study.a/86-88/table.csv" download' in page(web, "/jobs/study.a/86-88")
+    answer = web.get("/jobs/study.a/86-88/table.csv")
+    assert answer.headers["content-disposition"] == 'attachment; filename="study.a-86-88.csv"'
+    rows = [*csv.DictReader(answer.text.removeprefix("\ufeff").splitlines())]
+    assert [(row["id"], row["status"], row["result"]) for row in rows] == [
+        ("study.a/86", "done", "86"),
+        ("study.a/87", "dead", ""),
+        ("study.a/88", "done", "88"),
+    ]
+    assert (rows[1]["seed"], rows[1]["error"]) == ("87", "ValueError: seed 87 is dark")
+
+
+@pytest.mark.parametrize(
+    ("parts", "status", "text"),
+    [
+        ("0-301", 404, "there are study.a/0 to 300"),
+        ("0-99999999999", 404, "job study.a/99999999999 does not exist"),
+        ("some", 422, "is not a job id"),
+        ("9-1", 422, "is not a job id"),
+    ],
+)
+def test_a_wrong_id_of_an_array_is_a_clear_error(
+    web: TestClient, study: penstock.Client, parts: str, status: int, text: str
+) -> None:
+    answer = web.get(f"/jobs/study.a/{parts}", headers={"Accept": "text/html"})
+    assert (answer.status_code, text in words(answer.text)) == (status, True)
+
+
+def test_nodes_of_an_earlier_release_are_shown_without_what_they_cannot_tell(
+    web: TestClient, study: penstock.Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    known = {op: it for op, it in OPERATIONS.items() if op not in ("job_courses", "job_errors", "job_matches")}
+    monkeypatch.setattr("penstock.broker.node.request_handler.OPERATIONS", known)
+    assert "Why jobs died" not in page(web, "/queues/study.a")
+    assert "all that match" in words(page(web, "/jobs?queue=study.a&since=1h"))
+    answer = web.get("/jobs/study.a/0-299", headers={"Accept": "text/html"})
+    assert (answer.status_code, "of an earlier release" in answer.text) == (422, True)
+
+
+def test_a_square_stands_for_several_of_very_many_jobs(
+    web: TestClient, client: penstock.Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("penstock.web.console.pages.job_array.SQUARES_MAX", 2)
+    client.create_queue("vast")
+    client.submit_many("vast", [{}] * 4_000)
+    die(client, "vast", 1, "dark")
+    text = page(web, "/jobs/vast/0-3999")
+    assert "a square stands for 2,048 of them" in words(text)
+    assert "dead 1 queued 3,999" in words(text)
+    assert 'viewBox="0 0 25 1"' in text
+
+
+def test_the_dead_jobs_of_an_array_are_retried_and_others_cancelled(web: TestClient, client: penstock.Client) -> None:
+    client.create_queue("again", max_failures=1)
+    client.submit_many("again", [{}] * 9)
+    die(client, "again", 3, "dark")
+    path = "/jobs/again/1-6"
+    answer = web.post(f"{path}/retry", headers=SAME_SITE | {"Referer": f"http://testserver{path}"})
+    assert (answer.headers["location"], "/jobs/again/9-10" in unquote(answer.headers["set-cookie"])) == (path, True)
+    web.post(f"{path}/cancel", headers=SAME_SITE)
+    web.post(f"{path}/cancel", data={"confirm": "again/1-6"}, headers=SAME_SITE)
+    found = client.count_jobs("again")
+    assert (found["dead"], found["retried"], found["cancelled"], found["queued"]) == (1, 2, 4, 4)
+
+
+def test_ids_of_jobs_in_texts_are_links() -> None:
+    def links(text: str, queues: list[str] | None = None) -> list[str]:
+        return re.findall(r'href="([^"]*)"', linked(text, "/lab", queues))
+
+    assert links("waits for a.b/17, c/0-4,7.") == ["/lab/jobs/a.b/17", "/lab/jobs/c/0-4,7"]
+    assert links("3/4 of /var/17/x, and c/17ms") == []
+    assert links("HTTP/2 for c/2", ["c"]) == ["/lab/jobs/c/2"]
+    assert linked("<b> c/2", "") == '&lt;b&gt; <a href="/jobs/c/2">c/2</a>'
+
+
+# -- schedules ---------------------------------------------------------------------------------------------------------
+
+
+def test_a_schedule_is_changed_and_keeps_what_the_form_does_not_have(web: TestClient, client: penstock.Client) -> None:
+    client.create_queue("reports")
+    client.schedules.add("daily", "reports", {"days": 1}, cron="0 6 * * *", task="sum", priority=7, overlap=False)
+    client.schedules.pause("daily")
+    text = page(web, "/schedules/daily")
+    form = dict(re.findall(r'name="(\w+)" value="([^"]*)"', text[text.index("/schedules/daily/change") :]))
+    assert (form["cron"], form["task"], form["queue"]) == ("0 6 * * *", "sum", "reports")
+    form = {name: form[name] for name in ("tz", "task", "queue")} | {"missed": "skip", "arguments": '{"days": 1}'}
+    web.post("/schedules/daily/change", data=form | {"cron": "0 7 * * *"}, headers=SAME_SITE)
+    info = client.schedules.get("daily")
+    assert (info.cron, info.missed, info.overlap, info.paused) == ("0 7 * * *", "skip", False, True)
+    assert (info.properties["priority"], info.headers["penstock-task"]) == (7, "sum")
+    web.post("/schedules/daily/change", data=form | {"every": "2h", "arguments": '{"days": 2}'}, headers=SAME_SITE)
+    info = client.schedules.get("daily")
+    assert (info.cron, info.every_ms, values.unpack(info.body or b"")) == (None, 7_200_000, {"days": 2})
+    answer = web.post("/schedules/daily/change", data=form, headers=SAME_SITE)
+    assert "either a cron line or an interval" in unquote(answer.headers["set-cookie"])
+
+
+def test_queues_whose_jobs_are_delayed_or_done_have_jobs_and_topics_are_no_queues(
+    web: TestClient, client: penstock.Client
+) -> None:
+    for name in ("later", "over", "unused"):
+        client.create_queue(name)
+    client.create_topic("gossip")
+    client.submit("later", {}, delay="1h")
+    client.submit("over", {})
+    with client.consumer("over", prefetch=0) as consumer:
+        consumer.receive_many(1, timeout=5)[0].complete(1)
+    text = page(web, "/jobs")
+    names = ("later", "over", "unused", "gossip")
+    assert [name for name in names if f'href="/jobs?queue={name}"' in text] == ["later", "over"]
+    counts = client.overview().queues.values()
+    queues, topics = (sum(it.kind == kind for it in counts) for kind in ("queue", "topic"))
+    assert f"all: {queues} queues , {topics} topics" in words(page(web, "/"))
+
+
 def test_dangerous_actions_need_the_name(web: TestClient, client: penstock.Client) -> None:
     client.create_queue("precious")
     for name, is_there in (("", True), ("precious", False)):
@@ -265,3 +456,64 @@ def test_who_may_only_look_can_look_everywhere(browser: TestClient, lab: Lab) ->
         assert "<button>Delete" not in page(browser, path), path
     for path in (f"/jobs/{job.id}", "/audit", "/users/ana"):
         assert browser.get(path, headers={"Accept": "text/html"}).status_code in (403, 404), path
+
+
+# -- times in forms ----------------------------------------------------------------------------------------------------
+
+
+def test_a_time_in_a_form_is_read_in_the_zone_that_the_form_names(web: TestClient, client: penstock.Client) -> None:
+    client.create_topic("news")
+    with client.producer("news") as producer:
+        producer.send(b"one").wait()
+    client.create_group("news", "readers")
+    now = time.time()
+
+    def lag_from(text: str, **zone: str) -> int:
+        """How many messages the group gets that was moved there; -1: the console has refused the time."""
+        moved = web.post("/topics/news/groups/readers/seek", data={"start": text} | zone, headers=SAME_SITE)
+        assert moved.status_code == 303
+        if "error" in unquote(moved.headers["set-cookie"]):
+            return -1
+        return client.describe_group("news", "readers").lag
+
+    for zone in ("Europe/Berlin", "America/New_York", "Asia/Calcutta", "UTC"):
+        before, after = (
+            datetime.fromtimestamp(now + 120 * step, ZoneInfo(zone)).strftime("%Y-%m-%dT%H:%M") for step in (-1, 1)
+        )
+        assert lag_from(before, zone=zone) == 1
+        assert lag_from(after, zone=zone) == 0
+        assert lag_from(before) == -1  # nobody knows what it means
+    assert (
+        lag_from("2026-01-31T12:00Z")
+        == lag_from("2026-01-31T12:00+01:00")
+        == lag_from("0")
+        == lag_from("earliest")
+        == 1
+    )
+    for wrong in ("Nowhere", "../../etc/passwd", "Europe", "/etc/passwd"):
+        assert lag_from("2026-01-31T12:00", zone=wrong) == -1
+
+
+def test_pages_read_the_times_of_their_filters_in_that_zone_too(web: TestClient, client: penstock.Client) -> None:
+    client.create_topic("older", exist_ok=True)
+    page(web, "/topics/older?from=2026-01-31T12:00&zone=Europe/Berlin")
+    assert 'name="zone" value="UTC"' in page(web, "/topics/older?from=2026-01-31T12:00Z")
+    answer = web.get("/topics/older?from=2026-01-31T12:00", headers={"Accept": "text/html"})
+    assert (answer.status_code, "no time zone" in answer.text) == (422, True)
+
+
+def test_arguments_that_no_page_can_read_are_an_error_of_the_form(web: TestClient, client: penstock.Client) -> None:
+    client.create_queue("forms", exist_ok=True)
+    answer = web.post("/jobs/forms/submit", data={"arguments": "[" * 5000}, headers=SAME_SITE | {"Referer": "http://["})
+    assert (answer.status_code, answer.headers["location"]) == (303, "/")
+    assert "this is no JSON" in unquote(answer.headers["set-cookie"])
+
+
+def test_a_transfer_tells_which_node_is_the_primary() -> None:
+    with Broker(3) as broker:
+        settings = Settings(tuple(broker.endpoints), key=KEY, hosts=HOSTS)
+        other = next(node for node in (1, 2, 3) if node != broker.primary)
+        with TestClient(new_app(settings), follow_redirects=False, headers={"Authorization": f"Bearer {KEY}"}) as web:
+            answer = web.post(f"/cluster/{other}/transfer", headers=SAME_SITE)
+            assert f"Node {other} is the primary now." in unquote(answer.headers["set-cookie"])
+        assert broker.primary == other

@@ -16,9 +16,10 @@ NOT_SOURCE = shutil.ignore_patterns(".*", "__pycache__", "*.egg-info", "build", 
 
 
 @pytest.mark.slow
+@pytest.mark.long
 def test_the_wheel_serves_the_console_from_an_environment_of_its_own(tmp_path: Path) -> None:
     pip = [sys.executable, "-m", "pip", "--quiet", "--quiet", "--disable-pip-version-check"]
-    shutil.copytree(ROOT, tmp_path / "source", ignore=NOT_SOURCE)
+    shutil.copytree(ROOT, tmp_path / "source", symlinks=True, ignore=NOT_SOURCE)
     subprocess.run([*pip, "wheel", "--no-deps", "--wheel-dir", tmp_path, tmp_path / "source"], check=True)
     (wheel,) = tmp_path.glob("*.whl")
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", tmp_path / "empty"], check=True)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import dataclasses
-import json
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import cache, wraps
@@ -19,7 +18,7 @@ from pydantic import BaseModel, create_model
 
 from ...peers.errors import shown
 from ..errors import PROBLEM, Malformed
-from ..plain import plain
+from ..plain import json_text
 
 T = TypeVar("T")
 
@@ -52,7 +51,7 @@ class Answer(Response):
         super().__init__(value, status, headers)
 
     def render(self, value: Any) -> bytes:
-        return json.dumps(plain(value), ensure_ascii=False, separators=(",", ":")).encode() + b"\n"
+        return json_text(value).encode() + b"\n"
 
 
 # -- OpenAPI -----------------------------------------------------------------------------------------------------------

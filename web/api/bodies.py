@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import json
+import re
 from base64 import b64encode
+from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
 from dataclasses import dataclass
 from hashlib import sha256
 from typing import Annotated, Any, Final
@@ -19,6 +21,9 @@ from ..errors import Malformed
 
 JSON: Final = "application/json"
 LINES: Final = "application/x-ndjson"
+LIKE_LINES: Final = re.compile(
+    r"(application|text)/(x-|vnd\.)?(ndjson|ldjson|jsonl|json-?lines)(\+json)?"
+)  # nobody has registered one
 MSGPACK: Final = "application/msgpack"
 BYTES: Final = "application/octet-stream"
 VALUE_MAX: Final = 8 << 20  # bytes of a value that is converted: that takes up to half a second, and all others wait
@@ -55,10 +60,13 @@ async def value_in(request: Request) -> Any:
 async def messages_in(request: Request) -> tuple[list[bytes], dict[str, Any] | None]:
     """The messages in a body, and the headers that each of them gets. Raises Malformed, TooLarge."""
     body, kind = await request.body(), media_type(request)
-    if kind == LINES:
+    if LIKE_LINES.fullmatch(kind):
+        if body.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
+            raise Malformed("the body is UTF-16", "save the file as UTF-8")
         if body.count(b"\n") > MESSAGES_MAX:
             raise TooLarge(f"the body has more than {MESSAGES_MAX} lines", "send several requests")
-        return [line for line in body.split(b"\n") if line], None
+        lines = body.removeprefix(BOM_UTF8).split(b"\n")
+        return [text for line in lines if (text := line.rstrip(b"\r"))], None
     if kind != MSGPACK:
         return [body], {"content-type": request.headers["content-type"]} if kind else None
     try:

@@ -22,7 +22,7 @@ async def describe_cluster(client: Caller) -> ClusterInfo:
 
 @api.get("/status")
 async def status(client: Caller) -> dict[str, Any]:
-    """The state of the primary: docs/protocol.md lists the keys."""
+    """The state of the primary, as `penstock status --json` prints it."""
     return await client.status()
 
 

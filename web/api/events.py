@@ -13,7 +13,7 @@ from fastapi.responses import StreamingResponse
 from ...peers.errors import PenstockError
 from ..access import Caller, Waiting
 from ..errors import Problem
-from ..plain import plain
+from ..plain import json_text
 from .answers import Api
 from .kinds import QueueName
 
@@ -50,7 +50,7 @@ async def events(
                 if event is None:
                     yield ":\n\n"
                 elif queue is None or event.queue == queue:
-                    yield f"id: {event.cursor}\ndata: {json.dumps(plain(event))}\n\n"
+                    yield f"id: {event.cursor}\ndata: {json_text(event)}\n\n"
                 try:
                     event = await watch.receive(QUIET_S)
                 except PenstockError as error:

@@ -18,12 +18,13 @@ from ...peers import kinds, limits
 from ...peers.errors import shown
 from ...peers.kinds import Integer, Kind
 from ...peers.operations import NAME, NUMBER, OPERATIONS, OTHER_NAME, POSITION
-from ...peers.units import SECONDS_MAX
+from ...peers.units import MOMENT_SECONDS, SECONDS_MAX
 from ..access import caller_of
 from ..errors import Malformed
 
 Schema = dict[str, Any]
 INTEGER = re.compile(r"-?\d{1,19}", re.ASCII)
+HALF = re.compile(r"[\ud800-\udfff]")  # of a pair: JSON can have one, and nothing else can
 WAIT_MAX_MS = 30_000  # most proxies end a request after 60 s
 
 
@@ -71,6 +72,8 @@ class Of(Given):
         given = _from_text(value, self.kind) if self._in_address else _from_json(value)
         if not self.kind.fits(given):
             raise _wrong(f"give {self.kind.words}")
+        if isinstance(self.kind, kinds.Moment) and not self.kind.is_meant(given):
+            raise _wrong("give milliseconds since 1970, such as 1900000000000")
         return given
 
 
@@ -120,7 +123,7 @@ def _from_text(value: Any, kind: Kind) -> Any:
         case Integer():
             return int(value) if type(value) is str and INTEGER.fullmatch(value) else value
         case kinds.FLAG:
-            return {"true": True, "false": False}.get(value, value)
+            return {"true": True, "false": False}.get(str(value).lower(), value)  # Python writes True
     return value
 
 
@@ -128,6 +131,8 @@ def _from_json(value: Any) -> Any:
     """A JSON value as requests of the protocol have it: with tuples, and 1.0 is an integer."""
     if type(value) is list:
         return tuple([_from_json(item) for item in value])
+    if type(value) is str and not value.isascii() and HALF.search(value):
+        raise _wrong("use valid Unicode")
     return int(value) if type(value) is float and value.is_integer() else value
 
 
@@ -140,6 +145,9 @@ def schema_of(kind: Kind) -> Schema:
             return {"anyOf": [schema_of(kind.kind), {"type": "null"}]}
         case kinds.Milliseconds():  # what is longer is no duration, see `duration_ms`
             return {"type": "integer", "minimum": kind.low, "maximum": min(kind.high, int(SECONDS_MAX * 1000) - 1)}
+        case kinds.Moment():  # other numbers were meant otherwise, see `Moment.is_meant`
+            some = {"type": "integer", "minimum": MOMENT_SECONDS.start * 1000, "maximum": kind.high}
+            return {"anyOf": [{"const": 0}, some]}
         case kinds.Integer():
             return {"type": "integer", "minimum": kind.low, "maximum": kind.high}
         case kinds.Text():

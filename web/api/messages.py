@@ -42,6 +42,7 @@ Flag = Annotated[bool, Of(FLAG, True)]
 Tasks = Annotated[list[str] | None, Query()]
 TOKENS: Final = ListOf(Text(), LEASES_MAX, 0)
 SLICE: Final = 1_000  # messages
+OF_MESSAGE: Final = ("Penstock-Id", "Penstock-Lease-Token", "Penstock-Attempt")  # headers, if its body is the answer
 MEDIA_TYPE: Final = re.compile(r"[\w.+-]+/[\w.+-]+(; ?[\w-]+=[\w.-]+)*", re.ASCII)
 _MANY: Final = {kind: {"schema": {"type": "string", "format": "binary"}} for kind in (BYTES, "*/*", LINES, MSGPACK)}
 
@@ -173,11 +174,7 @@ async def _pull(request: Request, client: AsyncClient, queue: str, limit: int, j
     (message,) = messages
     kind = message.headers.get("content-type")
     is_safe = isinstance(kind, str) and MEDIA_TYPE.fullmatch(kind)  # whoever has sent it may have written anything
-    headers = {
-        "Penstock-Id": message.id,
-        "Penstock-Lease-Token": message.lease_token,
-        "Penstock-Attempt": str(message.attempt),
-    }
+    headers = dict(zip(OF_MESSAGE, (message.id, message.lease_token, str(message.attempt)), strict=True))
     return Response(message.body, 200, headers, kind if is_safe else BYTES)
 
 

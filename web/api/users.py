@@ -11,8 +11,9 @@ from ...client.types.users import Identity, RoleInfo, TokenInfo, UserInfo
 from ...peers.errors import AlreadyExists
 from ...peers.kinds import FLAG, Text
 from ...peers.operations import OPERATIONS, OTHER_NAME
-from ..access import Caller, host_of
+from ..access import Caller
 from ..callers import Callers
+from ..proxies import host_of
 from .answers import Answer, Api, Page, page_of
 from .kinds import After, Fields, Limit, Name, Of, for_client
 
@@ -39,11 +40,11 @@ class Token:
 @api.post("/login")
 async def log_in(
     request: Request,
-    login: Annotated[dict[str, Any], Fields({"user": OTHER_NAME, "password": PASSWORD}, ["user", "password"])],
+    login: Annotated[dict[str, Any], Fields({"user": Text(), "password": PASSWORD}, ["user", "password"])],
 ) -> Token:
     """Get a token that replaces the password for some hours."""
     callers: Callers = request.app.state.callers
-    return Token(await callers.log_in(login["user"], login["password"], host_of(request)))
+    return Token(await callers.log_in(login["user"], login["password"], host_of(request.scope)))
 
 
 @api.post("/logout", status_code=204)

@@ -43,7 +43,7 @@ def json_text(value: Any) -> str | None:
     try:
         text = json.dumps(value, ensure_ascii=False, indent=2, allow_nan=False)
         return text if bool(json.loads(text) == value) and visible(text) == text else None
-    except (TypeError, ValueError):
+    except (TypeError, ValueError, RecursionError):
         return None
 
 
@@ -61,7 +61,7 @@ def _plain(value: Any, depth: int) -> Any:
     if isinstance(value, (list, tuple, set, frozenset)):
         items = [_plain(item, depth + 1) for item, _ in zip(value, range(ITEMS_MAX), strict=False)]
         return items + ([f"… {len(value) - ITEMS_MAX:,} more"] if len(value) > ITEMS_MAX else [])
-    if hasattr(value, "dtype") and hasattr(value, "shape"):  # numpy
+    if hasattr(value, "dtype") and hasattr(value, "tobytes"):  # numpy
         first = ", ".join(f"{item}" for item in value.ravel()[:5].tolist())
         return f"{value.dtype} array {tuple(value.shape)}: {first}{', …' if value.size > 5 else ''}"
     return cut(str(value), STRING_MAX)

@@ -72,11 +72,10 @@ def _line(event: Event, number: int) -> Line:
     name = str(more.pop("schedule", None) or event.queue or "")
     link = f"/{'schedules' if kind == 'schedule' else 'topics' if kind in ('topic', 'group') else kind + 's'}/{name}"
     if kind in ("job", "message"):
-        link = f"/queues/{name}"
+        link = f"/topics/{name}?from={event.first}" if "group" in more else f"/queues/{name}"
         if event.count:
-            name = f"{name}/{event.first}"
-            link = f"/jobs/{name}" if event.count == 1 else link
-            name += f"-{event.first + event.count - 1}" if event.count > 1 else ""
+            name += f"/{event.first}" + (f"-{event.first + event.count - 1}" if event.count > 1 else "")
+            link = link if "group" in more else f"/jobs/{name}"
     more.pop("failures", None)  # the job's page has more
     texts = [str(more.pop("reason", "") or more.pop("text", ""))]
     texts += [f"{key} {value}" for key, value in more.items() if value not in (None, "", [], {})]

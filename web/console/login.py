@@ -8,15 +8,16 @@ from fastapi import APIRouter, Form, Request
 from fastapi.responses import HTMLResponse, RedirectResponse, Response
 
 from ...peers.errors import PenstockError
-from ..access import Caller, cookie_name, host_of, set_cookie
+from ..access import Caller, cookie_name, set_cookie
 from ..callers import Callers, Credential
 from ..errors import Problem
+from ..proxies import host_of
 from .templates import templates
 
 router = APIRouter(default_response_class=HTMLResponse)
 
 
-@router.get("/login")
+@router.api_route("/login", methods=["GET", "HEAD"])
 async def login_page(request: Request) -> Response:
     return _form(request, "", None)
 
@@ -32,7 +33,7 @@ async def log_in(
     """With a user and a password, or with a token; without users, with the key in the link. `then`: the page that the
     browser has asked for."""
     callers: Callers = request.app.state.callers
-    secret, host = token.strip(), host_of(request)
+    secret, host = token.strip(), host_of(request.scope)
     try:
         if not secret:
             secret = await callers.log_in(user, password, host)

@@ -180,7 +180,10 @@ def _works(view: View) -> Any:
 
 def _page_before(request: Request, view: View) -> str:
     """The page with the button, as a path. The browser names it; only its path counts, so it is always one of ours."""
-    url = urlsplit(request.headers.get("referer", ""))
+    try:
+        url = urlsplit(request.headers.get("referer", ""))
+    except ValueError:  # it is no address
+        return "/"
     path = url.path.removeprefix(view.root)
     if not path.startswith("/") or path.startswith("//"):
         return "/"

@@ -3,7 +3,8 @@ links begin with."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import re
+from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import quote
@@ -11,12 +12,14 @@ from urllib.parse import quote
 from fastapi import Request
 from fastapi.templating import Jinja2Templates
 from jinja2 import Environment, FileSystemLoader, StrictUndefined
-from markupsafe import Markup
+from markupsafe import Markup, escape
 
 from ...peers.errors import visible
 from ...peers.units import age_text, count_text, datetime_of, duration_text, rate_text, size_text
 from ...peers.version import VERSION
 
+# QUEUE/OFFSET, or QUEUE/FIRST-LAST with further parts. A name of digits alone is taken for a number, as in 3/4.
+JOB_IDS: Final = re.compile(r"(?<![\w/.-])(?!\d+/)([\w.][\w.-]*)/\d+(?:-\d+)?(?:,\d+(?:-\d+)?)*(?![\w/]|[.,-]\w)")
 TEXT_MAX: Final = 20_000  # characters of one text: longer ones come from programs, and nobody reads them to the end
 
 
@@ -30,6 +33,17 @@ def _fit(value: Any) -> Any:
 def cut(text: str, size: int) -> str:
     """The beginning of a long text, and how long it is."""
     return visible(text) if len(text) <= size else f"{visible(text[:size])} … ({len(text):,} characters)"
+
+
+def linked(text: str, root: str, queues: Collection[str] | None = None) -> Markup:
+    """A text in which the ids of jobs are links. `queues`: only of these, as others may stand for anything."""
+    parts, at = [], 0
+    for found in JOB_IDS.finditer(text := visible(text)):
+        if queues is None or found[1] in queues:
+            link = Markup('<a href="{}/jobs/{}">{}</a>').format(root, found[0], found[0])
+            parts += [escape(text[at : found.start()]), link]
+            at = found.end()
+    return Markup("").join([*parts, escape(text[at:])])
 
 
 def time_tag(at_ms: int | None, style: str = "time") -> Markup:
@@ -66,6 +80,7 @@ def _environment() -> Environment:
         "age": age_text,
         "duration": duration_text,
         "cut": cut,
+        "linked": linked,
         "when": time_tag,
         "path": lambda name: quote(str(name), safe=""),
     }

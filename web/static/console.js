@@ -19,6 +19,7 @@ const time = new Intl.DateTimeFormat(undefined, { hour: "2-digit", minute: "2-di
 const day = new Intl.DateTimeFormat("sv", { year: "numeric", month: "2-digit", day: "2-digit" }); // 2026-01-31
 
 function localize(root) {
+  for (const each of root.querySelectorAll("[data-zone]")) each.value = time.resolvedOptions().timeZone;
   const today = day.format(new Date());
   for (const each of root.querySelectorAll("time[datetime]")) {
     const at = new Date(each.dateTime);
@@ -39,13 +40,13 @@ function update(old, fresh) {
   }
   if ("own" in old.dataset) return; // this script writes there
   if (old.nodeName === "DETAILS") fresh.open = old.open; // that is for the user to say
+  const isAtEnd = "follow" in old.dataset && old.scrollTop + old.clientHeight >= old.scrollHeight - 4;
   for (const { name, value } of fresh.attributes) {
     if (old.getAttribute(name) !== value) old.setAttribute(name, value);
   }
   for (const { name } of [...old.attributes]) {
     if (!fresh.hasAttribute(name)) old.removeAttribute(name);
   }
-  const isAtEnd = "follow" in old.dataset && old.scrollTop + old.clientHeight >= old.scrollHeight - 4;
   updateChildren(old, fresh);
   if (isAtEnd) old.scrollTop = old.scrollHeight;
 }
@@ -63,8 +64,15 @@ function updateChildren(old, fresh) {
     if (match) update(match, node);
     const isPlaced = match && (match.dataset?.key && !isSorting ? true : before(match) === last);
     if (!isPlaced) old.insertBefore(match ?? node, last ? last.nextSibling : old.firstChild);
+    if (!match) showEnds(node);
     last = match ?? node;
   }
+}
+
+// What grows at its end, such as the log of a running job, opens there.
+function showEnds(root) {
+  for (const each of root.querySelectorAll?.("[data-follow]") ?? []) each.scrollTop = each.scrollHeight;
+  if (root.dataset?.follow !== undefined) root.scrollTop = root.scrollHeight;
 }
 
 const isBlank = (node) => node.nodeType === Node.TEXT_NODE && !node.data.trim();
@@ -178,6 +186,71 @@ document.addEventListener("change", (event) => {
   }
 });
 
+// -- squares: a link that leads to the job under the mouse, or to the one that the arrow keys have chosen --------------
+
+const STEPS = { ArrowLeft: [-1, 0], ArrowRight: [1, 0], ArrowUp: [0, -1], ArrowDown: [0, 1] };
+
+// The jobs that the square at this place stands for: "17" or "1024-2047". Squares begin at multiples of their size.
+function jobsAt(link, place) {
+  const size = Number(link.dataset.size);
+  for (const span of link.dataset.spans.split(",")) {
+    const [first, last] = span.split("-").map(Number);
+    const begin = Math.floor(first / size) + place;
+    if (begin <= Math.floor(last / size)) {
+      const from = Math.max(first, begin * size);
+      const to = Math.min(last, (begin + 1) * size - 1);
+      return from === to ? `${from}` : `${from}-${to}`;
+    }
+    place -= Math.floor(last / size) - Math.floor(first / size) + 1;
+  }
+  return "";
+}
+
+function choose(link, column, row) {
+  const svg = link.querySelector("svg");
+  const { width, height } = svg.viewBox.baseVal;
+  column = Math.min(width - 1, Math.max(0, column));
+  row = Math.min(height - 1, Math.max(0, row));
+  const jobs = jobsAt(link, row * width + column);
+  if (!jobs) return;
+  const cursor = svg.querySelector("rect");
+  cursor.removeAttribute("hidden");
+  cursor.setAttribute("x", column);
+  cursor.setAttribute("y", row);
+  link.href = link.dataset.path + jobs;
+  const center = new DOMPoint(column + 0.5, row + 0.5);
+  const label = [...svg.querySelectorAll("path")].find((path) => path.isPointInStroke(center))?.dataset.label ?? "";
+  write(link.parentElement.querySelector("output"), `${jobs}: ${label}`);
+}
+
+function chosen(link) {
+  const cursor = link.querySelector("rect:not([hidden])");
+  return cursor && [Number(cursor.getAttribute("x")), Number(cursor.getAttribute("y"))];
+}
+
+for (const type of ["pointermove", "pointerdown"]) {
+  document.addEventListener(type, (event) => {
+    const link = event.target.closest?.("a.squares");
+    if (!link) return;
+    const svg = link.querySelector("svg");
+    const { left, top, width } = svg.getBoundingClientRect();
+    const size = width / svg.viewBox.baseVal.width;
+    choose(link, Math.floor((event.clientX - left) / size), Math.floor((event.clientY - top) / size));
+  });
+}
+
+document.addEventListener("keydown", (event) => {
+  if (!event.target.matches?.("a.squares")) return;
+  const at = chosen(event.target);
+  const step = STEPS[event.key];
+  if (step) {
+    event.preventDefault();
+    const worst = event.target.querySelector("path").getAttribute("d").match(/\d+/g).map(Number); // it comes first
+    if (at) choose(event.target, at[0] + step[0], at[1] + step[1]);
+    else choose(event.target, worst[0], worst[1]);
+  } else if (event.key === "Enter" && at) choose(event.target, ...at); // a refresh has changed where the link leads
+});
+
 // -- what somebody has typed is there again if the broker refuses it ----------------------------------------------------
 
 document.addEventListener("submit", ({ target }) => {
@@ -248,6 +321,7 @@ document.addEventListener("keydown", (event) => {
 });
 
 localize(document);
+showEnds(main);
 restoreTyped();
 document.querySelector("nav [aria-current]")?.scrollIntoView({ block: "nearest", inline: "center" });
 document.getElementById("keys").hidden = false;

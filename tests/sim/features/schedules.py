@@ -95,16 +95,24 @@ def judge(ledger: Ledger) -> Iterator[str]:
         elif isinstance(entry.command, FireSchedule) and entry.command.run_ms is not None:
             fired.setdefault((entry.command.name, entry.command.run_ms, entry.stamp_ms), entry.index)
     dues: dict[str, dict[int, int]] = {name: {} for name in first_ms}
-    was_set_back = any(it.next_times for _, it in ledger.clock_set)  # then cron lines run again
+    later: dict[str, list[int]] = {name: [] for name in first_ms}  # the entries that set the clock back under it
+    for at, set_clock in ledger.clock_set:
+        for name, _ in set_clock.next_times:
+            later[name].append(at)
+    was_set_back = any(later[name] for name in later if name.startswith("once"))  # then cron lines run again
+    seen: dict[tuple[str, int], int] = {}
     for offset, some in ledger.given(TICKS).items():
         first = some[0]
         name, due_ms = first.headers["penstock-schedule"], first.headers["penstock-due"]
-        ahead_ms = ledger.wall_ahead_ms(fired[name, due_ms, first.stamp_ms])
+        at = fired[name, due_ms, first.stamp_ms]
+        ahead_ms = ledger.wall_ahead_ms(at)
         if due_ms - ahead_ms > first.stamp_ms:
             yield f"{first} was made at {first.stamp_ms}, before its due time {due_ms}"
         is_cron = name.startswith("once")
-        if not is_cron:  # an interval does not follow the wall clock
-            due_ms -= ahead_ms
+        if not is_cron:  # an interval does not follow the wall clock, but each due time is another one
+            if seen.setdefault((name, due_ms), offset) != offset:
+                yield f"{name} wrote {due_ms} into two jobs, {seen[name, due_ms]} and {offset}"
+            due_ms -= ahead_ms + sum(entry <= at for entry in later[name])
         other = dues[name].setdefault(due_ms, offset)
         if other != offset and not (is_cron and was_set_back):
             yield f"{name} made two jobs for {due_ms}, {other} and {offset}"

@@ -1,9 +1,9 @@
 """All pages of the console: each of these modules adds its own to the router."""
 
 from ..page import router
-from . import cluster, events, job, jobs, overview, pools, queues, schedules, tables, topics, users, works
+from . import cluster, events, job, job_array, jobs, overview, pools, queues, schedules, tables, topics, users, works
 
 __all__ = [
-    "cluster", "events", "job", "jobs", "overview", "pools", "queues", "router", "schedules", "tables", "topics",
-    "users", "works",
+    "cluster", "events", "job", "job_array", "jobs", "overview", "pools", "queues", "router", "schedules", "tables",
+    "topics", "users", "works",
 ]  # fmt: skip

@@ -9,7 +9,7 @@ from starlette.datastructures import FormData
 from ....client.concerns import LOW_ROOM
 from ....client.types.cluster_info import ClusterInfo
 from ....client.types.histogram import Histogram
-from ....peers.errors import PermissionDenied
+from ....peers.errors import PenstockError, PermissionDenied
 from ..page import Done, action, confirm, page
 from ..view import View
 from .overview import cluster_of
@@ -40,8 +40,10 @@ def _verdict(info: ClusterInfo) -> tuple[str, str]:
 
 @action("/cluster/{node:int}/transfer")
 async def transfer(view: View, form: FormData, node: int) -> Done:
-    await view.client.cluster_transfer(node)
-    return Done(f"Node {node} becomes the primary.")
+    primary = await view.client.cluster_transfer(node)
+    if primary != node:
+        raise PenstockError(f"node {node} has not taken over: node {primary} is the primary", "does it run?")
+    return Done(f"Node {node} is the primary now.")
 
 
 @action("/cluster/{node:int}/remove")

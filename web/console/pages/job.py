@@ -48,6 +48,7 @@ async def job(view: View, queue: str, offset: int) -> dict[str, Any]:
     return {
         "it": details,
         "queue": queue,
+        "queues": {queue, *(parent.rpartition("/")[0] for parent in details.parents)},  # whose jobs texts may name
         "is_over": is_over,
         "steps": [*_steps(details)],
         "arguments": "" if details.arguments is None else value_text(details.arguments),
@@ -113,5 +114,5 @@ def json_argument(form: FormData, field: str = "arguments") -> Any:
     text = str(form.get(field, "")).strip()
     try:
         return json.loads(text) if text else None
-    except ValueError as fault:
+    except (ValueError, RecursionError) as fault:
         raise InvalidArgument(f"this is no JSON: {fault}", 'write it as {"days": 1}') from fault

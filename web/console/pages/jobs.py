@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import time
 from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from functools import partial
@@ -13,14 +12,15 @@ from fastapi.responses import Response, StreamingResponse
 from starlette.datastructures import FormData
 
 from ....client.jobs.outcomes import JobOutcome
+from ....client.jobs.summaries import count_matches
 from ....client.types.job_ids import parse_id
 from ....client.types.job_search import JobFilter, JobPage, JobRow
-from ....peers.errors import InvalidArgument
-from ....peers.job_status import SEARCHED, UNFINISHED, JobStatus
+from ....peers.errors import InvalidArgument, ProtocolError
+from ....peers.job_status import SEARCHED, UNFINISHED, JobStatus, began_ms
 from ....peers.limits import ITEMS_MAX
 from ....peers.queue_options import QUEUE
 from ....peers.units import duration_ms
-from ...plain import apart, plain
+from ...plain import apart, json_text, shallow
 from ..bodies import LINE_MAX, value_text
 from ..page import Done, action, in_background, page, router, view_of
 from ..templates import cut
@@ -28,6 +28,7 @@ from ..view import View
 from ..works import Work
 
 ROWS: Final = 50
+MATCH_REQUESTS, MATCH_REQUESTS_MAX = 8, 200  # to count what matches: at each look, and in all. Each costs up to 16 ms
 RESULTS: Final = 100  # that are read at once: each may have megabytes
 PERIODS: Final[Mapping[str, str]] = {
     "": "at any time", "5m": "in the last 5 minutes", "1h": "in the last hour", "1d": "in the last day",
@@ -36,6 +37,14 @@ PERIODS: Final[Mapping[str, str]] = {
 PASSING: Final = UNFINISHED - {JobStatus.QUEUED}  # jobs are in these states for a while: the list follows them
 ACTIONS: Final[Mapping[str, str]] = {"retry": "Retry jobs of", "cancel": "Cancel jobs of"}
 ABLE: Final[Mapping[str, Collection[str]]] = {"retry": (JobStatus.DEAD,), "cancel": UNFINISHED}  # of which status
+
+
+class Matches(NamedTuple):
+    """How many jobs match, as `asked` requests have found. `after`: there may be more before this one."""
+
+    count: int = 0  # type: ignore[assignment]
+    after: int | None = None
+    asked: int = 0
 
 
 class Row(NamedTuple):
@@ -53,17 +62,18 @@ async def jobs(view: View) -> dict[str, Any]:
     queue = view.arg("queue")
     common = {"queue": queue, "periods": PERIODS}
     if not queue:
-        busy = [it for it in counts.queues.values() if it.kind == QUEUE and (it.ready or it.leased or it.dead)]
-        busy.sort(key=lambda it: (-it.dead, -it.ready - it.leased, it.name))
-        return common | {"queues": busy[:ROWS]}
+        used = [it for it in counts.queues.values() if it.kind == QUEUE and it.published]
+        used.sort(key=lambda it: (-it.dead, -it.ready - it.leased - it.delayed - it.waiting, -it.settled, it.name))
+        return common | {"queues": used[:ROWS], "size": len(used)}
     statuses = await view.sampler.shared(("statuses", queue), lambda: view.client.count_jobs(queue))
     found, now, known = await _found(view, queue), time.time(), counts.queues.get(queue)
     return common | {
+        "matches": await _matches(view, queue, statuses) if found.next is not None else None,
         "statuses": {str(status): statuses[status] for status in SEARCHED if statuses.get(status)},
         "total": sum(statuses.values()),
         "actions": [what for what, able in ABLE.items() if view.arg("status") in ("", *able)],
         "found": found,
-        "rows": [_row(job, now) for job in found.jobs],
+        "rows": [row_of(job, now) for job in found.jobs],
         "newer": known.published - view.kept("published", lambda: known.published) if known else 0,
         "tasks": sorted({job.task for job in found.jobs if job.task}),
     }
@@ -85,6 +95,23 @@ async def _found(view: View, queue: str) -> JobPage:
     return await search()
 
 
+async def _matches(view: View, queue: str, statuses: Mapping[str, int]) -> Matches | None:
+    """How many jobs the filters of the page find. With many jobs, it counts on at each look. None: it is not known."""
+    wanted: JobFilter = view.state["wanted"]
+    if not wanted.keys() - {"status"}:
+        return Matches(sum(statuses.get(status, 0) for status in SEARCHED.get(wanted.get("status") or "", statuses)))
+    known: Matches = view.state.get("matches", Matches())
+    for _ in range(MATCH_REQUESTS):
+        if known.asked == MATCH_REQUESTS_MAX or (known.asked and known.after is None):
+            break
+        try:
+            count, after = await view.client._run(count_matches(queue, wanted, known.after))
+        except ProtocolError:  # a node of an earlier release cannot count them
+            return None
+        known = view.state["matches"] = Matches(known.count + count, after, known.asked + 1)
+    return known
+
+
 def wanted_by(args: Mapping[str, str]) -> JobFilter:
     """What the filters of a page ask for. Raises InvalidArgument."""
     given = {name: args.get(name, "").strip() for name in ("status", "task", "submitter", "text", "since")}
@@ -94,8 +121,8 @@ def wanted_by(args: Mapping[str, str]) -> JobFilter:
     return cast(JobFilter, wanted)
 
 
-def _row(job: JobRow, now: float) -> Row:
-    began = job.started_at or job.leased_at
+def row_of(job: JobRow, now: float) -> Row:
+    began = None if job.leased_at is None else began_ms(1000 * job.leased_at, 1000 * (job.started_at or 0)) / 1000
     ready = max(filter(None, (job.submitted_at, job.due_at)), default=None)
     waited = None if ready is None else max(0.0, (began or job.ended_at or now) - ready)
     arguments = "" if job.arguments is None else cut(value_text(job.arguments, indent=None), LINE_MAX)
@@ -114,8 +141,9 @@ async def act_on_many(view: View, form: FormData) -> Done:
     offsets = [str(offset) for offset in form.getlist("offset")]
     if form.get("all"):
         wanted = wanted_by({name: str(value) for name, value in form.items()})
-        total = (await view.client.count_jobs(queue)).get(wanted["status"] or "") if [*wanted] == ["status"] else None
-        return await in_background(view, Work(f"{ACTIONS[what]} {queue}", _all(view, what, queue, wanted), total))
+        total = str(form.get("total", ""))  # as the page has shown it
+        work = Work(f"{ACTIONS[what]} {queue}", _all(view, what, queue, wanted), int(total) if total else None)
+        return await in_background(view, work)
     if not offsets:
         raise InvalidArgument("no job is selected", "select some first")
     done = await _act(view, what, f"{queue}/{','.join(offsets)}")
@@ -172,8 +200,8 @@ async def _outcomes(view: View, jobs: Sequence[JobRow]) -> Sequence[JobOutcome]:
 
 
 def _lines(jobs: Sequence[JobRow], outcomes: Sequence[JobOutcome]) -> str:
-    results = {outcome.id: {"result": plain(outcome.value)} for outcome in outcomes}
-    return "".join(f"{json.dumps(plain(job) | results.get(job.id, {}))}\n" for job in jobs)
+    results = {outcome.id: {"result": outcome.value} for outcome in outcomes}
+    return "".join(f"{json_text(shallow(job) | results.get(job.id, {}))}\n" for job in jobs)
 
 
 router.add_route("/jobs/download", download, methods=["GET"])

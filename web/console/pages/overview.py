@@ -11,6 +11,7 @@ from ....client.concerns import CLUSTER, LOW_ROOM, Concern, explained, of_cluste
 from ....client.overview import QueueCounts
 from ....client.types.cluster_info import ClusterInfo
 from ....peers.errors import NotFound
+from ....peers.queue_options import QUEUE, TOPIC
 from ..charts import chart_of, spark_of
 from ..feed import Feed, Line
 from ..page import page
@@ -33,7 +34,8 @@ async def overview(view: View) -> dict[str, Any]:
     samples = view.sampler.samples
     return {
         "totals": counts.totals,
-        "size": len(counts.queues),
+        "queues": sum(it.kind == QUEUE for it in counts.queues.values()),
+        "topics": sum(it.kind == TOPIC for it in counts.queues.values()),
         "room": min(rooms, default=None),
         "low_room": LOW_ROOM,
         "chart": chart_of(samples),

@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-import re
-from collections import Counter
+import time
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from starlette.datastructures import FormData
 
+from ....client.jobs.summaries import job_errors
 from ....client.overview import AsyncOverview, QueueCounts, matcher
 from ....client.types.queues import QueueInfo
-from ....peers.errors import InvalidArgument
+from ....peers.errors import InvalidArgument, ProtocolError
 from ....peers.headers import TASK
-from ....peers.job_status import JobStatus
 from ....peers.queue_options import QUEUE
 from ..bodies import BYTES_MAX, body_text
 from ..charts import chart_of
@@ -27,8 +26,8 @@ SORTS: Final = (
     "name", "ready", "leased", "delayed", "waiting", "dead", "published_rate", "settled_rate", "oldest_s", "bytes",
 )  # fmt: skip
 NEXT_MESSAGES: Final = 10
-LATEST_DEAD, ERRORS = 200, 5
-DIGITS: Final = re.compile(r"\d")
+ERRORS: Final = 10  # that are named
+ERRORS_S: Final = 10.0  # between two counts of the errors, while jobs die: one may take 0.4 s of the daemon
 RETRY_PART: Final = 1_000  # jobs of one part of a long action
 GROUPS_FROM: Final = 200  # a list of more queues begins with groups of them
 
@@ -137,16 +136,34 @@ async def _next_messages(view: View, name: str) -> list[tuple[int, str, str]]:
     return [(it.offset, str(it.all_headers.get(TASK, "")), body_text(it.body)) for it in messages]
 
 
-async def _errors(view: View, info: QueueInfo) -> list[tuple[str, int]]:
-    """The commonest errors of the latest dead jobs, and how many had each. Numbers in them make no difference."""
-    if not info.dead_letters or not view.may("job_info", info.name):
-        return []
-    if view.state.get("dead") != info.dead_letters:
-        view.state["dead"] = info.dead_letters
-        found = await view.client.search_jobs(info.name, status=JobStatus.DEAD, limit=LATEST_DEAD)
-        view.state["errors"] = Counter(DIGITS.split(job.reason or "", maxsplit=1)[0].strip() for job in found.jobs)
-    errors: Counter[str] = view.state["errors"]
-    return errors.most_common(ERRORS)
+class Errors(NamedTuple):
+    """Why jobs died. `common`: the commonest errors, a text to search for each, and how many jobs had it; `others`: how
+    many had another one. `counted`: how many were looked at; `is_all`: there are no more."""
+
+    common: Sequence[tuple[str, str, int]]
+    others: int
+    counted: int
+    is_all: bool
+
+
+async def _errors(view: View, info: QueueInfo) -> Errors | None:
+    if not info.dead_letters or not view.may("jobs", info.name):
+        return None
+    now_s, before = time.monotonic(), view.state.get("errors", (0, -ERRORS_S, None))
+    if before[0] != info.dead_letters and now_s >= before[1] + ERRORS_S:
+        view.state["errors"] = before = info.dead_letters, now_s, await _count_errors(view, info.name)
+    found: Errors | None = before[2]
+    return found
+
+
+async def _count_errors(view: View, name: str) -> Errors | None:
+    try:
+        errors, is_all = await view.client._run(job_errors(name))
+    except ProtocolError:  # a node of an earlier release cannot count them
+        return None
+    common = [(text, max(text.split("…"), key=len).strip(), number) for text, number in errors.most_common(ERRORS)]
+    counted = errors.total()
+    return Errors(common, counted - sum(number for *_, number in common), counted, is_all)
 
 
 async def _why(view: View, info: QueueInfo) -> list[str]:

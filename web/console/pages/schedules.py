@@ -13,17 +13,21 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 from cronsim import CronSim, CronSimError
 from starlette.datastructures import FormData
 
+from ....client.connection import operations
 from ....client.types.info import ScheduleInfo
-from ....peers.errors import NotFound, PermissionDenied
+from ....peers import values, wire
+from ....peers.errors import InvalidArgument, NotFound, PermissionDenied, ProtocolError
+from ....peers.headers import TASK
 from ....peers.job_status import UNFINISHED, JobStatus
-from ....peers.units import duration_text
-from ..bodies import body_text
+from ....peers.units import duration_ms, duration_text
+from ..bodies import body_text, json_text
 from ..page import Done, action, confirm, page
 from ..selection import part_of
 from ..view import View
 from .job import json_argument
 
 UPCOMING: Final = 5
+MISSED: Final = {"once": "one job for all of them", "all": "a job for each", "skip": "no job"}  # times
 
 
 @page("/schedules", "schedules.html")
@@ -67,8 +71,19 @@ async def schedule(view: View, name: str) -> dict[str, Any]:
         "words": _words(info),
         "upcoming": _upcoming(info),
         "body": body_text(info.body or b"", 4000),
+        "task": info.headers.get(TASK),
+        "editable": _editable(info),
+        "missed": MISSED,
         "now_ms": time.time() * 1000,
     }
+
+
+def _editable(info: ScheduleInfo) -> str | None:
+    """The arguments of its jobs as JSON, for people to change them. None: JSON cannot say the same."""
+    try:
+        return json_text(values.unpack(info.body or b""))
+    except ProtocolError:  # a body that is no packed value
+        return None
 
 
 def _when(info: ScheduleInfo) -> str:
@@ -106,6 +121,28 @@ async def add(view: View, form: FormData) -> Done:
     options: dict[str, Any] = {key: value for key, value in given.items() if value}
     await view.client.schedules.add(name, queue, json_argument(form), **options)
     return Done(f"The schedule {name} is there.", then=f"/schedules/{name}")
+
+
+@action("/schedules/{name}/change")
+async def change(view: View, form: FormData, name: str) -> Done:
+    """What the form does not have stays as it is, such as the priority of the jobs."""
+    info = await view.client.schedules.get(name)
+    given = {field: str(form.get(field, "")).strip() for field in ("queue", "cron", "tz", "every", "task", "missed")}
+    if bool(given["cron"]) == bool(given["every"]):
+        raise InvalidArgument("a schedule has either a cron line or an interval", "fill in one of them")
+    every = {"every_ms": duration_ms(given["every"], "every")} if given["every"] else {"cron": given["cron"]}
+    header = {key: value for key, value in info.headers.items() if key != TASK}
+    if given["task"]:
+        header[TASK] = given["task"]
+    body, text = info.body or b"", str(form.get("arguments", "")).replace("\r\n", "\n").strip()
+    if "arguments" in form and text != _editable(info):
+        body = values.pack(json_argument(form))
+    args: dict[str, Any] = {"name": name, "queue": given["queue"], "tz": given["tz"] or "UTC", **every}
+    args |= {"missed": given["missed"] or "once", "overlap": "overlap" in form, "replace": True, **info.properties}
+    await view.client._run(operations.add_schedule(args, wire.pack_payload([body], [header] if header else None)))
+    if is_paused := info.paused and not info.reason:  # if it has paused itself, the reason may be gone now
+        await view.client.schedules.pause(name)
+    return Done(f"The schedule {name} was changed{', and is still paused' if is_paused else ''}.")
 
 
 @action("/schedules/{name}/run")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping
-from datetime import datetime
 from typing import Any, Final
 
 from starlette.datastructures import FormData
@@ -12,13 +11,14 @@ from starlette.datastructures import FormData
 from ....client.messages.replay import Start
 from ....client.overview import matcher
 from ....client.types.queues import TopicInfo
-from ....peers.errors import InvalidArgument, NotFound
+from ....peers.errors import NotFound
 from ....peers.queue_options import TOPIC
 from ..bodies import BYTES_MAX, body_text
 from ..charts import chart_of
 from ..options import changes_in, fields_of
 from ..page import Done, action, confirm, page
 from ..selection import part_of, sorted_by, sorting
+from ..times import time_in
 from ..view import View
 
 SORTS: Final = ("name", "published_rate", "settled_rate", "ready", "bytes", "oldest_s", "dead")
@@ -54,7 +54,9 @@ async def topic(view: View, name: str) -> dict[str, Any]:
     counts = await view.sampler.overview()
     info: TopicInfo = await view.described(name, TOPIC)
     start = view.arg("from") or view.kept("start", lambda: str(max(info.first, info.next - MESSAGES)))
-    messages = await _messages(view, name, _start_of(start)) if view.may("read", name) else None
+    messages = (
+        await _messages(view, name, _start_in({**view.args, "from": start}, "from")) if view.may("read", name) else None
+    )
     return {
         "info": info,
         "counts": counts.queues.get(name),
@@ -77,19 +79,14 @@ async def _messages(view: View, name: str, start: Start) -> list[tuple[int, int,
     return found
 
 
-def _start_of(text: str) -> Start:
+def _start_in(form: Mapping[str, Any], field: str) -> Start:
     """An offset, "earliest", "latest" or a time that somebody has typed. Raises InvalidArgument."""
+    text = str(form.get(field, "")).strip() or "earliest"
     if (end := ENDS.get(text)) is not None:
         return end
     if text.isascii() and text.isdecimal():
         return int(text)
-    try:
-        at = datetime.fromisoformat(text)
-    except ValueError as fault:
-        raise InvalidArgument(
-            f"{text!r} is no place in a topic", "give an offset, earliest, latest, or a time such as 2026-01-31T12:00Z"
-        ) from fault
-    return at
+    return time_in(form, field)
 
 
 @action("/topics/new")
@@ -128,13 +125,13 @@ async def configure(view: View, form: FormData, name: str) -> Done:
 @action("/topics/{name}/groups/new")
 async def create_group(view: View, form: FormData, name: str) -> Done:
     group = str(form.get("group", "")).strip()
-    await view.client.create_group(name, group, _start_of(str(form.get("start", "")).strip() or "earliest"))
+    await view.client.create_group(name, group, _start_in(form, "start"))
     return Done(f"The group {group} reads {name}.")
 
 
 @action("/topics/{name}/groups/{group}/seek")
 async def seek(view: View, form: FormData, name: str, group: str) -> Done:
-    info = await view.client.seek_group(name, group, _start_of(str(form.get("start", "")).strip()))
+    info = await view.client.seek_group(name, group, _start_in(form, "start"))
     return Done(f"{group} reads {name} from offset {info.floor:,} on.")
 
 

@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 import time
-from datetime import datetime
 from typing import Any, Final
 
 from starlette.datastructures import FormData
 
 from ....client.overview import matcher
 from ....client.types.users import TokenInfo, UserInfo
-from ....peers.errors import InvalidArgument, NotFound
+from ....peers.errors import NotFound
 from ..bodies import value_text
 from ..page import Done, Secret, action, confirm, page
 from ..selection import part_of
+from ..times import time_in
 from ..view import View
 
 AUDIT: Final = 200  # records
@@ -62,11 +62,8 @@ async def audit(view: View) -> dict[str, Any]:
     wanted: dict[str, Any] = {"user": view.arg("user") or None, "limit": AUDIT}
     if op := view.arg("op"):
         wanted["ops"] = [op]
-    if since := view.arg("since"):
-        try:
-            wanted["since"] = datetime.fromisoformat(since)
-        except ValueError as fault:
-            raise InvalidArgument(f"{since!r} is no time", "give one such as 2026-01-31") from fault
+    if view.arg("since"):
+        wanted["since"] = time_in(view.args, "since")
     records = [record async for record in view.client.audit(**wanted)]
     return {"records": [(it, value_text(it.args, None)) for it in reversed(records)]}
 

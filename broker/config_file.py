@@ -1,0 +1,265 @@
+"""Reads the configuration of a daemon: a text in TOML, and what the command line says instead.
+
+A wrong value or an unknown key is refused, and so are settings that are right one by one but impossible together.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import difflib
+import tomllib
+from collections.abc import Mapping
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, TypeVar
+
+from ..peers.errors import InvalidArgument
+from ..peers.texts.decoding import read_text
+from . import config_values as values
+from .config import Cluster, Compute, Config, Limits, Node, Peer, Pool, Security, Storage
+
+Section = TypeVar("Section")
+
+
+def load(path: str | Path) -> Config:
+    """The configuration in the file `path`. Raises InvalidArgument, which names file, key and what would be right."""
+    try:
+        text = read_text(path)
+    except OSError as error:
+        raise InvalidArgument(
+            f"cannot read the configuration {path}: {error.strerror}", "give the path of a daemon.toml with --config"
+        ) from error
+    return parse(text, str(path))
+
+
+def parse(text: str, source: str) -> Config:
+    """The configuration in `text`. Errors name `source`. Raises InvalidArgument."""
+    try:
+        tables = tomllib.loads(text)
+    except tomllib.TOMLDecodeError as error:
+        raise InvalidArgument(
+            f"{source}: this is not valid TOML: {error}",
+            "a key or a section is there twice: delete one of them"
+            if any(words in str(error) for words in ("Cannot overwrite", "Cannot declare", "Cannot mutate"))
+            else "put texts in quotation marks; `penstock init` writes an example of a daemon.toml",
+        ) from error
+    try:
+        return _config(tables)
+    except InvalidArgument as error:
+        raise InvalidArgument(f"{source}: {error.message}", error.hint) from error
+
+
+def override(
+    config: Config, data: str | None = None, listen: tuple[str, ...] = (), advertise: str | None = None
+) -> Config:
+    """`config` with the values of the command line or the environment instead. Raises InvalidArgument."""
+    node = config.node
+    if data is not None:
+        node = replace(node, data=values.text(data, "data"))
+    if listen:
+        node = replace(node, listen=values.endpoints(list(listen), "listen"))
+    if advertise is not None:
+        node = replace(node, advertise=values.endpoint(advertise, "advertise"))
+    config = replace(config, node=node)
+    _check(config)
+    return config
+
+
+def _config(tables: Mapping[str, Any]) -> Config:
+    sections = [section.name for section in dataclasses.fields(Config)]
+    for name, table in tables.items():
+        if name not in sections and not isinstance(table, (dict, list)):
+            raise InvalidArgument(f"{name} is in no section", "write it below the line of its section, such as [node]")
+        if name not in sections:
+            raise _unknown(name, sections, "")
+        if not isinstance(table, dict):
+            raise values.refuse(name, table, f"write [{name}] and its keys below it")
+    config = Config(
+        node=_section(Node(), "node", tables.get("node", {})),
+        cluster=_cluster(tables.get("cluster", {})),
+        storage=_section(Storage(), "storage", tables.get("storage", {})),
+        security=_section(Security(), "security", tables.get("security", {})),
+        limits=_section(Limits(), "limits", tables.get("limits", {})),
+        compute=_compute(tables.get("compute", {})),
+    )
+    config = _adopt(config, tables)
+    _check(config)
+    return config
+
+
+def _adopt(config: Config, tables: Mapping[str, Any]) -> Config:
+    """Take endpoints that [node] and [cluster] do not set from the [[cluster.peer]] of this node. So the same list of
+    peers serves all nodes."""
+    mine = next((peer for peer in config.cluster.peers if peer.id == config.node.id), None)
+    if mine is None:
+        return config
+    given = tables.get("cluster", {})
+    own = {key: getattr(mine, key) for key in ("listen", "publish") if key not in given}
+    node = config.node if "listen" in tables.get("node", {}) else replace(config.node, listen=(mine.client,))
+    return replace(config, node=node, cluster=replace(config.cluster, **own))
+
+
+def _cluster(table: Mapping[str, Any]) -> Cluster:
+    """[cluster], with a [[cluster.peer]] for each node, this one included."""
+    rows = table.get("peer", [])
+    if not isinstance(rows, list) or not all(isinstance(row, dict) for row in rows):
+        raise values.refuse("cluster.peer", rows, "write [[cluster.peer]] and its keys below it")
+    cluster = _section(Cluster(), "cluster", {key: value for key, value in table.items() if key != "peer"})
+    peers: list[Peer] = []
+    for number, row in enumerate(rows, 1):
+        name = f"cluster.peer (number {number})"
+        peer = _section(Peer(), name, row)
+        missing = [key for key in ("id", "client", "listen", "publish") if not getattr(peer, key)]
+        if missing:
+            raise InvalidArgument(f"{name} has no {', '.join(missing)}", "give id, client, listen and publish")
+        if any(other.id == peer.id for other in peers):
+            raise InvalidArgument(f"{name}: id {peer.id} is given twice", "every node has an id of its own")
+        if peer.public_key and any(other.public_key == peer.public_key for other in peers):
+            raise InvalidArgument(f"{name}: its public_key is given twice", "every node has a key of its own")
+        _check_places(peer, peers, name)
+        peers.append(peer)
+    return replace(cluster, peers=tuple(peers))
+
+
+def _check_places(peer: Peer, others: list[Peer], name: str) -> None:
+    taken = {endpoint for other in others for endpoint in (other.client, other.listen, other.publish)}
+    for key in ("client", "listen", "publish"):
+        endpoint = getattr(peer, key)
+        if values.ANY_HOST.match(endpoint):
+            raise values.refuse(f"{name}.{key}", endpoint, "give the address or the name of the host")
+        if endpoint.endswith(":*"):
+            raise values.refuse(f"{name}.{key}", endpoint, "give the port: the other nodes have to know it")
+        if endpoint in taken:
+            raise values.refuse(f"{name}.{key}", endpoint, "give an endpoint of its own: this one is taken in the list")
+        taken.add(endpoint)
+
+
+def _section(defaults: Section, name: str, table: Mapping[str, Any]) -> Section:
+    named = [item for item in dataclasses.fields(defaults) if "read" in item.metadata]  # type: ignore[arg-type]
+    fields = {item.metadata["key"] or item.name: item for item in named}
+    given: dict[str, Any] = {}
+    for key, value in table.items():
+        if key not in fields:
+            raise _unknown(key, list(fields), name)
+        given[fields[key].name] = fields[key].metadata["read"](value, f"{name}.{key}")
+    return replace(defaults, **given)  # type: ignore[type-var]
+
+
+def _unknown(key: str, known: list[str], section: str) -> InvalidArgument:
+    path = f"{section}.{key}" if section else f"[{key}]"
+    close = difflib.get_close_matches(key, known, 1)
+    right = f"did you mean {close[0]}?" if close else "known are " + ", ".join(known)
+    return InvalidArgument(f"{path}: unknown {'key' if section else 'section'}", right)
+
+
+def _compute(table: Mapping[str, Any]) -> Compute:
+    """[compute] is the first pool, if it has tasks or allows functions or commands, and gives the defaults of every
+    [[compute.pool]]."""
+    more = table.get("pool", [])
+    if not isinstance(more, list) or not all(isinstance(item, dict) for item in more):
+        raise values.refuse("compute.pool", more, "write [[compute.pool]] and its keys below it")
+    first = _section(Pool(), "compute", {key: value for key, value in table.items() if key != "pool"})
+    if first.queue and not first.runs_jobs:
+        raise InvalidArgument("compute.queue needs compute.tasks", "say which modules have the tasks of this queue")
+    pools = [first] if first.runs_jobs else []
+    defaults = replace(first, queue=(), tasks=(), allow=(), allow_commands=False)
+    for number, item in enumerate(more, 1):
+        pool = _section(defaults, f"compute.pool (number {number})", item)
+        if not pool.runs_jobs:
+            raise InvalidArgument(f"compute.pool (number {number}) has no tasks", 'give tasks = ["module", ...]')
+        pools.append(pool)
+    return Compute(tuple(pools))
+
+
+def _check(config: Config) -> None:
+    """Refuse settings that are right one by one but impossible together."""
+    reachable = config.reachable()
+    if reachable and not config.has_users:
+        raise InvalidArgument(
+            f"security.auth is false, and node.listen is {reachable[0]!r}: other machines can reach it",
+            'leave out security.auth, or listen on loopback or ipc, such as "tcp://127.0.0.1:7470"',
+        )
+    _check_cluster(config)
+    _check_keys(config)
+    if config.storage.max_message_bytes > config.storage.map_size_bytes:
+        raise InvalidArgument(
+            f"storage.max_message ({config.storage.max_message_bytes} bytes) is larger than storage.map_size "
+            f"({config.storage.map_size_bytes} bytes)",
+            "make the map larger or the messages smaller",
+        )
+
+
+def _check_cluster(config: Config) -> None:
+    cluster = config.cluster
+    if not cluster.peers:
+        return
+    mine = [peer for peer in cluster.peers if peer.id == config.node.id]
+    if not mine:
+        raise InvalidArgument(
+            f"node.id is {config.node.id}, and no [[cluster.peer]] has this id", "list all nodes, this one included"
+        )
+    for key, here, there in (
+        ("node.listen", config.node.listen, mine[0].client), ("cluster.listen", (cluster.listen,), mine[0].listen),
+        ("cluster.publish", (cluster.publish,), mine[0].publish),
+    ):  # fmt: skip
+        if there not in here and _listens_everywhere(here, there):
+            if key == "node.listen" or config.security.curve:
+                continue
+            raise InvalidArgument(
+                f"{key} is {', '.join(here)}: other machines can reach it, and the nodes have no keys",
+                "let `penstock init --nodes HOST1,HOST2,HOST3` write the configuration of all nodes, with keys",
+            )
+        if there not in here:
+            raise InvalidArgument(
+                f"{key} is {', '.join(here)}, but the [[cluster.peer]] of node {config.node.id} has {there}",
+                f"leave out {key}: a node takes its addresses from its [[cluster.peer]]",
+            )
+    if 3 * cluster.heartbeat_ms > cluster.election_ms:
+        raise InvalidArgument(
+            f"cluster.election_timeout is {cluster.election_ms} ms, less than three times the heartbeat",
+            f"give at least {3 * cluster.heartbeat_ms}ms: two lost heartbeats must not cause an election",
+        )
+    if config.storage.durability != "fsync":
+        raise InvalidArgument(
+            f'storage.durability is "{config.storage.durability}" in a cluster', 'a vote needs "fsync": give that'
+        )
+
+
+def _listens_everywhere(listen: tuple[str, ...], listed: str) -> bool:
+    """Whether a node listens on all addresses of its machine, at the port where it is `listed`: so do those in
+    containers."""
+    port = listed.rpartition(":")[2]
+    return any(values.ANY_HOST.match(endpoint) and endpoint.endswith(f":{port}") for endpoint in listen)
+
+
+def _check_keys(config: Config) -> None:
+    """With security.curve every node needs a key. Without it, no other machine may reach the nodes."""
+    peers, curve = config.cluster.peers, config.security.curve
+    if config.has_users and peers and not curve:
+        raise InvalidArgument(
+            "the cluster has users, and its nodes have no keys, by which clients know them",
+            "let `penstock init --nodes HOST1,HOST2,HOST3` write the configuration of all nodes, with keys",
+        )
+    if curve and not peers:
+        raise InvalidArgument(
+            "security.curve is true, and there is no [[cluster.peer]]",
+            "it encrypts connections between nodes only: leave it false for a single node. security.auth encrypts "
+            "those of clients",
+        )
+    for peer in peers:
+        if curve and not peer.public_key:
+            raise InvalidArgument(
+                f"cluster.peer {peer.id} has no public_key, and security.curve is true",
+                "give the one that `penstock init` shows on that node",
+            )
+        if peer.public_key and not curve:
+            raise InvalidArgument(
+                f"cluster.peer {peer.id} has a public_key, and security.curve is false",
+                "set security.curve = true, or remove the keys",
+            )
+        for endpoint in (peer.listen, peer.publish):
+            if values.reachable(endpoint) and not curve:
+                raise InvalidArgument(
+                    f"cluster.peer {peer.id} is at {endpoint}: other machines can reach it, and the nodes have no keys",
+                    "let `penstock init --nodes HOST1,HOST2,HOST3` write the configuration of all nodes, with keys",
+                )

@@ -1,0 +1,40 @@
+"""Logs that publishes are refused, since a disk is full, or that others go on without a full node."""
+
+from __future__ import annotations
+
+import logging
+import shutil
+
+from ..node.turn_context import TurnContext
+from ..storage.store import Store
+
+AGAIN_MS = 60_000  # between two equal warnings
+logger = logging.getLogger("penstock.daemon")
+
+
+class FullLog:
+    def __init__(self) -> None:
+        self._due_ms = 0
+
+    def look(self, context: TurnContext, store: Store, now_ms: int) -> None:
+        """Call this if the turn has refused a publish, or nodes are passed over."""
+        if now_ms < self._due_ms:
+            return
+        self._due_ms, passed_over = now_ms + AGAIN_MS, context.cluster_room.passed_over
+        if passed_over:
+            logger.warning(
+                "storage full: node %s has no room for new messages, and the others go on without it: free some of its "
+                "disk, or replace it", ", ".join(map(str, sorted(passed_over))),
+            )  # fmt: skip
+        elif context.full_node != context.raft.node:
+            logger.warning(
+                "storage full: a publish was refused, because node %d has room for %d bytes only", context.full_node,
+                max(0, context.room_bytes),
+            )  # fmt: skip
+        else:
+            usage = store.usage()
+            logger.warning(
+                "storage full: a publish was refused, %d bytes may still be published; %d are used of "
+                "storage.map_size=%d, and the disk has %d free", usage["room_bytes"], usage["used_bytes"],
+                usage["map_bytes"], shutil.disk_usage(store.folder).free,
+            )  # fmt: skip

@@ -1,0 +1,52 @@
+"""The signals that a daemon obeys: SIGTERM and SIGINT stop it, and SIGHUP has it read its configuration again."""
+
+from __future__ import annotations
+
+import contextlib
+import signal
+import socket
+from types import TracebackType
+from typing import Any, Self
+
+
+class Signals:
+    """A context manager. `stopping`, `reloading`: such a signal has come. It also makes `fileno` readable, which ends
+    the wait for requests."""
+
+    def __init__(self) -> None:
+        self.stopping = False
+        self.reloading = False
+        self._reader, self._writer = socket.socketpair()
+        self._before: dict[signal.Signals, Any] = {}
+        self._wakeup = -1
+
+    def __enter__(self) -> Self:
+        self._reader.setblocking(False)
+        self._writer.setblocking(False)
+        handlers = {signal.SIGTERM: self._stop, signal.SIGINT: self._stop, signal.SIGHUP: self._reload}
+        self._before = {number: signal.signal(number, handler) for number, handler in handlers.items()}
+        self._wakeup = signal.set_wakeup_fd(self._writer.fileno(), warn_on_full_buffer=False)
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        signal.set_wakeup_fd(self._wakeup)
+        for number, handler in self._before.items():
+            signal.signal(number, handler)
+        self._reader.close()
+        self._writer.close()
+
+    def fileno(self) -> int:
+        return self._reader.fileno()
+
+    def clear(self) -> None:
+        """Make `fileno` unreadable until the next signal."""
+        with contextlib.suppress(BlockingIOError):
+            self._reader.recv(4096)
+
+    def _stop(self, number: int, frame: object) -> None:
+        self.stopping = True
+
+    def _reload(self, number: int, frame: object) -> None:
+        self.reloading = True

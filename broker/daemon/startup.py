@@ -1,0 +1,111 @@
+"""The start of a node: reads its data, and opens the way to the other nodes."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import os
+import secrets
+from random import SystemRandom
+
+import zmq
+
+from ...peers.entry import CorruptEntry, HardState
+from ...peers.raft.core import Timing
+from ...peers.transport.entry_cache import EntryCache
+from ...peers.transport.machine import network_id
+from ...peers.transport.messages import DiskReport
+from ...peers.transport.node_identity import NodeIdentities
+from ...peers.transport.transport import PeerAddress, PeerTransport
+from ...peers.version import VERSION
+from ..config import Config
+from ..node.node import Node
+from ..node.turn_context import Counters, Surroundings
+from ..storage.data_folder import StartError, join_anew
+from ..storage.recovery import Start, first_members, recover
+from ..storage.rows import CorruptRow, SavedState
+from ..storage.store import Store
+from .client_socket import ClientSocket
+from .node_keys import advertised, keys_of_member
+from .peer_io import PeerIo
+from .settings import Settings
+from .startup_checks import check_address, check_members
+
+logger = logging.getLogger("penstock.daemon")
+
+
+def read_data(config: Config, store: Store) -> Start:
+    """Load the checkpoint and the log. The node applies the log later, when it knows how far it is committed. Raises
+    StartError."""
+    cluster = config.cluster
+    members = first_members([peer.id for peer in cluster.peers], config.node.id, cluster.join)
+    try:
+        start = recover(store, members, config.limits.cache_bytes, store.folder if cluster.peers else None)
+    except (CorruptEntry, CorruptRow) as fault:
+        hint = "restore a backup, or give up the damaged data: penstock check --set-aside"
+        if cluster.peers:  # an old copy lacks the votes and acknowledgements that this node gave since
+            hint = join_anew(config.node.id)
+        raise StartError(f"{store.folder}: {fault}", hint) from fault
+    check_members(config, start.history[-1][1].everyone)
+    return start
+
+
+def make_node(
+    settings: Settings, store: Store, start: Start, client_socket: ClientSocket, counters: Counters, now_ms: int
+) -> Node:
+    config = settings.config
+    about = {
+        "node": config.node.id, "cluster": config.cluster.name,
+        "primary": advertised(config, client_socket.endpoints[0]), "version": VERSION, "pid": os.getpid(),
+        "data": str(store.folder.absolute()), "durability": config.storage.durability, "started_ms": now_ms,
+        "recovery_ms": 0,
+    }  # fmt: skip
+    around = Surroundings(
+        about,
+        {peer.id: peer.address for peer in config.cluster.peers},
+        network_id(),
+        paused=client_socket.flow.paused,
+        keys=client_socket.keys,
+        address_of=client_socket.address_of,
+        host_of=client_socket.host_of,
+        take_refused=client_socket.take_refused,
+    )
+    timing = Timing(config.cluster.election_ms, config.cluster.heartbeat_ms)
+    raft = start.raft(config.node.id, timing, SystemRandom(), now_ms)
+    return Node(start.state_machine, raft, store, SystemRandom(), settings.limits, around, now_ms, counters=counters)
+
+
+def join(
+    settings: Settings,
+    node: Node,
+    store: Store,
+    saved: SavedState,
+    client_socket: ClientSocket,
+    closing: contextlib.ExitStack,
+    now_ms: int,
+) -> PeerIo:
+    """Open the sockets to the other nodes. Raises StartError."""
+    config, state = settings.config, node.context.state
+    cluster, me = config.cluster, config.node.id
+    check_address(config, state.addresses | node.raft.addresses)
+    keys = keys_of_member(config, settings.source, state) if config.security.curve else None
+    addresses = {peer.id: PeerAddress(peer.listen, peer.publish, peer.public_key) for peer in cluster.peers}
+    # The process gets a random number: with an older copy of the folder, a counter in it would repeat itself.
+    process = 1 + secrets.randbelow(2**63 - 1)
+    report = DiskReport(saved.disk, process, store.opened, store.write_number, store.room_bytes())
+    disks = NodeIdentities(me, report, saved.disks, saved.reports)
+    store.encoded = entry_cache = EntryCache()
+    context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
+    closing.callback(context.term)
+    transport = PeerTransport(
+        context, cluster.name, me, cluster.listen, cluster.publish, addresses, disks, cluster.election_ms,
+        settings.frame_max, entry_cache, keys,
+    )  # fmt: skip
+    closing.callback(transport.close)
+    # An empty disk of one of the first nodes: the cluster is new, or the disk was lost. Only the other nodes can tell.
+    is_empty = saved.hard == HardState(0, 0) and not node.raft.log.last
+    is_new = is_empty and not cluster.join and not disks.is_admitted
+    founders = [node for node in addresses if node != me] if is_new else []
+    if founders:
+        logger.info("a new cluster begins when node %d has met %s", me, ", ".join(map(str, founders)))
+    return PeerIo(node, store, transport, client_socket, cluster.heartbeat_ms, founders, now_ms)

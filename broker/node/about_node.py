@@ -1,0 +1,103 @@
+"""Answers what clients ask about this node and its cluster. Every node answers that itself."""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import Any
+
+from ...peers.errors import NoQuorum, NotPrimary, PenstockError
+from ..requests import membership
+from ..state.schedules import STOPPED_LISTED_MAX
+from .blocking_requests import BlockingRequests
+from .checkpoint_policy import CheckpointPolicy, CheckpointRequest
+from .client_connections import ClientConnections, nodes_for_clients
+from .turn_context import TurnContext
+
+OF_THIS_NODE = ("ping", "status", "cluster", "crash", "snapshot")
+
+
+class AboutNode:
+    """`crash`: a client asked for this drill."""
+
+    def __init__(
+        self,
+        context: TurnContext,
+        connections: ClientConnections,
+        blocking: BlockingRequests,
+        checkpoint_policy: CheckpointPolicy,
+    ) -> None:
+        self.context = context
+        self.raft = context.raft
+        self.around = context.around
+        self.connections = connections
+        self.blocking = blocking
+        self.checkpoint_policy = checkpoint_policy
+        self.crash = False
+
+    def answer(self, route: bytes, sequence: int, op: str, more: dict[str, Any]) -> None:
+        """Answer one of the requests OF_THIS_NODE. `more`: to add to the answer."""
+        context = self.context
+        if op == "snapshot":  # answered when the checkpoint is on disk
+            used_bytes, floor = context.disk.usage()["used_bytes"], self.raft.log.floor
+            self.checkpoint_policy.ask(CheckpointRequest(route, sequence, context.now_ms, used_bytes, floor))
+            return
+        if op == "ping":
+            body: dict[str, Any] = {"now_ms": context.wall_ms, "revision": self.connections.revision}
+            if context.state.access.realm:  # clients find no new node without its key
+                body |= self.connections.nodes()
+        elif op == "status":
+            body = self._status()
+        elif op == "crash":
+            self.crash, body = True, {}
+        else:
+            rooms = {**context.cluster_room.reported, self.raft.node: context.disk.room_bytes()}
+            around = self.around
+            body = membership.cluster_info(
+                self.raft, context.state, around.connected, around.refusals, rooms, context.clock_ms
+            )
+        context.reply(route, sequence, body | more)
+
+    def answer_checkpoints(self) -> None:
+        """The checkpoint that these clients asked for is on disk."""
+        context, floor, policy = self.context, self.raft.log.floor, self.checkpoint_policy
+        for asked in policy.finished:
+            freed_bytes = max(0, asked.used_bytes - context.disk.usage()["used_bytes"])
+            body = {"node": self.raft.node, "applied": policy.covered, "floor": floor}
+            body |= {"entries": floor - asked.floor, "freed_bytes": freed_bytes, "ms": context.now_ms - asked.asked_ms}
+            context.reply(asked.route, asked.sequence, body)
+        policy.finished = []
+
+    def not_primary_error(self) -> PenstockError:
+        """The error for a request that only the primary can answer."""
+        primary, state, around = self.raft.primary, self.context.state, self.around
+        if primary and primary != self.raft.node:
+            client = self._client_of(primary)
+            key = nodes_for_clients(self.raft, state, around.about).get(client or "", "") if state.access.realm else ""
+            return NotPrimary(f"node {self.raft.node} is a replica", "ask the primary", client, key, around.machine)
+        return NoQuorum("no primary is known: too few nodes are alive, or they are electing one", "try again")
+
+    def _client_of(self, node: int) -> str | None:
+        known = self.raft.addresses.get(node) or self.context.state.addresses.get(node)
+        return known.client if known is not None else None
+
+    def _status(self) -> dict[str, Any]:
+        context, state, about = self.context, self.context.state, self.around.about
+        failed = context.applier.failed
+        primary = about["primary"] if self.raft.is_primary else self._client_of(self.raft.primary)
+        uptime_ms = context.clock_ms - about["started_ms"]
+        counters = {**vars(context.counters), "internal_errors": context.errors.count}
+        return {
+            **about, "primary": primary, "role": self.raft.role.value, "term": self.raft.term,
+            "storage": context.disk.usage(), "applied": state.applied, "now_ms": context.wall_ms,
+            "started_ms": context.wall_ms - uptime_ms, "uptime_ms": uptime_ms,
+            "clock": {"ahead_ms": context.clock_ahead_ms, "offset_ms": state.clock.offset_ms},
+            "sessions": len(state.sessions), "queues": len(state.queues) - state.topic_count,
+            "topics": state.topic_count,
+            "schedules": len(state.schedules.by_name),
+            "stopped_schedules": [*islice(state.schedules.stopped, STOPPED_LISTED_MAX)],
+            "parked": len(self.blocking.waiting),
+            "commit_seconds": counters.pop("commit_times").info(), **state.job_figures.total.info(),
+            "counters": counters,
+            "failed_entry": None if failed is None else [failed.index, failed.title, failed.error],
+            "skipped_entries": list(state.skipped.items()),
+        }  # fmt: skip

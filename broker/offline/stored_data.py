@@ -1,0 +1,127 @@
+"""Reads the data folder of a node as it is, and writes nothing, not even a lock file: the disk may be read-only."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+import lmdb
+import msgpack
+
+from ...peers.entry import CorruptEntry, Entry, decode
+from ..earlier_rows import full_meta
+from ..storage.checkpoint_writer import log_floor
+from ..storage.data_file import cannot_open, check_readable
+from ..storage.data_folder import LOCK, InUse, StartError, check_data
+from ..storage.rows import INDEX, TABLES, CorruptRow, Tables, read, refuse_unknown, unseal
+from .backup import back_up
+
+PART = 100  # rows that are read at a time
+
+
+class StoredData:
+    """The checkpoint and the log behind it. No daemon can use the folder until `close`.
+
+    `state`: the rows of that table, without their checksums. `floor`: of the log. `moment_ms`: the wall clock when the
+    last entry was written."""
+
+    def __init__(self, folder: Path) -> None:
+        """Raises StartError; InUse if a daemon uses the folder."""
+        self.folder = folder
+        check_data(folder)
+        with ExitStack() as stack:
+            _keep_daemons_out(folder, stack)
+            check_readable(folder)
+            try:
+                env = stack.enter_context(lmdb.open(str(folder), readonly=True, lock=False, max_dbs=16))
+                self._dbs = {name: _table(env, table) for name, table in zip(Tables._fields, TABLES, strict=True)}
+                self._txn: Any = stack.enter_context(env.begin())
+            except lmdb.Error as fault:
+                raise cannot_open(folder, fault) from fault
+            if self._dbs["state"] is None or self._dbs["log"] is None:
+                raise StartError(f"the data in {folder} was never used", "give the data folder of a node, or a backup")
+            refuse_unknown(self._txn, self._dbs["state"], folder)
+            try:
+                self._read_state()
+            except (CorruptRow, CorruptEntry) as fault:
+                raise StartError(f"{folder}: {fault}", "penstock check lists what is damaged") from fault
+            self.close = stack.pop_all().close
+
+    def _read_state(self) -> None:
+        self.state = {
+            bytes(key): bytes(unseal(key, raw, "state"))
+            for key, raw in self._txn.cursor(self._dbs["state"])
+            if key not in (b"format", b"writes")
+        }
+        self.floor = log_floor(self._txn, self._dbs["state"])
+        meta = full_meta(msgpack.unpackb(self.state.get(b"meta", b"\x80")))
+        stamp_ms, cursor = meta.get("stamp_ms", 0), self._txn.cursor(self._dbs["log"])
+        if cursor.last():
+            stamp_ms = max(stamp_ms, decode(INDEX.unpack(cursor.key())[0], bytes(cursor.value())).stamp_ms)
+        self.moment_ms = stamp_ms + meta["clock_offset_ms"]
+
+    def row(self, table: str, key: bytes) -> bytes | None:
+        db = self._dbs[table]
+        raw = None if db is None else self._txn.get(key, db=db)
+        return None if raw is None else bytes(unseal(key, raw, table))
+
+    def rows(self, table: str, start: bytes, end: bytes, is_reverse: bool) -> Iterator[tuple[bytes, bytes]]:
+        """All rows with keys in [start, end). `is_reverse`: the last one first."""
+        if (db := self._dbs[table]) is None:
+            return
+        while part := read(self._txn.cursor(db), table, start, end, PART, is_reverse):
+            yield from part
+            start, end = (start, part[-1][0]) if is_reverse else (part[-1][0] + b"\0", end)
+
+    def raw_entry(self, index: int) -> bytes | None:
+        raw = self._txn.get(INDEX.pack(index), db=self._dbs["log"])
+        return None if raw is None else bytes(raw)
+
+    def replay(self, after: int) -> Iterator[Entry]:
+        """The log entries behind `after`, in order. Raises CorruptEntry."""
+        cursor = self._txn.cursor(self._dbs["log"])
+        for expected, (key, raw) in enumerate(cursor if cursor.set_range(INDEX.pack(after + 1)) else (), after + 1):
+            if INDEX.unpack(key)[0] != expected:
+                raise CorruptEntry(expected, "it is missing")
+            yield decode(expected, bytes(raw))
+
+
+@contextmanager
+def opened(folder: Path) -> Iterator[StoredData]:
+    """The data in this folder. If a daemon uses it, a copy of this moment. Raises StartError."""
+    with ExitStack() as stack:
+        try:
+            data = StoredData(folder)
+        except InUse:
+            copy = Path(stack.enter_context(TemporaryDirectory(prefix="penstock-copy-")), "data")
+            back_up(folder, copy)
+            data = StoredData(copy)
+        stack.callback(data.close)
+        yield data
+
+
+def _keep_daemons_out(folder: Path, stack: ExitStack) -> None:
+    """Raises InUse. File systems without locks have no daemon that runs safely either."""
+    for path in (folder, folder / LOCK):
+        with suppress(FileNotFoundError):
+            descriptor = os.open(path, os.O_RDONLY)
+            stack.callback(os.close, descriptor)
+            try:
+                fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            except BlockingIOError as fault:
+                raise InUse(f"a daemon uses {folder}", "make a copy: penstock backup") from fault
+            except OSError:
+                continue
+
+
+def _table(env: Any, name: bytes) -> Any:
+    """None: the version that has written the data did not have it yet."""
+    try:
+        return env.open_db(name, create=False)
+    except lmdb.NotFoundError:
+        return None

@@ -1,0 +1,174 @@
+"""How jobs ended: the result of one job, and the stream of outcomes.
+
+Results lie in the log entries that ended the jobs, and the ranks of a pool mix neighbours in all ways. So the stream
+goes from entry to entry, in the order in which the jobs ended, and reads each of them once, for all of its jobs that
+somebody wants. These are cut out of the entry as they are packed there.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Any, Final
+
+from msgpack import packb
+
+from ...peers.commands import Complete
+from ...peers.headers import ARGUMENTS
+from ...peers.limits import ANSWER_BYTES, BODY_LISTED_MAX, OFFSET_MAX, REASON_LISTED_MAX
+from ...peers.queue_options import QUEUE
+from ...peers.wire import pack_payload
+from ..queues.message_ranges import Extent, Outcome
+from ..queues.queue import Queue
+from ..queues.ranges import RangeSet
+from ..state.access import Caller
+from ..state.job_status import Jobs, job_queue
+from ..state.state import State
+from .payload import NIL, Part, bounds_of, join_payload, with_headers
+from .payload_reader import PayloadReader, ReadResult
+from .permissions import only_of
+from .proposals import Args, Proposal
+
+SCAN_MAX: Final = 2_000  # steps that one request looks at in vain, so that rare jobs do not make a turn long
+READ_WORK: Final = 24_000  # of one answer, see `State.work`: a few results may lie in each of many log entries
+STRETCH_WORK: Final = 4  # of each outcome: it may have to be read from disk
+SHARED_MAX: Final = 4 << 20  # bytes of the errors of one step, once for each of the jobs that share one
+WHOLE_REASONS_MAX: Final = 100  # outcomes of one step; if there are more, long reasons are cut
+ROW_BYTES: Final = 100  # of an outcome without its data, and its reason
+SPARSE_BYTES: Final = 16 * BODY_LISTED_MAX  # of a message, on average
+ARGUMENTS_LEAD: Final = b"\x81" + packb(ARGUMENTS)  # of a packed map with this header alone
+
+
+def job_result(
+    state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None
+) -> ReadResult | None:
+    """None: the job has not ended."""
+    queue = job_queue(state, args["queue"])
+    offset = args["offset"]
+    if 0 <= offset < queue.next and not queue.groups[""].has_ended(offset):
+        return None  # most often it still waits, as a thousand others do, and `Jobs` looks at all leases
+    info = Jobs(state, queue, now_ms).describe(offset)
+    outcome = queue.outcomes.at(offset)
+    raw = None
+    if outcome is not None and outcome.start >= 0:
+        at = outcome.start + (offset - outcome.first if outcome.each else 0)
+        raw = pack_payload(payload.messages(outcome.entry_index, at, 1)[0])
+    acked = {"acked": True} if "acked" in info else {}
+    return ReadResult({"status": info["status"], "reason": info.get("reason", ""), **acked}, raw)
+
+
+def call(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult | None:
+    """As `job_result`, of the job that a call has made."""
+    found = job_result(state, args, now_ms, payload, caller)
+    return None if found is None else ReadResult({"offset": args["offset"], **found.body}, found.payload)
+
+
+def outcomes(
+    state: State, args: dict[str, Any], now_ms: int, payload: PayloadReader, caller: Caller | None
+) -> ReadResult | None:
+    """What ended since; None: nothing did. `args` keep what a request that waits has learned already."""
+    queue = job_queue(state, args["queue"])
+    after, limit, size_max = args["after"], args["limit"], min(args["bytes"], ANSWER_BYTES)
+    if "jobs" in args:
+        wanted = args["jobs"] = _ranges_in(args["jobs"])
+        after = after or queue.outcomes.before(wanted.start)
+    user, read_max, passed = only_of(caller, queue.name), state.work + READ_WORK, 0
+    rows: list[list[Any]] = []
+    parts: list[Part] = []
+    for entry_index, step in queue.outcomes.after(after):
+        after = entry_index
+        state.work += STRETCH_WORK * (1 + len(step))
+        if "jobs" in args:
+            step = list(_wanted_part(step, args["jobs"]))
+        if user is not None:
+            step = _own_part(step, queue, user)
+        passed += not step
+        if step and args["bodies"]:
+            parts += (added := list(_bodies(step, payload)))
+            size_max -= sum([part.bounds.size(part.start, part.end) for part in added if part.bounds is not None])
+        long = None if len(step) <= WHOLE_REASONS_MAX else REASON_LISTED_MAX
+        rows += [[outcome.first, outcome.count, outcome.status, outcome.reason[:long]] for outcome in step]
+        limit -= sum([outcome.count for outcome in step])
+        size_max -= ROW_BYTES * len(step)
+        if limit <= 0 or size_max <= 0 or passed >= SCAN_MAX or state.work >= read_max:
+            limit = 0
+            break
+    args["after"] = after  # if this request has to wait, it does not search the jobs of others again
+    if not rows:
+        return None if limit > 0 else ReadResult({"next": after, "outcomes": rows, "more": True})
+    return ReadResult({"next": after, "outcomes": rows}, join_payload(parts) if parts else None)
+
+
+def _ranges_in(jobs: RangeSet | Iterable[tuple[int, int]]) -> RangeSet:
+    """The jobs of some (first, count), which may overlap."""
+    if isinstance(jobs, RangeSet):
+        return jobs
+    found = RangeSet()
+    for first, count in jobs:
+        found.include(first, min(first + count, 2 * OFFSET_MAX - 1))  # it has to fit into 64 bits
+    return found
+
+
+def _wanted_part(step: list[Outcome], wanted: RangeSet) -> Iterator[Outcome]:
+    for outcome in step:
+        end = outcome.first + outcome.count
+        if (wanted.end_at(outcome.first) or 0) >= end:
+            yield outcome
+        elif outcome.count > 1:
+            yield from (outcome.part(first, stop) for first, stop in wanted.within(outcome.first, end))
+
+
+def _own_part(step: list[Outcome], queue: Queue, user: int) -> list[Outcome]:
+    """What this user has submitted of the jobs that ended in one step."""
+    found: list[Outcome] = []
+    for outcome in step:
+        for first, end, submitter in queue.submitters.users(outcome.first, outcome.first + outcome.count):
+            if submitter == user:
+                found.append(outcome.part(first, end))
+    return found
+
+
+def _bodies(step: list[Outcome], payload: PayloadReader) -> Iterator[Part]:
+    """The result or error of each job of a step."""
+    index = step[0].entry_index
+    raw = payload(index) if any(outcome.start >= 0 for outcome in step) else b""
+    bounds = payload.bounds(index, raw)._replace(headers=None) if raw else None  # `jobs` has the arguments
+    left = SHARED_MAX
+    for outcome in step:
+        if outcome.start >= 0 and outcome.each:
+            yield Part(raw, outcome.start, outcome.start + outcome.count, False, bounds)
+            continue
+        error = payload.messages(index, outcome.start, 1)[0][0] if outcome.start >= 0 else b""
+        left -= len(error) * outcome.count
+        shared = pack_payload([error if left >= 0 else b""] * outcome.count)  # else job_result has it
+        yield Part(shared, 0, outcome.count, True, bounds_of(shared))
+
+
+def with_arguments(proposal: Proposal, payloads: PayloadReader) -> Proposal:
+    """The command that completes jobs, with their arguments beside the results, if they are short: the messages will be
+    gone, and without them nobody could tell the results apart. Nodes of all releases take such a payload."""
+    command, state = proposal.command, payloads.state
+    lease = state.leases.get(command.lease) if isinstance(command, Complete) else None
+    if not isinstance(command, Complete) or lease is None or not command.plain or command.outputs:
+        return proposal
+    queue = state.by_id[lease.queue_id]
+    if queue.kind != QUEUE or queue.options.result_queue is not None:  # there, the headers would be those of messages
+        return proposal
+    headers: list[bytes] = []
+    for first, count in command.ranges:
+        if first + count > queue.next or queue.groups[""].unfinished_between(first, first + count) < count:
+            return proposal  # it will be refused
+        for extent, start, stop in queue.extents.between(first, first + count):
+            headers += _arguments(payloads, extent, start, stop)
+    return proposal._replace(command=command._replace(plain=False), payload=with_headers(proposal.payload, headers))
+
+
+def _arguments(payloads: PayloadReader, extent: Extent, start: int, stop: int) -> Iterator[bytes]:
+    """A packed header for each of these messages."""
+    if extent.size > SPARSE_BYTES * extent.count:
+        yield from [NIL] * (stop - start)  # hardly any of them is short
+        return
+    raw, at = payloads(extent.entry_index), extent.start - extent.first
+    places = payloads.bounds(extent.entry_index, raw).bodies
+    for place in range(start + at, stop + at):
+        begin, end = places[place], places[place + 1]
+        yield ARGUMENTS_LEAD + raw[begin:end] if end - begin <= BODY_LISTED_MAX else NIL

@@ -1,0 +1,120 @@
+"""How it went with neighbouring jobs: which status each has, for how long it has run, and how many have which status.
+
+Programs that show a study ask for this again and again. So neighbours that are alike are one, and where all jobs of a
+block ended in the same way, nobody looks at each.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from heapq import merge
+from operator import itemgetter
+from typing import Final, NamedTuple
+
+from ...peers.job_status import IN_HAND, RETRIED, JobStatus, began_ms
+from ..queues.message_ranges import JobRecord, Outcome
+from ..queues.outcomes import BLOCK
+from .job_status import Jobs
+
+COURSE_WORK: Final = 4  # of jobs that are alike: their outcome or their record may have to be read from disk
+
+
+class Course(NamedTuple):
+    """The jobs [first, end). `status`: as a search has it; `ms`: about how long each has run; None: it is not known."""
+
+    first: int
+    end: int
+    status: str
+    ms: int | None = None
+
+
+def courses(jobs: Jobs, first: int, end: int, has_times: bool) -> Iterator[Course]:
+    """The jobs of [first, end), ascending. Neighbours may be alike."""
+    known = min(end, jobs.queue.next)
+    while first < known:
+        stop = min(known, (first // BLOCK + 1) * BLOCK)
+        is_counted = stop - first == BLOCK and not has_times
+        counts = counts_of_block(jobs, first // BLOCK) if is_counted else Counter[str]()
+        if len(counts) == 1:
+            yield Course(first, stop, next(iter(counts)))
+        else:
+            yield from _looked_at(jobs, first, stop, has_times)
+        first = stop
+    if first < end:
+        yield Course(first, end, JobStatus.UNKNOWN)
+
+
+def _looked_at(jobs: Jobs, first: int, end: int, has_times: bool) -> Iterator[Course]:
+    ended = ((it.first, it.first + it.count, it.status, it) for it in jobs.queue.outcomes.between(first, end))
+    for start, stop, status, outcome in merge(ended, jobs.live(first, end), key=itemgetter(0)):
+        start, stop = max(start, first), min(stop, end)  # those that live may reach beyond
+        if start < stop:
+            yield from without_outcome(jobs, first, start)
+            yield from _parts(jobs, Course(start, stop, status), outcome, has_times)
+            first = stop
+    yield from without_outcome(jobs, first, end)
+
+
+def without_outcome(jobs: Jobs, first: int, end: int) -> Iterator[Course]:
+    """Jobs without an outcome: those that were acked are done."""
+    for start, stop in jobs.queue.outcomes.acked.within(first, end):
+        if first < start:
+            yield Course(first, start, JobStatus.EXPIRED)
+        yield Course(start, stop, JobStatus.DONE)
+        first = stop
+    if first < end:
+        yield Course(first, end, JobStatus.EXPIRED)
+
+
+def _parts(jobs: Jobs, course: Course, outcome: Outcome | None, has_times: bool) -> Iterator[Course]:
+    """The same jobs, as far as their records tell them apart."""
+    first, end, status, _ = course
+    jobs.state.work += COURSE_WORK
+    has_times = has_times and (outcome is not None or status in IN_HAND)
+    if not has_times and (status != JobStatus.DEAD or not jobs.queue.job_records.retried):
+        yield course
+        return
+    for start, stop, record in jobs.queue.job_records.along(first, end):
+        jobs.state.work += COURSE_WORK
+        is_retried = status == JobStatus.DEAD and record is not None and record.again is not None
+        ms = _ran_ms(jobs, start, outcome, record) if has_times else None
+        yield Course(start, stop, RETRIED if is_retried else status, ms)
+
+
+def _ran_ms(jobs: Jobs, offset: int, outcome: Outcome | None, record: JobRecord | None) -> int | None:
+    """How long the latest attempt took, or has taken so far."""
+    if outcome is not None:
+        leased_ms, end_ms = outcome.leased_ms, outcome.stamp_ms
+    else:
+        lease = jobs.lease_at(offset)
+        leased_ms, end_ms = 0 if lease is None else lease.since_ms, jobs.now_ms
+    if not leased_ms:
+        return None
+    started_ms = 0 if record is None or record.start is None else record.start[1]  # perhaps of an earlier attempt
+    return _rounded(max(0, round(end_ms - began_ms(leased_ms, started_ms))))
+
+
+def _rounded(ms: int) -> int:
+    """To two digits, so that neighbours which took about as long are one."""
+    size: int = 10 ** max(0, len(str(ms)) - 2)
+    return (ms + size // 2) // size * size
+
+
+def counts_of_block(jobs: Jobs, block: int) -> Counter[str]:
+    """How many of the jobs of a BLOCK, all of which were submitted, have which status."""
+    queue, first, end = jobs.queue, block * BLOCK, (block + 1) * BLOCK
+    jobs.state.work += COURSE_WORK
+    found = Counter({status: blocks.get(block, 0) for status, blocks in queue.outcomes.counts.blocks.items()})
+    if found[JobStatus.DEAD] and queue.job_records.retried:
+        for start, stop, record in queue.job_records.along(first, end):
+            jobs.state.work += 1
+            if record is not None and record.again is not None:
+                found[RETRIED] += stop - start
+        found[JobStatus.DEAD] -= found[RETRIED]
+    for start, stop, status, _ in jobs.live(first, end):
+        jobs.state.work += 1
+        found[status] += max(0, min(stop, end) - max(start, first))
+    found[JobStatus.DONE] += queue.outcomes.acked.count_between(first, end)
+    found[JobStatus.EXPIRED] += BLOCK - found.total()
+    return +found

@@ -1,0 +1,61 @@
+"""The jobs whose results unfinished ones still need. Only the primary asks for them."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+from itertools import islice
+from typing import Final
+
+from ...peers.queue_options import TOPIC
+from ..queues.queue_row import StoredQueue
+from ..queues.ranges import RangeSet
+from .state import State
+
+LOOKED_MAX: Final = 2_000  # queues, and batches of unfinished jobs, that one turn asks for parents
+REST: Final = 20  # the search for parents takes at most one of so many turns
+
+
+class Parents:
+    """The jobs for which unfinished ones wait, or with which they run: `ranges`, by queue, as of `since_ms`.
+
+    Nobody keeps a list of them. So all batches of unfinished jobs are asked, some in each turn, again and again.
+    """
+
+    def __init__(self, state: State, now_ms: int) -> None:
+        self._state = state
+        self.ranges: dict[str, RangeSet] = {}
+        self.since_ms = -1  # what was not past its time then may have got children since
+        self._found: defaultdict[str, RangeSet] = defaultdict(RangeSet)
+        self._began_ms = self._next_ms = now_ms
+        self._search: Iterator[None] | None = None
+
+    def look(self, now_ms: int) -> bool:
+        """Go on with the search. False: it is not complete."""
+        if self._search is None:
+            if now_ms < self._next_ms:
+                return True
+            self._found, self._began_ms, self._search = defaultdict(RangeSet), now_ms, self._ask_all()
+        if sum(1 for _ in islice(self._search, LOOKED_MAX)) == LOOKED_MAX:
+            return False
+        self.ranges, self.since_ms, self._search = self._found, self._began_ms, None
+        self._next_ms = now_ms + REST * (now_ms - self._began_ms)
+        return True
+
+    def _ask_all(self) -> Iterator[None]:
+        """Each step looks at one queue or batch."""
+        for queue_id in sorted(self._state.by_id):
+            yield
+            queue = self._state.by_id.get(queue_id)
+            if queue is None or queue.kind == TOPIC or (isinstance(queue, StoredQueue) and not queue.has_children()):
+                continue
+            at = 0 if queue.has_properties else queue.next
+            while not queue.deleted and (at := max(at, queue.groups[""].floor)) < queue.next:
+                if (ended := queue.groups[""].ended.end_at(at)) is not None:
+                    at = ended
+                    continue
+                extent = queue.extents.at(at)
+                for name, first, count in (extent.properties or {}).get("after", ()):
+                    self._found[name].include(first, first + count)
+                at = extent.end
+                yield

@@ -1,0 +1,127 @@
+"""The case `study` of `penstock bench`: a large study from its first job to its table.
+
+Workers end the jobs as the ranks of a pool do: a log entry has the results of neighbours of all ranks. One job in a
+thousand fails. Each step is measured in processor time of the daemon and of the client, for each job, and the memory of
+both is the most that they had of their own (without files that are mapped into memory).
+"""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from threading import Event, Thread
+from time import process_time
+from typing import Final
+
+from ...client import Client, connect
+from ..common.exit_codes import Refused
+from ..jobs.table import save_table
+from ..local.private_daemon import PrivateDaemon
+from .cases import PATIENCE_S, Row, Setting, rss_anon_bytes
+from .clients import QUIET_S
+from .processes import Ready, run_processes
+from .scale_cases import cpu_s
+
+JOBS: Final = 300_000
+RESULT_BYTES: Final = 20_000
+WORKERS: Final = 2
+RANKS: Final = 8  # of each: their results are mixed in turns
+LEASED: Final = 400  # jobs that a worker has at once
+COMPLETED: Final = 50  # results in one request
+FAILED_EACH: Final = 1_000  # one of so many jobs fails
+QUEUE: Final = "bench-study"
+LOOK_S: Final = 0.2  # between two looks at the memory
+STEPS: Final = ("submit", "wait", "read", "retry", "csv")
+COLUMNS: Final = {
+    "study": (
+        "jobs", "failed", *(f"{step}_{who}_ms" for step in STEPS for who in ("daemon", "client")), "daemon_mb",
+        "client_mb",
+    )
+}  # fmt: skip
+
+
+def study(setting: Setting) -> Row:
+    """Submit, wait, read all results, find and retry the failed ones, save the table."""
+    jobs = setting.messages or JOBS
+    row: Row = {"case": "study", "nodes": 1, "size": RESULT_BYTES, "durability": setting.durability, "jobs": jobs}
+    with PrivateDaemon() as daemon, connect(daemon.endpoint) as client, _memory_of(daemon.pid, row):
+
+        def measure(step: str, act: Callable[[], object]) -> None:
+            daemon_s, client_s = cpu_s(daemon.pid), process_time()
+            act()
+            row[f"{step}_daemon_ms"] = round((cpu_s(daemon.pid) - daemon_s) / jobs * 1000, 4)
+            row[f"{step}_client_ms"] = round((process_time() - client_s) / jobs * 1000, 4)
+
+        client.create_queue(QUEUE, max_failures=1)
+        measure("submit", lambda: client.submit_many(QUEUE, ({"n": number} for number in range(jobs))))
+        _work(daemon.endpoint, jobs)
+        array = client.job_array(f"{QUEUE}/0-{jobs - 1}")
+        measure("wait", array.wait)
+        measure("read", lambda: _check(row, sum(len(it.data or b"") > RESULT_BYTES for it in array.iter_outcomes())))
+        measure("retry", lambda: _check_retried(row, len(array.retry())))
+        _work(daemon.endpoint, row["failed"])
+        measure("csv", lambda: _save(client, jobs))
+    return row
+
+
+def _check(row: Row, done: int) -> None:
+    row["failed"] = row["jobs"] - done
+    if row["failed"] != -(-row["jobs"] // FAILED_EACH):
+        raise Refused(f"{done} of {row['jobs']} results were read")
+
+
+def _check_retried(row: Row, retried: int) -> None:
+    if retried != row["failed"]:
+        raise Refused(f"{retried} of {row['failed']} failed jobs were retried")
+
+
+def _save(client: Client, jobs: int) -> None:
+    with tempfile.TemporaryDirectory() as folder:
+        save_table(client, client.job_array(f"{QUEUE}/0-{jobs - 1}"), str(Path(folder, "study.csv")))
+
+
+@contextmanager
+def _memory_of(daemon: int, row: Row) -> Iterator[None]:
+    """The most memory that both processes have while the context lasts."""
+    ended, most = Event(), {"daemon_mb": 0.0, "client_mb": 0.0}
+
+    def look() -> None:
+        while not ended.wait(LOOK_S):
+            for name, pid in (("daemon_mb", daemon), ("client_mb", os.getpid())):
+                most[name] = max(most[name], round(rss_anon_bytes(pid) / 1e6, 1))
+
+    thread = Thread(target=look, name="memory")
+    thread.start()
+    try:
+        yield
+    finally:
+        ended.set()
+        thread.join()
+        row |= most
+
+
+def _work(endpoint: str, jobs: int) -> None:
+    """Have the workers end so many jobs."""
+    shares = [jobs * (number + 1) // WORKERS - jobs * number // WORKERS for number in range(WORKERS)]
+    run_processes([(end_jobs, ([endpoint], share)) for share in shares], PATIENCE_S + jobs / 100)
+
+
+def end_jobs(ready: Ready, endpoints: list[str], jobs: int) -> None:
+    """End so many jobs, as a pool does."""
+    result = os.urandom(RESULT_BYTES)
+    with connect(endpoints) as client, client.consumer(QUEUE, prefetch=0) as consumer:
+        ready()
+        while jobs:
+            messages = consumer.receive_many(min(jobs, LEASED), timeout=QUIET_S)
+            if not messages:
+                raise ValueError(f"{jobs} jobs did not come")
+            jobs -= len(messages)
+            consumer.reject_many([each for each in messages if each.offset % FAILED_EACH == 0], error="no disk")
+            done = [each for each in messages if each.offset % FAILED_EACH]
+            done.sort(key=lambda each: (each.offset // RANKS % RANKS, each.offset))
+            for first in range(0, len(done), COMPLETED):
+                some = done[first : first + COMPLETED]
+                consumer.complete_many(some, [result] * len(some))

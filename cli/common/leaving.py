@@ -1,0 +1,141 @@
+"""What ends with a user who leaves, and how another one takes it over."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Container, Iterable, Iterator, Sequence
+from itertools import chain, count
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from ...peers.access import ADMIN, ISSUE, PULL, PUSH, Grant
+from ...peers.errors import InvalidArgument
+from ...peers.units import count_text
+
+if TYPE_CHECKING:
+    from ...client import Client
+    from ...client.types.info import PoolInfo, ScheduleInfo
+    from ...client.types.users import ClientInfo, TokenInfo, UserInfo
+
+LISTED_MAX: Final = 20  # of each kind, for people
+LOGIN: Final = "login"  # the kind of a key
+
+
+class Belongings(NamedTuple):
+    """What belongs to a user. `tokens`: without those that were made with others, for jobs. `clients`: those that are
+    connected now, and `pools` are among them."""
+
+    schedules: Sequence[ScheduleInfo]
+    tokens: Sequence[TokenInfo]
+    clients: Sequence[ClientInfo]
+    pools: Sequence[PoolInfo]
+
+    @classmethod
+    def of(cls, client: Client, user: str) -> Belongings:
+        return cls(
+            [each for each in client.schedules.list() if each.user == user],
+            [each for each in client.users.tokens(user) if each.issuer is None],
+            [each for each in client.users.clients() if each.user == user],
+            [each for each in client.pools() if each.user == user],
+        )
+
+    def lines(self) -> Iterator[str]:
+        """For people who are about to delete the user."""
+        pools = {pool.client for pool in self.pools}
+        yield from _listed(f"the schedule {each.name}, which creates jobs in {each.queue}" for each in self.schedules)
+        yield from _listed(f"the token {each.name} for {_allowed(each)}" for each in self.tokens)
+        yield from _listed(
+            f"the pool {each.name} on {each.host}, which works on {', '.join(each.queues)} and has "
+            f"{count_text(each.in_hand)} jobs" for each in self.pools
+        )  # fmt: skip
+        yield from _listed(
+            f"the connection of {each.name}" + (f", which has {count_text(each.leased)} messages" * bool(each.leased))
+            for each in self.clients
+            if each.id not in pools
+        )
+
+    def names(self) -> dict[str, list[str]]:
+        """For programs: what there is of each kind."""
+        found = {kind: [each.name for each in getattr(self, kind)] for kind in self._fields}
+        return {kind: names for kind, names in found.items() if names}
+
+
+def _allowed(token: TokenInfo) -> str:
+    return "all that the user may" if token.scope is None else ", ".join(token.scope)
+
+
+def _listed(lines: Iterable[str]) -> Iterator[str]:
+    some = [*lines]
+    yield from some[:LISTED_MAX]
+    if some[LISTED_MAX:]:
+        yield f"{len(some) - LISTED_MAX} more of these"
+
+
+# -- handing over ------------------------------------------------------------------------------------------------------
+
+
+def hand_over(client: Client, own: Belongings, user: str, heir: str) -> dict[str, str]:
+    """Give the schedules of a user to another one, and make him a new token for each of the old ones and for each host
+    whose pools use a login. Returns their texts by the names of the old ones. The old ones remain valid.
+
+    Raises NotFound, and InvalidArgument if the other one may not do what they do; then nothing has changed.
+    """
+    users = {each.name: each for each in client.users.list()}
+    to = users.get(heir) or client.users.get(heir)  # which raises NotFound
+    _check(client, own, users, users[user], to)
+    for schedule in own.schedules:
+        client.schedules.give(schedule.name, heir)
+    now_ms, taken = round(time.time() * 1000), {each.name for each in client.users.tokens(heir)}
+    made: dict[str, str] = {}
+    for token in own.tokens:
+        left_ms = None if token.expires_ms is None else token.expires_ms - now_ms
+        if left_ms is None or left_ms > 0:
+            name = _free_name(token.name, user, taken)
+            made[token.name] = client.users.add_token(name, token.scope, left_ms and left_ms / 1000, heir)
+            taken.add(name)
+    for host, queues in _with_logins(own).items():
+        name = _free_name(f"pool-{host}", user, taken | made.keys())
+        made[name] = client.users.add_token(name, [f"{PULL}:{queue}" for queue in sorted(queues)], user=heir)
+    return made
+
+
+def _check(client: Client, own: Belongings, users: dict[str, UserInfo], user: UserInfo, heir: UserInfo) -> None:
+    if heir.name == user.name or heir.disabled:
+        why = "is disabled" if heir.disabled else "is the one who leaves"
+        raise InvalidArgument(f"{heir.name} {why}", "name the user who takes over")
+    if ADMIN in user.roles and not any(ADMIN in it.roles and not it.disabled for it in users.values() if it != user):
+        raise InvalidArgument(f"{user.name} is the last admin", "give another user the role admin first")
+    roles = {role.name: [*map(Grant.parse, role.grants)] for role in client.users.roles()}
+    before, after = ([*chain.from_iterable(roles[name] for name in each.roles)] for each in (user, heir))
+    missing = [str(it) for it in _needed(own) if _covers(before, it) and not _covers(after, it)]
+    if missing:
+        raise InvalidArgument(
+            f"{heir.name} has no right to do what ends with {user.name}: {', '.join(missing)}",
+            f"put these into a role, and give that to {heir.name}: penstock role set NAME {' '.join(missing)}",
+        )
+
+
+def _needed(own: Belongings) -> dict[Grant, None]:
+    """What the schedules and tokens need, each once."""
+    needed = [Grant(PUSH, each.queue) for each in own.schedules]
+    needed += [Grant.parse(text) for token in own.tokens for text in token.scope or ()]
+    needed += [Grant(PULL, queue) for queues in _with_logins(own).values() for queue in sorted(queues)]
+    return dict.fromkeys(grant for grant in needed if grant.right != ISSUE)
+
+
+def _covers(grants: Iterable[Grant], needed: Grant) -> bool:
+    return any(grant.includes(needed) for grant in grants)
+
+
+def _with_logins(own: Belongings) -> dict[str, set[str]]:
+    """The queues of pools that somebody has started with his own login, by host."""
+    logins = {each.id for each in own.clients if each.kind == LOGIN}
+    found: dict[str, set[str]] = {}
+    for pool in own.pools:
+        if pool.client in logins:
+            found.setdefault(pool.host, set()).update(pool.queues)
+    return found
+
+
+def _free_name(name: str, user: str, taken: Container[str]) -> str:
+    names: Iterable[str] = chain((name, f"{name} of {user}"), (f"{name} of {user} {number}" for number in count(2)))
+    return next(each for each in names if each not in taken)

@@ -1,0 +1,111 @@
+"""Arguments and options as people give them who know other tools.
+
+`penstock job list --queue work` is `penstock job list work`. What stands in the wrong order, and options that a command
+does not have, are answered with what to type.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+import click
+
+from ...peers.kinds import NAME_PATTERN
+from .other_words import usage
+
+FREE: Final = ("body", "arguments")  # arguments that may be any text
+ALSO: Final = {"arguments": ("args",), "body": ("message",)}
+# Options that other tools have, and those that say the same here.
+OTHER_OPTIONS: Final = {
+    "--yes": ("-y", "-f", "--force", "--assume-yes"),
+    "--json": ("-o", "--output", "--format"),
+    "--ranks": ("-c", "-w", "--concurrency", "--workers", "--processes"),
+    "--tasks": ("-A", "--app", "--module"),
+    "--endpoint": ("-s", "--server", "--broker", "--url", "--host", "--port", "--address"),
+    "--follow": ("-f", "--tail", "--watch"),
+    "--limit": ("-n", "--count", "--max", "--tail"),
+    "--delay": ("--countdown", "--defer"),
+    "--at": ("--eta", "--begin"),
+    "--time-limit": ("-t", "--time"),
+    "--submitter": ("-u",),
+    "--status": ("-t", "--state", "--states", "--filter"),
+}
+VERBOSE: Final = ("-v", "--verbose")
+
+
+class OutOfOrder(click.UsageError):
+    """`hint`: the right order."""
+
+    def __init__(self, message: str, ctx: click.Context, hint: str) -> None:
+        super().__init__(message, ctx)
+        self.hint = hint
+
+
+def placed(command: click.Command, ctx: click.Context, words: Sequence[str]) -> list[str]:
+    """`words`, with the arguments that are given as options, such as --queue, in their places."""
+    arguments = [each.name or "" for each in command.params if isinstance(each, click.Argument)]
+    options = {name: each for each in command.params if isinstance(each, click.Option) for name in each.opts}
+    places = [("queue",), ("id",)] if arguments in (["id"], ["ids"]) else [_names(ctx, name) for name in arguments]
+    flags = {f"--{name}": place for place, names in enumerate(places) for name in names if f"--{name}" not in options}
+    found: list[tuple[int, str]] = []
+    rest, left = list[str](), iter(words)
+    for word in left:
+        name, equals, value = word.partition("=")
+        if name in flags and (equals or (value := next(left, ""))):
+            found.append((flags[name], value))
+            continue
+        rest.append(word)
+        if word == "--":
+            break
+        if word in options and not options[word].is_flag:
+            rest += [value for value in [next(left, None)] if value is not None]  # it may look like an option
+    rest += left
+    values = [value for _, value in sorted(found)]
+    if ctx.ignore_unknown_options or not found:  # such words may be arguments there
+        return [*words]
+    return [*values, *rest] if min(found)[0] == 0 else [*rest, *values]
+
+
+def _names(ctx: click.Context, argument: str) -> Iterator[str]:
+    """Which options may name an argument."""
+    yield argument
+    yield from ALSO.get(argument, ())
+    if argument == "name" and ctx.parent is not None:  # `penstock push` is in no group
+        yield from ("queue", "topic") if ctx.parent.parent is None else (ctx.parent.command.name or "",)
+
+
+def check_order(command: click.Command, ctx: click.Context) -> None:
+    """Raises OutOfOrder if a text stands where a queue belongs, and a name behind it."""
+    names = [each.name or "" for each in command.params if isinstance(each, click.Argument)]
+    is_queue = names[:1] == ["queue"] or command.name == "push"
+    if not is_queue or len(names) != 2 or names[1] not in FREE:
+        return
+    first, second = (ctx.params.get(name) for name in names)
+    if first and second and NAME_PATTERN.fullmatch(second) and not NAME_PATTERN.fullmatch(first):
+        right = f"`{ctx.command_path} {shlex.join([second, first])}`"
+        raise OutOfOrder(f"{first!r} is no name of a queue", ctx, f"the queue comes first: {right}")
+
+
+def option_hint(error: click.NoSuchOption) -> str:
+    """What to type instead of an option that a command does not have; or ""."""
+    if error.ctx is None:
+        return ""
+    known = {name for each in error.ctx.command.params for name in each.opts}
+    if error.option_name in VERBOSE:
+        return f"--json prints all that is known, and `{error.ctx.command_path} --help` explains the command"
+    same = [name for name, others in OTHER_OPTIONS.items() if error.option_name in others and name in known]
+    return f"here this is {' or '.join(same)}: see {error.ctx.command_path} --help" if same else ""
+
+
+def arguments_hint(error: click.ClickException, context: click.Context) -> str:
+    """Which arguments a command takes, if there were too few or too many; or ""."""
+    path, known = context.command_path, {name for each in context.command.params for name in each.opts}
+    is_missing = isinstance(error, click.MissingParameter) and isinstance(error.param, click.Argument)
+    if not is_missing and type(error) is not click.UsageError:  # which click raises for too many only
+        return ""
+    if not (names := usage(context.command)) and "--tasks" in known:  # `penstock up squares`
+        return f"name the module with the tasks: `{path} --tasks MODULE`"
+    quotes = ", with JSON in single quotes" if not is_missing and {*"{}"} & {*error.format_message()} else ""
+    return f"type `{' '.join([path, *names])}`{quotes}, or see {path} --help"

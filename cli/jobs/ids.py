@@ -1,0 +1,47 @@
+"""The ids of jobs as people type and copy them: `work/17,` from a list, or `work 17`."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+import click
+
+from ...peers.errors import InvalidArgument
+
+OFFSETS: Final = re.compile(r"\d+(-\d+)?(,\d+(-\d+)?)*")
+SEVERAL: Final = re.compile(r",(?=[^,/]+/)")
+BEFORE: Final = " \t\r\n\"'`([<\u201c\u201e\u2018\u00ab"  # what may come along with a copied id: quotes and brackets
+BEHIND: Final = " \t\r\n\"'`)]>\u201c\u201d\u2019\u00bb,;:."
+
+
+def ids_of(ctx: click.Context, param: click.Parameter, words: tuple[str, ...]) -> tuple[str, ...]:
+    """Ids without what was copied with them. `work 17` is work/17, and `work/1,work/2` are two."""
+    ids: list[str] = []
+    for id in [part for word in words for part in SEVERAL.split(word)]:
+        if ids and "/" not in ids[-1] and not ids[-1].isdecimal() and OFFSETS.fullmatch(id):
+            ids[-1] += f"/{id}"
+        else:
+            ids.append(id.lstrip(BEFORE).rstrip(BEHIND) if "/" in id else id)
+    return tuple(ids)
+
+
+def id_or_queue(ctx: click.Context, param: click.Parameter, words: tuple[str, ...]) -> str:
+    """One of them. Raises InvalidArgument."""
+    id, *others = ids_of(ctx, param, words)
+    if others:
+        raise InvalidArgument(f"{len(words)} ids are given", f"give one, such as {id}")
+    return id
+
+
+def id_of(ctx: click.Context, param: click.Parameter, words: tuple[str, ...]) -> str:
+    """The id of one job, or of several as `job submit --array` prints it. Raises InvalidArgument."""
+    id = id_or_queue(ctx, param, words)
+    if "/" not in id:
+        example = f"forecast/{id}" if id.isdecimal() else f"{id}/42; `penstock job list {id}` lists those of the queue"
+        raise InvalidArgument(f"{id!r} is no job id: it has a queue and a number", f"one looks like {example}")
+    return id
+
+
+id_argument = click.argument("id", nargs=-1, required=True, callback=id_of, metavar="ID")
+ids_argument = click.argument("ids", nargs=-1, required=True, callback=ids_of, metavar="ID...")

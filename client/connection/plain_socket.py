@@ -1,0 +1,44 @@
+"""A plain socket to a daemon, for what has to read or carry its bytes instead of using libzmq."""
+
+from __future__ import annotations
+
+import select
+import socket
+
+from ...peers.texts.endpoints import parse
+from ...peers.texts.ssh_addresses import is_ssh
+from .ssh_link import SshLogins, ask_for
+
+ANSWER_S = 0.5
+SSH_S = 10.0
+
+
+def plain_socket(endpoint: str) -> socket.socket:
+    """Its timeout is half a second. Raises OSError."""
+    if is_ssh(endpoint):
+        return _through_ssh(endpoint)
+    place = parse(endpoint)
+    if place.host:
+        return socket.create_connection((place.host, int(place.port)), ANSWER_S)
+    node = socket.socket(socket.AF_UNIX)
+    node.settimeout(ANSWER_S)
+    try:
+        node.connect(place.path)
+    except BaseException:
+        node.close()
+        raise
+    return node
+
+
+def _through_ssh(endpoint: str) -> socket.socket:
+    logins = SshLogins()
+    logins.may_ask = False
+    link = logins.link_to(endpoint)
+    if not select.select([link.fd], [], [], SSH_S)[0] or link.found is None:
+        link.end()
+        raise ConnectionError(link.why or f"ssh has not logged in within {SSH_S:g} s")
+    host, _, port = link.proxy.rpartition(":")
+    node = socket.create_connection((host, int(port)), ANSWER_S)
+    ask_for(link.found.host, node)
+    link.unwatch()  # it ends with this socket
+    return node

@@ -1,0 +1,78 @@
+"""Waits until file descriptors are readable, on every system."""
+
+from __future__ import annotations
+
+import select
+import socket
+import weakref
+from contextlib import suppress
+from typing import Any, TypeAlias
+
+from .wakeup import Wakeup
+
+READABLE = 1  # POLLIN, wherever there is `select.poll`
+
+
+class SelectPoll:
+    """For Windows, which has no `select.poll`. It watches sockets only."""
+
+    def __init__(self) -> None:
+        self._watched: list[int] = []
+
+    def register(self, fd: int, _events: int) -> None:
+        self._watched.append(fd)
+
+    def poll(self, timeout_ms: float | None = None) -> list[tuple[int, int]]:
+        with suppress(OSError):  # another thread has closed one, and will say so
+            readable: list[Any] = select.select(
+                self._watched, [], [], None if timeout_ms is None else timeout_ms / 1000
+            )[0]
+            return [(fd, READABLE) for fd in readable]
+        return []
+
+
+class SocketWakeup(Wakeup):
+    """For Windows, too."""
+
+    def __init__(self) -> None:
+        self._ours, self._theirs = socket.socketpair()
+        self._ours.setblocking(False)
+        self._theirs.setblocking(False)
+        self.fd = self._ours.fileno()
+        weakref.finalize(self, _close, self._ours, self._theirs).atexit = False  # threads may still poll it
+
+    def set(self) -> None:
+        with suppress(BlockingIOError):
+            self._theirs.send(b"!")
+
+    def clear(self) -> None:
+        with suppress(BlockingIOError):
+            self._ours.recv(65536)
+
+    def wait(self, timeout_ms: int | None = None) -> None:
+        poll = SelectPoll()
+        watch(poll, self.fd)
+        if poll.poll(timeout_ms):
+            self.clear()
+
+
+def _close(*sockets: socket.socket) -> None:
+    for each in sockets:
+        each.close()
+
+
+Poll: TypeAlias = "select.poll | SelectPoll"
+
+
+def new_poll() -> Poll:
+    return select.poll() if hasattr(select, "poll") else SelectPoll()
+
+
+def new_wakeup() -> Wakeup:
+    return Wakeup() if hasattr(select, "poll") else SocketWakeup()
+
+
+def watch(poll: Poll, *fds: int) -> None:
+    """`poll` returns when one of them is readable."""
+    for fd in fds:
+        poll.register(fd, READABLE)

@@ -1,0 +1,364 @@
+"""Connections that go through `ssh`, for addresses such as "ssh://ana@login.example.org".
+
+    libzmq ── loopback ── SshLink ── ssh ══ network ══ sshd ── penstock relay ── the socket of the daemon
+
+Each connection of a client has an `ssh` of its own, the user's one with his configuration. When it ends, libzmq loses
+its connection, and the session opens the next one as after any other loss.
+
+libzmq has to connect to something, and Windows knows only TCP here. So a link listens on loopback, and is a SOCKS proxy
+(RFC 1928) for libzmq: the host that is asked for is a secret. Other users of the machine do not know it.
+"""
+
+from __future__ import annotations
+
+import atexit
+import hmac
+import os
+import random
+import secrets
+import shutil
+import socket
+import subprocess
+import threading
+import time
+import weakref
+from collections import Counter
+from collections.abc import Sequence
+from contextlib import suppress
+from tempfile import TemporaryFile
+from typing import IO
+
+from ...peers.errors import NotFound, PenstockError, Timeout
+from ...peers.texts.endpoints import Endpoint
+from ...peers.texts.ssh_addresses import is_ssh, read_ssh
+from .forks import after_fork_in_child
+from .ssh_command import FAREWELL, RELAY_MARK, command, failure
+from .steps import Steps, Wait
+
+LOGIN_S = 150.0  # for a person at the prompt of ssh; most servers allow 120 s
+UNUSED_S = 10.0  # for so long a link waits for libzmq
+HANDSHAKE_S = 1.0  # with libzmq, which is in this process
+RESTORE_S = 0.05  # for ssh, to leave the terminal as it was
+FAREWELL_S = 0.2
+END_S = 10.0  # after the end of its output, until ssh is killed
+PAUSE_FIRST_S, PAUSE_MAX_S = 0.25, 10.0  # after failures in a row: login nodes shut out who comes too often
+REFUSED_PAUSE_S = 30.0  # after one that waiting does not mend
+CHUNK_BYTES = 2**18
+GREETING_BYTES = 32  # of a node, with its security mechanism
+
+
+class SshLogins:
+    """The links of one connection of a client."""
+
+    def __init__(self) -> None:
+        self.may_ask = True  # until the first success: later on, a question would disturb whoever uses the terminal
+        self.first: dict[str, PenstockError | None] = {}  # how the first login ended; an error if waiting does not help
+        self._failures: Counter[str] = Counter()  # in a row
+        self._reached: set[str] = set()  # endpoints to which a login has led
+        self._waiting: dict[str, SshLink] = {}  # that the session has given up before they were there
+        self._why = ""  # the last one has failed
+        self._is_closed = False
+
+    def link_to(self, endpoint: str) -> SshLink:
+        """One that is on its way already, or a new one."""
+        link = self._waiting.pop(endpoint, None)
+        if link is not None and link.is_stale:
+            link.end()
+            link = None
+        if link is None:
+            link = SshLink(endpoint, self, self._pause_s(endpoint) * random.uniform(0.5, 1.0))
+        return link
+
+    def _pause_s(self, endpoint: str) -> float:
+        failures = self._failures[endpoint]
+        if failures and self.first[endpoint] is not None:
+            return REFUSED_PAUSE_S
+        return min(PAUSE_MAX_S, PAUSE_FIRST_S * 2**failures) if failures else 0.0
+
+    def reached(self, endpoints: Sequence[str]) -> Steps[None]:
+        """Wait for the end of the first login, which may take a person a while. Raises why there will be none."""
+        if self.may_ask and all(map(is_ssh, endpoints)):
+            yield Wait(lambda: self.first.keys() >= {*endpoints} or None in self.first.values(), LOGIN_S)
+        errors = [self.first.get(endpoint) for endpoint in endpoints]
+        if errors[0] is not None and all(errors):
+            raise errors[0]
+
+    def explained(self, error: PenstockError | None) -> PenstockError | None:
+        """The session does not know why ssh has failed if the next one waits for its time."""
+        return Timeout(error.message, self._why) if isinstance(error, Timeout) and self._why else error
+
+    def ended(self, endpoint: str, why: str, error: PenstockError | None) -> None:
+        """A login has succeeded, or failed for this reason."""
+        is_up = not why
+        if is_up:
+            self._reached.add(endpoint)
+        elif endpoint in self._reached and isinstance(error, NotFound):
+            error = None  # it was there, so it may come back
+        self._failures[endpoint] = 0 if is_up else self._failures[endpoint] + 1
+        self._why, self.may_ask = why, self.may_ask and not is_up
+        if is_up or error is not None or endpoint not in self.first:
+            self.first[endpoint] = error
+
+    def keep(self, link: SshLink) -> bool:
+        """For the next attempt. False: there will be none."""
+        if not self._is_closed:
+            self._waiting[link.endpoint] = link
+        return not self._is_closed
+
+    def close(self) -> None:
+        self._is_closed = True
+        while self._waiting:
+            self._waiting.popitem()[1].end()
+
+
+class SshLink:
+    """`found`, `why`, `is_done`, `fd` and `take` are as in HostSearch. libzmq reaches `found` through `proxy`.
+    `greeting`: the first bytes that the daemon has sent."""
+
+    def __init__(self, endpoint: str, logins: SshLogins, pause_s: float = 0.0) -> None:
+        self.endpoint = endpoint
+        self.found: Endpoint | None = None
+        self.why, self.proxy, self.greeting = "", "", b""
+        self.is_done = False
+        self._logins, self._pause_s = logins, pause_s
+        self._address = read_ssh(endpoint)
+        self._is_taken = False
+        self._ends = threading.Event()
+        self._lock = threading.Lock()  # for what `end` needs
+        self._process: subprocess.Popen[bytes] | None = None
+        self._socket: socket.socket | None = None  # which waits for libzmq, and then the one that leads to it
+        self._sender: threading.Thread | None = None
+        self._reader, self._writer = socket.socketpair()
+        self.fd = self._reader.fileno()
+        self._thread = threading.Thread(target=self._run, name="penstock-ssh", daemon=True)
+        _links.add(self)
+        self._thread.start()
+
+    @property
+    def is_stale(self) -> bool:
+        """Nobody can use it any more."""
+        return self.found is not None and not self._thread.is_alive()
+
+    def take(self) -> None:
+        """The one who waited for it knows that it is done."""
+        self._is_taken = True
+        self._reader.recv(1)
+
+    def close(self) -> None:
+        """The session has left this connection. If ssh is still logging in, the next attempt goes on with it."""
+        if self._is_taken or not self._logins.keep(self):
+            self.end()
+
+    def end(self) -> None:
+        """End the ssh. If others share its connection (ControlMaster), theirs go on."""
+        self._ends.set()
+        with self._lock:
+            if self._socket is not None:
+                with suppress(OSError):
+                    self._socket.shutdown(socket.SHUT_RDWR)
+            elif self._process is not None:
+                self._process.terminate()  # it may be asking for a password, and then the terminal shows nothing
+                time.sleep(RESTORE_S)
+                self._process.kill()
+        if self._sender is not None:
+            self._sender.join(FAREWELL_S)  # the program may end now
+        self.unwatch()
+
+    def unwatch(self) -> None:
+        """Nobody polls `fd` any more."""
+        with self._lock:
+            self._reader.close()
+            self._writer.close()
+
+    def forget(self) -> None:
+        """This is the child of a fork: without its copies, the parent can end the connection."""
+        if self._socket is not None:
+            self._socket.close()
+        if self._process is not None and self._process.stdin is not None:
+            self._process.stdin.close()
+            self._process.returncode = 0  # it is no child of this process
+
+    # -- in a thread of its own --------------------------------------------------------------------------------------
+
+    def _run(self) -> None:
+        if self._ends.wait(self._pause_s):
+            return
+        try:
+            with TemporaryFile() as said:
+                self._log_in(said)
+        except OSError as fault:  # such as: no file descriptor is left
+            self._finish(f"cannot start ssh: {fault}", None)
+
+    def _log_in(self, said: IO[bytes]) -> None:
+        if shutil.which("ssh") is None:
+            missing = NotFound("this machine has no program ssh", "install the client of OpenSSH")
+            self._finish(missing.message, missing)
+            return
+        with self._lock:
+            if self._ends.is_set():
+                return
+            process = self._process = subprocess.Popen(
+                command(self._address, self._logins.may_ask),
+                bufsize=0,
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=said,
+                creationflags=getattr(subprocess, "CREATE_NEW_PROCESS_GROUP", 0),  # Windows: Ctrl-C is not for it
+            )
+        assert process.stdin is not None
+        assert process.stdout is not None
+        with process.stdout as far:
+            is_up = _skip_greeting(far)
+            if not is_up or not self._serve(far, process.stdin):
+                process.stdin.close()
+            code = _ended(process)
+        said.seek(0)
+        why, error = failure(self._address, code, said.read().decode(errors="replace"))
+        if is_up:
+            self.why = why if code else ""
+            self._close_socket()
+        else:
+            self._finish(why, error)
+
+    def _serve(self, far: IO[bytes], near: IO[bytes]) -> bool:
+        """Let libzmq connect, and carry the bytes until one side ends. False: it did not come."""
+        secret = f"x{secrets.token_hex(16)}"
+        with socket.create_server(("127.0.0.1", 0)) as listener:
+            self.proxy = f"127.0.0.1:{listener.getsockname()[1]}"
+            self.found = Endpoint(secret, "1")
+            self._use(listener)
+            self._finish("", None)
+            local = _accept(listener, secret)
+            self._use(local)
+        if local is None:
+            return False
+        self._sender = threading.Thread(target=self._send, args=(local, near), name="penstock-ssh-send", daemon=True)
+        self._sender.start()
+        with suppress(OSError):
+            while data := far.read(CHUNK_BYTES):
+                if len(self.greeting) < GREETING_BYTES:
+                    self.greeting += data[:GREETING_BYTES]
+                local.sendall(data)
+        return True
+
+    def _send(self, local: socket.socket, near: IO[bytes]) -> None:
+        """Carry what libzmq sends, until it ends. Then the other side ends, too."""
+        with suppress(OSError), near:
+            while data := local.recv(CHUNK_BYTES):
+                write_all(near.fileno(), data)
+            if self._ends.is_set():
+                write_all(near.fileno(), FAREWELL)
+
+    def _use(self, used: socket.socket | None) -> None:
+        with self._lock:
+            self._socket = used
+            if used is not None and self._ends.is_set():
+                with suppress(OSError):
+                    used.shutdown(socket.SHUT_RDWR)
+
+    def _close_socket(self) -> None:
+        with self._lock:
+            if self._socket is not None:
+                with suppress(OSError):
+                    self._socket.shutdown(socket.SHUT_RDWR)  # a thread still reads it
+                self._socket.close()
+            self._socket = None
+
+    def _finish(self, why: str, error: PenstockError | None) -> None:
+        """The login has succeeded, or there is no connection, and this is why."""
+        self.why = why
+        self._logins.ended(self.endpoint, why, error)
+        with self._lock:
+            self.is_done = True
+            if not self._ends.is_set():
+                self._writer.send(b"1")
+
+
+def _skip_greeting(far: IO[bytes]) -> bool:
+    """Read what the login shell writes before the other end is there. False: it never was."""
+    seen = b""
+    while data := far.read(1):  # and not a byte of the daemon
+        seen = (seen + data)[-len(RELAY_MARK) :]
+        if seen == RELAY_MARK:
+            return True
+    return False
+
+
+def _accept(listener: socket.socket, secret: str) -> socket.socket | None:
+    """The connection of libzmq. None: it does not come."""
+    ends_s = time.monotonic() + UNUSED_S
+    with suppress(OSError):
+        while (left_s := ends_s - time.monotonic()) > 0:
+            listener.settimeout(left_s)
+            local, _ = listener.accept()
+            local.settimeout(HANDSHAKE_S)
+            with suppress(OSError):
+                if _knows(local, secret):
+                    local.settimeout(None)
+                    local.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                    return local
+            local.close()
+    return None
+
+
+def _knows(local: socket.socket, secret: str) -> bool:
+    """Answer as a SOCKS proxy, if it is asked for this host."""
+    _, methods = _exactly(local, 2)
+    _exactly(local, methods)
+    local.sendall(b"\x05\x00")
+    asked = _exactly(local, 5)
+    host = _exactly(local, asked[4])
+    _exactly(local, 2)
+    if asked[:4] != b"\x05\x01\x00\x03" or not hmac.compare_digest(host, secret.encode()):
+        return False
+    local.sendall(b"\x05\x00\x00\x01" + bytes(6))
+    return True
+
+
+def ask_for(host: str, proxy: socket.socket) -> None:
+    """What libzmq does at the other end. Raises OSError."""
+    proxy.sendall(b"\x05\x01\x00")
+    _exactly(proxy, 2)
+    proxy.sendall(b"\x05\x01\x00\x03" + bytes([len(host)]) + host.encode() + b"\x00\x01")
+    _exactly(proxy, 10)
+
+
+def _exactly(local: socket.socket, size: int) -> bytes:
+    data = b""
+    while len(data) < size:
+        if not (part := local.recv(size - len(data))):
+            raise ConnectionError("it ended")
+        data += part
+    return data
+
+
+def write_all(fd: int, data: bytes) -> None:
+    """A signal may interrupt a write in the middle."""
+    rest = memoryview(data)
+    while rest:
+        rest = rest[os.write(fd, rest) :]
+
+
+def _ended(process: subprocess.Popen[bytes]) -> int:
+    try:
+        return process.wait(END_S)
+    except subprocess.TimeoutExpired:
+        process.kill()
+        return process.wait()
+
+
+_links: weakref.WeakSet[SshLink] = weakref.WeakSet()
+
+
+def _end_all() -> None:
+    for link in list(_links):
+        link.end()
+
+
+def _forget_all() -> None:
+    for link in list(_links):
+        link.forget()
+
+
+atexit.register(_end_all)
+after_fork_in_child(_forget_all)

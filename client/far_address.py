@@ -1,0 +1,45 @@
+"""The address of a daemon with users that only ssh reaches: its realm and the key of its node."""
+
+from __future__ import annotations
+
+import subprocess
+from tempfile import TemporaryFile
+
+from ..peers.errors import InvalidArgument, NotFound
+from ..peers.texts.ssh_addresses import is_ssh, read_ssh, to_reach
+from ..peers.users.addresses import ADDRESS_PREFIX, Address
+from .connection.ssh_command import command, failure
+from .whereabouts import address_in
+
+NONE_HERE = 3  # the exit code of `penstock address`
+
+
+def address_behind(endpoint: str) -> Address:
+    """Ask `penstock address` on the other machine. Raises what keeps ssh from it, and InvalidArgument."""
+    way = read_ssh(endpoint)
+    with TemporaryFile() as said:  # no pipe: an ssh that others share would keep it open
+        words = command(way, may_ask=True, verb="address")
+        asked = subprocess.run(words, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=said, check=False)
+        if asked.returncode:
+            if asked.returncode == NONE_HERE:
+                raise NotFound(
+                    f"there is no broker with users behind {endpoint}",
+                    f"nobody has to log in to one without: export PENSTOCK_ENDPOINT={endpoint}",
+                )
+            said.seek(0)
+            why, error = failure(way, asked.returncode, said.read().decode(errors="replace"))
+            raise error or InvalidArgument(why, f"ask there: ssh {way.host} penstock address")
+    lines = asked.stdout.decode(errors="replace").splitlines()
+    (line,) = [line for line in lines if line.startswith(ADDRESS_PREFIX)][-1:] or [""]
+    address = Address.parse(line)
+    if len(address.nodes) > 1:
+        raise InvalidArgument(
+            f"the broker behind {endpoint} has {len(address.nodes)} nodes",
+            "give its address with a way to each of them, such as tunnels",
+        )
+    return address._replace(nodes=dict.fromkeys([endpoint], *address.nodes.values()))
+
+
+def address_of(text: str) -> Address:
+    """Of the broker that somebody logs in to. Raises as `address_behind`, and NotFound."""
+    return address_behind(to_reach(text)) if is_ssh(text) else address_in(text) or Address.parse(text)

@@ -1,0 +1,99 @@
+"""The table of an array: a row for each job, with its arguments, its result or error, how long it ran, and where."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
+
+from ...peers.job_status import JobStatus
+from ...peers.limits import ITEMS_MAX
+from ..connection.operations import search_jobs
+from ..connection.steps import Deadline, Steps
+from ..types.job_ids import Span
+from ..types.job_search import JobRow
+from .array_reading import ArrayReading, InOrder, ranges_of
+from .outcomes import JobOutcome
+
+FIRST_COLUMNS: Final = ("id", "status", "error", "seconds", "host")
+
+
+class JobTable:
+    """Gives the rows in the order of the array, some at a time. Jobs that have not ended have one, too."""
+
+    def __init__(self, queue: str, spans: list[Span]) -> None:
+        self._queue, self._spans = queue, spans
+        self._parts = deque(
+            (start, min(ITEMS_MAX, first + count - start))
+            for first, count in spans
+            for start in range(first, first + count, ITEMS_MAX)
+        )
+        self._ended: set[int] | None = None  # jobs with an outcome whose row was not made yet
+        self._reading: InOrder | None = None
+        self._outcomes: deque[JobOutcome] = deque()
+
+    @property
+    def over(self) -> bool:
+        return not self._parts
+
+    def more(self) -> Steps[list[dict[str, Any]]]:
+        """The next rows: `id`, `status`, `error`, `seconds`, `host`, `arguments`, `result`. Raises NotFound if one of
+        the jobs never existed."""
+        if self._reading is None:
+            kept = [(first, count) for first, count, _, is_kept in (yield from ranges_of(self._queue, self._spans))
+                    if is_kept]  # fmt: skip
+            self._ended = {offset for first, count in kept for offset in range(first, first + count)}
+            offsets = (offset for first, count in kept for offset in range(first, first + count))
+            self._reading = InOrder(ArrayReading(self._queue, kept, Deadline(None)), offsets, is_repeated=False)
+        first, count = self._parts.popleft()
+        known = yield from self._known(first, first + count)
+        rows = []
+        for offset in range(first, first + count):
+            outcome = None
+            if self._ended is not None and offset in self._ended:
+                while not self._outcomes:
+                    self._outcomes += yield from self._reading.more()
+                outcome = self._outcomes.popleft()
+            rows.append(_row(f"{self._queue}/{offset}", known.get(offset), outcome))
+        return rows
+
+    def _known(self, first: int, end: int) -> Steps[dict[int, JobRow]]:
+        """What a list shows of the jobs [first, end), by offset."""
+        known: dict[int, JobRow] = {}
+        after: int | None = first - 1
+        while after is not None and after < end - 1:
+            page = yield from search_jobs(self._queue, False, end - 1 - after, after, True, {})
+            known |= {int(job.id.rpartition("/")[2]): job for job in page.jobs}
+            after = page.next
+        return known
+
+
+def _row(id: str, job: JobRow | None, outcome: JobOutcome | None) -> dict[str, Any]:
+    if job is None:  # nothing is known any more of it, or it was acked
+        return {"id": id, "status": JobStatus.EXPIRED if outcome is None else outcome.status}
+    begun = job.started_at or job.leased_at
+    took_s = None if begun is None or job.ended_at is None else round(job.ended_at - begun, 3)
+    return {
+        "id": id, "status": job.status, "error": None if job.status == JobStatus.DONE else job.reason,
+        "seconds": took_s, "host": host_of(job.owner),
+        "arguments": job.arguments, "result": None if outcome is None else outcome.value,
+    }  # fmt: skip
+
+
+def host_of(owner: str | None) -> str | None:
+    """The host of a client that is named as `connect` names it: "program on host:process"."""
+    host = (owner or "").rpartition(" on ")[2]
+    return host.partition(":")[0] or None
+
+
+def columns_of(row: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
+    """The same row with a column for each argument, and for each part of the result."""
+    yield from ((name, row.get(name)) for name in FIRST_COLUMNS)
+    for name in ("arguments", "result"):
+        value = row.get(name)
+        if not isinstance(value, Mapping):
+            yield from () if value is None else ((name, value),)
+            continue
+        for key, each in value.items():
+            column = str(key)
+            yield (f"{name}.{column}" if name == "result" or column in (*FIRST_COLUMNS, "result") else column), each

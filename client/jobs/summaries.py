@@ -1,0 +1,81 @@
+"""Requests about many jobs at a glance, as steps: how it went with them, how many match, and why jobs died."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import Final, NamedTuple
+
+from ..connection.steps import Steps
+from ..session.request import Request
+from ..types.job_ids import Span
+from ..types.job_search import JobFilter, filter_args
+
+BLOCK: Final = 1024  # jobs: parts consist of such blocks
+ERROR_REQUESTS: Final = 25  # for the errors of one queue. Each finds those of about 2,000 jobs, and costs up to 16 ms
+
+
+class Neighbours(NamedTuple):
+    """Jobs that are alike. `status`: as a search has it; `ms`: about how long each has run, if that is known."""
+
+    first: int
+    count: int  # type: ignore[assignment]
+    status: str
+    ms: int | None
+
+
+class Part(NamedTuple):
+    """Neighbouring jobs, and how many of them have which status."""
+
+    first: int
+    count: int  # type: ignore[assignment]
+    counts: dict[str, int]
+
+
+def job_courses(queue: str, span: Span, times: bool) -> Steps[list[Neighbours]]:
+    """The statuses of these jobs. `times`: also for how long they have run."""
+    found: list[Neighbours] = []
+    first, end = span[0], sum(span)
+    while first < end:
+        args = {"queue": queue, "offset": first, "count": end - first, "times": times}
+        body = (yield Request("job_courses", args)).body
+        found += map(Neighbours._make, body["courses"])
+        first = int(body["next"])
+    return found
+
+
+def job_parts(queue: str, span: Span, size: int) -> Steps[list[Part]]:
+    """How many of these jobs have which status, for each `size` neighbours, a multiple of BLOCK. Parts begin at
+    multiples of that."""
+    found: list[Part] = []
+    first: int | None = span[0]
+    while first is not None:
+        args = {"queue": queue, "offset": first, "count": sum(span) - first, "blocks": size // BLOCK}
+        body = (yield Request("job_parts", args)).body
+        for at, count, counts in body["parts"]:
+            if found and at % size:  # the request before has ended within this part
+                last = found.pop()
+                at, count, counts = last.first, last.count + count, Counter(last.counts) + Counter(counts)
+            found.append(Part(at, count, dict(counts)))
+        first = body["next"]
+    return found
+
+
+def job_errors(queue: str) -> Steps[tuple[Counter[str], bool]]:
+    """How many dead jobs had which error, and whether these are all: it costs a bounded time, however many died."""
+    found: Counter[str] = Counter()
+    after: int | None = 0
+    for _ in range(ERROR_REQUESTS):
+        body = (yield Request("job_errors", {"queue": queue, "after": after})).body
+        found.update(dict(body["errors"]))
+        after = body["next"]
+        if after is None:
+            break
+    return found, after is None
+
+
+def count_matches(queue: str, wanted: JobFilter, after: int | None) -> Steps[tuple[int, int | None]]:
+    """How many jobs are wanted among those before `after` (None: the newest ones) that one request looks at, and where
+    to go on; None: that was all."""
+    args = {"queue": queue, **filter_args(**wanted), **({} if after is None else {"after": after})}
+    body = (yield Request("job_matches", args)).body
+    return int(body["count"]), int(body["next"]) if body["more"] else None

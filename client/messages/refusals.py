@@ -1,0 +1,36 @@
+"""The refused messages of a producer that no receipt has told the application of."""
+
+from __future__ import annotations
+
+from .batcher import Batch
+
+REFUSED_MAX = 100  # batches
+
+
+class Refusals:
+    """The first refused batches whose error nobody has seen yet, and how many messages further ones had."""
+
+    def __init__(self) -> None:
+        self.batches: list[Batch] = []
+        self._more = 0
+
+    def add(self, batch: Batch, count: int) -> None:
+        """A batch of so many messages was refused."""
+        batch.size = count
+        self.batches = [each for each in self.batches if not each.error_seen]
+        if len(self.batches) < REFUSED_MAX:
+            self.batches.append(batch)
+        else:
+            self._more += count
+
+    def raise_first(self) -> None:
+        """Raise the first error that nobody has seen, if there is one. The others are forgotten."""
+        refused, self.batches = [each for each in self.batches if not each.error_seen], []
+        count, self._more = self._more + sum(batch.size for batch in refused), 0
+        for batch in refused:
+            batch.error_seen = True
+        if refused and (first := refused[0].error) is not None:
+            hints = [first.hint] if first.hint else []
+            if count > 1:
+                hints.append(f"{count} messages were refused since the last flush")
+            raise type(first)(first.message, "; ".join(hints))

@@ -1,0 +1,97 @@
+"""Where a cluster is now, whose nodes have moved since somebody has logged in.
+
+A client connects only to nodes whose keys it knows. So it cannot ask just anybody for the new place. It takes that from
+an address that the administrator publishes, or finds a node that it knows at an endpoint that it was told.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import zmq
+from zmq.utils.monitor import parse_monitor_message
+
+from ..peers.errors import InvalidArgument, NotFound
+from ..peers.texts.endpoints import parse
+from ..peers.texts.ssh_addresses import is_ssh
+from ..peers.users.addresses import ADDRESS_PREFIX, Address
+from .connection.credentials import Credentials, mechanism_of
+
+URLS: Final = ("https://", "file://")  # whoever can change what comes over http:// could let clients follow him
+READ_S: Final = 10.0
+SIZE_MAX: Final = 1 << 20
+PROBE_MS: Final = 2_000
+PROVEN: Final = (zmq.EVENT_HANDSHAKE_SUCCEEDED, zmq.EVENT_HANDSHAKE_FAILED_AUTH)  # the second: it refuses this client
+ENDED: Final = (
+    zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL,
+    zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL,
+    zmq.EVENT_DISCONNECTED,
+    zmq.EVENT_CLOSED,
+)
+
+
+def is_published(text: str) -> bool:
+    """Whether this says where an address is published."""
+    return text.strip().startswith(URLS)
+
+
+def address_in(text: str) -> Address | None:
+    """The address that this text is, or that is published there. None: it is neither. Raises InvalidArgument,
+    NotFound."""
+    if text.strip().startswith(ADDRESS_PREFIX):
+        return Address.parse(text)
+    return read_published(text.strip()) if is_published(text) else None
+
+
+def read_published(url: str) -> Address:
+    """Raises InvalidArgument, and NotFound if it cannot be read."""
+    from http.client import HTTPException  # slow imports
+    from urllib.request import urlopen
+
+    try:
+        with urlopen(url, timeout=READ_S) as answer:
+            text = answer.read(SIZE_MAX).decode("ascii", "replace").strip()
+    except (OSError, ValueError, HTTPException) as fault:
+        raise NotFound(f"cannot read the address at {url}: {fault}", "ask who publishes it") from fault
+    if not text.startswith(ADDRESS_PREFIX):
+        raise InvalidArgument(
+            f"{url} has no address", "it has to be a text with what `penstock address` prints on the machine of a node"
+        )
+    return Address.parse(text)
+
+
+def nodes_at(endpoints: list[str], credentials: Credentials) -> dict[str, str]:
+    """Which nodes of this login are at other endpoints now: their keys prove it. This takes some milliseconds."""
+    found: dict[str, str] = {}
+    context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
+    try:
+        for endpoint in endpoints:
+            if is_ssh(endpoint) or mechanism_of(endpoint) != "CURVE":  # who has logged in through ssh knows the key
+                continue
+            for key in dict.fromkeys(credentials.token.address.nodes.values()):
+                if _has_key(context, endpoint, key, credentials):
+                    found[endpoint] = key
+                    break
+    finally:
+        context.destroy(linger=0)
+    return found
+
+
+def _has_key(context: zmq.Context[zmq.Socket[bytes]], endpoint: str, key: str, credentials: Credentials) -> bool:
+    """Whether the node there has this key: otherwise it cannot read how the handshake begins."""
+    node = context.socket(zmq.DEALER)
+    node.set(zmq.CURVE_PUBLICKEY, credentials.keys.public.encode())
+    node.set(zmq.CURVE_SECRETKEY, credentials.keys.secret.encode())
+    node.set(zmq.CURVE_SERVERKEY, key.encode())
+    node.set(zmq.IPV6, int(":" in parse(endpoint).host))
+    events = node.get_monitor_socket(sum(PROVEN) | sum(ENDED))
+    node.connect(endpoint)
+    try:
+        while events.poll(PROBE_MS):
+            event: Any = parse_monitor_message(events.recv_multipart())
+            if event["event"] in (*PROVEN, *ENDED):
+                return event["event"] in PROVEN
+        return False
+    finally:
+        node.disable_monitor()
+        node.close(linger=0)

@@ -1,0 +1,111 @@
+"""Sorts the jobs that were leased, by queue, task and needs, and finds out which of them this pool can run.
+
+A job that no pool can run is rejected. One that needs more than this pool has, or would not end in time, goes back to
+the queue, for other pools.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from ...peers.errors import InvalidArgument
+from ..process.resources import Resources
+from ..protocol.job_errors import pack_error
+from ..tasks.ending import Ending
+from ..tasks.task_module import Tasks, default_task, unknown_task
+from .in_flight import Group
+from .job_source import JobSpec
+from .placement import Shape, shape_of
+from .pool_jobs import PoolJobs
+from .settlement import UNKNOWN_TASK, WRONG_NEEDS
+
+log = logging.getLogger("penstock")
+
+POSTPONED_S = 60.0  # before a job comes again that needs more than this pool has
+
+
+class Intake:
+    """`tasks`: by queue."""
+
+    def __init__(self, jobs: PoolJobs, tasks: Mapping[str, Tasks], resources: Resources, ending: Ending) -> None:
+        self._jobs = jobs
+        self._tasks = tasks
+        self._defaults = {queue: default_task(some) for queue, some in tasks.items()}
+        self._resources = resources
+        self._save_s = ending.save_s
+        self._left: set[tuple[str, str]] = set()  # queue and name of the tasks that take too long for this pool
+        self._has_postponed = False
+        self.lease_for(jobs.scheduler.ranks)
+
+    @property
+    def leaves_all(self) -> bool:
+        """Do the jobs of all tasks take too long for the time that is left?"""
+        every = ((queue, name) for queue, tasks in self._tasks.items() for name in tasks)
+        return bool(self._left) and self._left.issuperset(every)
+
+    def lease_for(self, ranks: int) -> None:
+        """Lease only jobs for which so many ranks are enough."""
+        self._jobs.source.take_only(self._resources.room(ranks), self._save_s)
+
+    def shape_of(self, group: Group) -> Shape:
+        task = self._tasks[group.queue][group.task]
+        return shape_of(task.ranks, group.needs, self._jobs.scheduler.ranks, self._resources)
+
+    def sort(self, messages: Sequence[Any]) -> list[Group]:
+        """Those that this pool runs."""
+        by_spec: dict[JobSpec, list[Any]] = {}
+        for message in messages:
+            by_spec.setdefault(self._jobs.source.spec_of(message), []).append(message)
+        groups = []
+        for spec, found in by_spec.items():
+            tasks, name = self._tasks[spec.queue], spec.task or self._defaults[spec.queue]
+            if (error := _mistake_of(spec, name, tasks)) is not None:
+                reason = UNKNOWN_TASK if name not in tasks else WRONG_NEEDS
+                self._jobs.settlement.reject(found, reason, pack_error("InvalidArgument", str(error), None))
+                continue
+            assert name is not None
+            limit_s = tasks[name].time_limit_s if spec.time_limit_s is None else spec.time_limit_s
+            group = Group(spec.queue, name, found, limit_s, spec.needs)
+            if spec.time_limit_s is None and not self._has_time(spec.queue, name, found):
+                continue
+            too_long = spec.time_limit_s is not None and spec.time_limit_s > self._save_s - time.monotonic()
+            if too_long or self.shape_of(group).ranks > self._jobs.scheduler.ranks:
+                self.postpone(found)
+            else:
+                groups.append(group)
+        return groups
+
+    def postpone(self, messages: Sequence[Any]) -> None:
+        """Give jobs back that need more than this pool has. The daemon keeps nearly all of them from it, but does not
+        know how many ranks a task takes."""
+        if not self._has_postponed:
+            self._has_postponed = True
+            log.info("jobs that need more than this pool has are left to other pools")
+        self._jobs.settlement.release(messages, POSTPONED_S)
+
+    def _has_time(self, queue: str, name: str, messages: Sequence[Any]) -> bool:
+        """Give jobs back that are not likely to end in time."""
+        limit_s = self._tasks[queue][name].time_limit_s
+        if self._jobs.settlement.stopping or self._jobs.time_left.is_enough(name, limit_s, time.monotonic()):
+            return True
+        if (queue, name) not in self._left:
+            self._left.add((queue, name))
+            self._jobs.source.leave(queue, {name, None} if name == self._defaults[queue] else {name})
+            log.info("jobs of the task %s are left to other pools: they may take longer than this one has", name)
+        self._jobs.settlement.release(messages)
+        return False
+
+
+def _mistake_of(spec: JobSpec, name: str | None, tasks: Tasks) -> InvalidArgument | None:
+    """Why no pool can run a job."""
+    if name is None or name not in tasks:
+        return unknown_task(name, tasks)
+    if spec.needs.ranks and not tasks[name].collective:
+        return InvalidArgument(
+            f"the job wants {spec.needs.ranks} ranks, but its task {name!r} is not collective",
+            "submit it without `ranks`, or give the task `ranks`",
+        )
+    return None

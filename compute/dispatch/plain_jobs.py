@@ -1,0 +1,137 @@
+"""The jobs of plain and batch tasks: a worker process calls them one after the other.
+
+It marks in its running slot what it calls, and so names the job that is to blame if it dies. It may have more jobs than
+the one that runs. They are taken back if that one takes long.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+from ...peers.headers import COMMAND
+from ...peers.job_needs import Needs
+from ..protocol.frames import Fault, Frame, Jobs, Kind, unpack_results
+from ..protocol.job_errors import over_time
+from ..protocol.running_slots import Running
+from ..tasks.task import Task
+from .chunks import Assignment
+from .in_flight import Call, Group
+from .pool_jobs import PoolJobs
+from .processes import Death
+from .way import Way
+
+COMMAND_S = 5.0  # a worker process ends programs itself at their time limit; if it does not, it is killed so much later
+
+
+class PlainJobs(Way):
+    def __init__(self, jobs: PoolJobs) -> None:
+        super().__init__(jobs)
+        self._long: dict[int, int] = {}  # by rank: its latest chunk that took long
+
+    @staticmethod
+    def runs(task: Task[..., Any], needs: Needs) -> bool:
+        return True
+
+    def start(self, assignment: Assignment, group: Group, jobs: Jobs) -> None:
+        self._jobs.send(Kind.ONE_BY_ONE if assignment.single else Kind.JOBS, assignment, group, jobs)
+
+    def ended(self, frame: Frame) -> None:
+        results, faults = unpack_results(frame.payload)
+        self._jobs.ended(frame.chunk, frame.batch, frame.first, frame.seconds, results, faults)
+
+    def running(self) -> Iterator[Call]:
+        for rank, running in self._running():
+            chunk = _chunk_of(running, self._jobs.scheduler.chunks_of(rank))
+            yield _call((rank,) if chunk is None else chunk.ranks, running)
+
+    def look(self, now_s: float, long_s: float) -> int:
+        scheduler, long_ranks = self._jobs.scheduler, 0
+        for rank, running in self._running():
+            group, took_s = self._jobs.in_flight.group(running.batch), now_s - running.started_ns / 1e9
+            limit_s = math.inf if group.time_limit_s is None else group.time_limit_s
+            due_limit_s = limit_s + (COMMAND_S if group.task == COMMAND else 0.0)
+            chunk = _chunk_of(running, scheduler.chunks_of(rank))
+            if took_s >= due_limit_s:
+                self._jobs.workers.kill(rank, running, "Timeout", over_time(limit_s))
+            elif chunk is not None:
+                chunk_s = scheduler.seconds_of(chunk.chunk) + took_s
+                due_s = (due_limit_s - took_s, long_s - took_s, long_s - chunk_s)
+                self._jobs.look_again(min(each for each in due_s if each > 0))
+                long_ranks += len(chunk.ranks) * (took_s >= long_s)
+                if chunk_s >= long_s and self._long.get(rank) != chunk.chunk:
+                    self._long[rank] = chunk.chunk
+                    self._found_long(rank, running, chunk.chunk, took_s / running.size)
+        return long_ranks
+
+    def _found_long(self, rank: int, running: Running, chunk: int, seconds_each: float) -> None:
+        """These jobs take long, or all of their chunk does."""
+        self._jobs.scheduler.found_long(chunk, seconds_each)
+        self._jobs.ahead.found_long(seconds_each)
+        self._take_back(rank, running)
+        self._jobs.report_running(running.batch, running.first, running.size)
+
+    def stop(self, batch: int, place: int) -> None:
+        """A call of a batch task ends only if all of its jobs are cancelled: the others must not lose their results."""
+        flags = self._jobs.cancel_flags
+        for rank, running in self._running():
+            places = range(running.first, running.first + running.size)
+            if running.batch == batch and place in places and all(flags.holds(batch, each) for each in places):
+                self._jobs.workers.kill(rank, running, "JobCancelled", "the job was cancelled")
+
+    def died(self, death: Death, chunks: Sequence[Assignment]) -> bool:
+        running, in_flight = death.running, self._jobs.in_flight
+        culprit = _chunk_of(running, chunks)
+        suspects: list[tuple[int, int]] = []
+        if running is not None and culprit is not None:
+            suspects = in_flight.left(running.batch, running.first, running.size)
+        if running is not None and suspects:
+            self._jobs.spans.broken_off([_call((death.rank,), running)], death.error)
+            if running.size == 1:
+                self._jobs.fail(running.batch, Fault(running.first, death.error))
+        for chunk in reversed(chunks):
+            # One of the jobs of a batch call is the cause: each gets a call of its own, to find out which.
+            single = chunk.single or (bool(suspects) and chunk is culprit)
+            left = in_flight.left(chunk.batch, chunk.first, chunk.size)
+            self._jobs.scheduler.requeue(chunk.chunk, left, single)
+        return bool(suspects)
+
+    def take_back(self) -> None:
+        for rank, running in list(self._running()):
+            self._take_back(rank, running)
+
+    def _take_back(self, rank: int, running: Running) -> None:
+        """Have a worker process begin none of the jobs behind the one that it runs: they wait again, for any rank."""
+        scheduler = self._jobs.scheduler
+        chunks = scheduler.chunks_of(rank)
+        chunk = _chunk_of(running, chunks)
+        if chunk is None:
+            return
+        place = running.first + running.size
+        if chunk == chunks[-1] and place == chunk.first + chunk.size:
+            return  # there are none
+        if self._jobs.slots.stop_before(rank, chunk.chunk, place, chunks[-1].chunk) != running:
+            return  # its job has just ended. The process says which jobs it left out
+        for each in reversed(chunks):
+            if each.chunk >= chunk.chunk:
+                scheduler.cut(each.chunk, place if each is chunk else each.first)
+
+    def _running(self) -> Iterator[tuple[int, Running]]:
+        """What the worker processes call, by rank."""
+        for rank in self._jobs.scheduler.places:
+            running = self._jobs.slots.read(rank)
+            if running is not None and self._jobs.in_flight.holds(running.batch, running.first):
+                yield rank, running
+
+
+def _call(ranks: tuple[int, ...], running: Running) -> Call:
+    return Call(ranks, running.batch, running.first, running.size, running.started_ns / 1e9)
+
+
+def _chunk_of(running: Running | None, chunks: Sequence[Assignment]) -> Assignment | None:
+    """The chunk that has these jobs."""
+    if running is None:
+        return None
+    batch, place = running.batch, running.first
+    return next((each for each in chunks if each.batch == batch and each.first <= place < each.first + each.size), None)

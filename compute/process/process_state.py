@@ -1,0 +1,73 @@
+"""What a job changes of its process, and the next one would notice: folder, umask, environment, locale, signals.
+
+The next job may belong to another user of the pool. So each worker process has the same state before each job. Python
+reports when a job changes the folder or a variable; the rest is put back when the jobs of a frame have ended.
+"""
+
+from __future__ import annotations
+
+import locale
+import os
+import signal
+import sys
+from contextlib import suppress
+from typing import Any, Final
+
+EVENTS: Final = frozenset({"os.chdir", "os.putenv", "os.unsetenv"})
+IMPORTER: Final = "<frozen importlib._bootstrap>"
+SIGNALS: Final = (
+    signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2, signal.SIGALRM, signal.SIGCHLD,
+    signal.SIGPIPE,
+)  # fmt: skip
+
+
+class ProcessState:
+    """That of this process when it was made. Main thread only. `is_touched`: a job has changed the folder or a variable
+    since the last `restore`."""
+
+    def __init__(self) -> None:
+        self._folder = os.open(".", os.O_RDONLY | os.O_DIRECTORY)
+        self._umask = os.umask(0o077)
+        os.umask(self._umask)
+        self._locale = locale.setlocale(locale.LC_ALL)
+        self._handlers = {number: signal.getsignal(number) for number in SIGNALS}
+        self._variables = dict(os.environ)
+        self.is_touched = False
+        sys.addaudithook(self._note)
+
+    def _note(self, event: str, about: tuple[Any, ...]) -> None:
+        if event not in EVENTS:
+            return
+        self.is_touched = True
+        if event != "os.chdir" and _is_importing():  # the module may need it, and is not imported again
+            name, *value = map(os.fsdecode, about)
+            self._variables.pop(name, None)
+            self._variables.update(dict.fromkeys([name], *value) if value else {})
+
+    def restore(self) -> None:
+        os.umask(self._umask)
+        signal.setitimer(signal.ITIMER_REAL, 0)
+        for number, handler in self._handlers.items():
+            if signal.getsignal(number) is not handler:
+                signal.signal(number, handler)
+        if locale.setlocale(locale.LC_ALL) != self._locale:
+            locale.setlocale(locale.LC_ALL, self._locale)
+        if self.is_touched:
+            self._restore_variables()
+        with suppress(OSError):  # somebody has taken away the right to enter it
+            os.fchdir(self._folder)  # also if C code has left it, of which Python knows nothing
+        self.is_touched = False
+
+    def _restore_variables(self) -> None:
+        now = dict(os.environ)
+        for name in now.keys() - self._variables.keys():
+            del os.environ[name]
+        for name, value in self._variables.items() - now.items():
+            os.environ[name] = value
+
+
+def _is_importing() -> bool:
+    frame = sys._getframe(1)
+    while frame is not None and frame.f_code.co_filename != IMPORTER:
+        frame = frame.f_back  # type: ignore[assignment]
+    return frame is not None

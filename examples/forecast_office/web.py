@@ -1,0 +1,189 @@
+"""The office over HTTP: the same services as at the shell, with the same rights."""
+
+from __future__ import annotations
+
+from datetime import date
+from typing import Annotated, Any, Literal
+
+from fastapi import FastAPI
+from pydantic import BaseModel, Field
+from shared.errors import Refused, in_words
+from shared.requests import ask
+from shared.web import BearerToken, Caller, connections, new_service
+
+import penstock
+from penstock.peers.access import PUSH, Grant, rights_on
+
+from . import people
+from .masterdata import Assets, Status
+from .names import ADMINISTRATION, JOBS, MASTERDATA, QUEUEING, RESULTS
+from .people import Role
+
+Service = Literal["masterdata", "queueing", "administration"]
+QUEUES: dict[Service, str] = {"masterdata": MASTERDATA, "queueing": QUEUEING, "administration": ADMINISTRATION}
+Success = dict[str, Any]
+
+
+class NewUser(BaseModel, extra="forbid"):
+    user: Annotated[str, Field(min_length=1)]
+    role: Role
+    password: str
+
+
+class ChangedUser(BaseModel, extra="forbid"):
+    """`password`: the new one. Who changes their own gives the `present_password`, too; administrators need none.
+    `role`: for administrators."""
+
+    password: str | None = None
+    present_password: str | None = None
+    role: Role | None = None
+
+
+class NewJob(BaseModel, extra="forbid"):
+    """Without days: ten, from today on."""
+
+    assets: Assets
+    first_day: date | None = None
+    last_day: date | None = None
+
+
+class NewStatus(BaseModel, extra="forbid"):
+    """`version`: that of the job when you looked at it. With it, the change is refused if somebody else was quicker."""
+
+    status: Status
+    version: int | None = None
+
+
+def forecast_office(address: str) -> FastAPI:
+    """`address`: of the broker."""
+    app = new_service("forecast_office", address)
+    add_users(app, address)
+    add_jobs(app)
+    add_queues(app)
+    return app
+
+
+def add_users(app: FastAPI, address: str) -> None:
+    @app.get("/users", tags=["User"])
+    def get_users(client: Caller) -> Success:
+        """The role of each colleague. Administrators see all, and others themselves."""
+        return {"status": "success", "users": people.colleagues(client)}
+
+    @app.post("/users", tags=["User"], status_code=201)
+    def add_user(new: NewUser, client: Caller) -> Success:
+        """Add a colleague. For administrators."""
+        people.add(client, new.user, new.role, new.password)
+        return {"status": "success"}
+
+    @app.put("/users/{user}", tags=["User"])
+    def change_user(user: str, changed: ChangedUser, client: Caller) -> Success:
+        """Give a colleague another password or role. Another password ends all logins."""
+        if changed.role is None and changed.password is None:
+            raise Refused("there is nothing to change", "give a password or a role")
+        if changed.role is not None:
+            people.set_role(client, user, changed.role)
+        if changed.password is not None and changed.present_password is not None:
+            with in_words(Unauthenticated="the user or the present password is wrong"):
+                penstock.change_password(address, user, changed.present_password, changed.password)
+        elif changed.password is not None:
+            people.set_password(client, user, changed.password)
+        return {"status": "success"}
+
+    @app.delete("/users/{user}", tags=["User"])
+    def delete_user(user: str, client: Caller) -> Success:
+        """Remove a colleague, whose jobs stay. For administrators."""
+        people.remove(client, user)
+        return {"status": "success"}
+
+    @app.get("/auth", tags=["Auth"])
+    def may_use(user: str, service: Service, token: BearerToken) -> Success:
+        """May this user, with the token of this request, use that service? If not, `message` says why."""
+        try:
+            who = connections.client(token).whoami()
+        except (penstock.Unauthenticated, Refused):
+            return {"status": "success", "allowed": False, "message": "this token is not valid, or not any more"}
+        if who.user != user:
+            return {"status": "success", "allowed": False, "message": f"this is no token of {user}"}
+        # A token may be for less than its user.
+        limits = [who.grants] if who.scope is None else [who.grants, who.scope]
+        if not all(PUSH in rights_on(QUEUES[service], map(Grant.parse, grants)) for grants in limits):
+            return {"status": "success", "allowed": False, "message": f"{user} may not use {service}"}
+        return {"status": "success", "allowed": True}
+
+
+def add_jobs(app: FastAPI) -> None:
+    @app.get("/jobs", tags=["Jobs"])
+    def get_jobs(client: Caller) -> Success:
+        """All jobs, the oldest first."""
+        rows = sorted(client.table(JOBS).scan(), key=lambda row: row.created)
+        return {"status": "success", "jobs": [*map(job_of, rows)]}
+
+    @app.get("/jobs/{queue}/{number}", tags=["Jobs"])
+    def get_job(queue: int, number: int, client: Caller) -> Success:
+        """The job QUEUE/NUMBER."""
+        return {"status": "success", "job": known_job(client, f"{queue}/{number}")}
+
+    @app.post("/jobs", tags=["Jobs"], status_code=201)
+    def add_job(new: NewJob, client: Caller) -> Success:
+        """Have a new job forecast at once. To let it wait, push it into a queue."""
+        return {"status": "success", "id": ask(client, MASTERDATA, "add_job", **new.model_dump(mode="json"))}
+
+    @app.put("/jobs/{queue}/{number}", tags=["Jobs"])
+    def set_status(queue: int, number: int, new: NewStatus, client: Caller) -> Success:
+        """Change the status of the job QUEUE/NUMBER. One that is cancelled stays so, and is not forecast."""
+        ask(client, MASTERDATA, "set_status", job=f"{queue}/{number}", **new.model_dump())
+        return {"status": "success"}
+
+    @app.delete("/jobs/{queue}/{number}", tags=["Jobs"])
+    def delete_job(queue: int, number: int, client: Caller) -> Success:
+        """Delete a job with its results."""
+        ask(client, MASTERDATA, "delete_job", job=f"{queue}/{number}")
+        return {"status": "success"}
+
+    @app.get("/jobs/{queue}/{number}/results", tags=["JobCalculation"])
+    def get_results(queue: int, number: int, client: Caller) -> Success:
+        """The forecast of each asset; null: there is none yet, or the job is cancelled."""
+        job = known_job(client, f"{queue}/{number}")
+        results = client.table(RESULTS).get(job["id"])
+        found = None if results is None else results.value
+        return {"status": "success", "job_status": job["status"], "results": found}
+
+
+def job_of(row: penstock.Row) -> dict[str, Any]:
+    return {"id": row.key, "version": row.version, **row.value}
+
+
+def known_job(client: penstock.Client, id: str) -> dict[str, Any]:
+    row = client.table(JOBS).get(id)
+    if row is None:
+        raise Refused(f"there is no job {id}", code=404)
+    return job_of(row)
+
+
+def add_queues(app: FastAPI) -> None:
+    @app.post("/queues/{queue}/push", tags=["Queue"], status_code=201)
+    def push(queue: int, new: NewJob, client: Caller) -> Success:
+        """Let a new job wait in a queue."""
+        id = ask(client, QUEUEING, "add_job", queue=queue, **new.model_dump(mode="json"))
+        return {"status": "success", "id": id}
+
+    @app.post("/queues/{queue}/pull", tags=["Queue"])
+    def pull(queue: int, client: Caller) -> Success:
+        """Take the oldest job out of a queue, and have it forecast; null: the queue is empty."""
+        return {"status": "success", "job": ask(client, QUEUEING, "pull_job", queue=queue)}
+
+    @app.get("/queues", tags=["QManager"])
+    def get_queues(client: Caller) -> Success:
+        """The jobs that wait in each queue, in their order."""
+        return {"status": "success", "queues": ask(client, QUEUEING, "get_queues")}
+
+    @app.post("/queues", tags=["QManager"], status_code=201)
+    def create_queue(client: Caller) -> Success:
+        """Create a queue. For administrators."""
+        return {"status": "success", "queue": ask(client, ADMINISTRATION, "create_queue")}
+
+    @app.delete("/queues/{queue}", tags=["QManager"])
+    def delete_queue(queue: int, client: Caller) -> Success:
+        """Delete a queue with all of its jobs. For administrators."""
+        ask(client, ADMINISTRATION, "delete_queue", queue=queue)
+        return {"status": "success"}

@@ -1,0 +1,18 @@
+"""The broker's users, and all services on this machine."""
+
+from __future__ import annotations
+
+from shared.local import Local, Program, User
+
+from .masterdata import MAILBOX
+
+PEOPLE = User("ada", "admin"), User("max", "manager"), User("olga", "other")
+MASTERDATA = User("masterdata", "manager")
+
+
+def start(local: Local, port: int) -> tuple[Program, Program]:
+    """Returns the queues and the masterdata."""
+    local.admin.create_queue(MAILBOX, exist_ok=True)
+    masterdata = local.run(MASTERDATA.name, "job_results", "masterdata")
+    queues = local.run_service(port, "job_results", "service", local.address, "--port", str(port), "--masterdata")
+    return queues, masterdata

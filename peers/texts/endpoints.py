@@ -1,0 +1,181 @@
+"""Endpoints: the texts that say where a daemon listens or where to connect, such as "tcp://10.0.0.1:7470".
+
+People write them on the command line, in files, in variables and in Python. All of these doors read them here, so the
+same text means the same everywhere, and a typing error is never taken for the name of a host.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+from collections.abc import Callable, Iterable
+from typing import Final, NamedTuple
+
+from ..errors import InvalidArgument
+
+EXAMPLE: Final = "tcp://127.0.0.1:7470"
+PORT: Final = 7470  # of the first node, by default
+IPC_PATH_MAX: Final = 107  # bytes; the kernel cuts longer paths, and then clients cannot find the socket
+ANY_HOSTS: Final = ("0.0.0.0", "*", "::")  # every address of this machine
+ANY_PORT: Final = "*"  # the system chooses a free one
+NAME: Final = re.compile(r"(?!-)[0-9A-Za-z_-]{1,63}(?<!-)(\.(?!-)[0-9A-Za-z_-]{1,63}(?<!-))*\.?")
+NAME_MAX: Final = 253
+NUMBER: Final = re.compile(r"[0-9]+|0[xX][0-9A-Fa-f]*")  # the system reads a name that ends so as an address
+BETWEEN: Final = re.compile(r"[\s,]+")
+BEFORE_SCHEME: Final = re.compile(r"[\s,]+(?=[A-Za-z]+://)")  # the path of an ipc socket may have a comma or a space
+
+
+class Endpoint(NamedTuple):
+    """`host`: a name or an address without brackets, or "" for the socket at `path`. `port`: digits, or ANY_PORT."""
+
+    host: str
+    port: str = ""
+    path: str = ""
+
+    def __str__(self) -> str:
+        if self.path:
+            return f"ipc://{self.path}"
+        return f"tcp://[{self.host}]:{self.port}" if ":" in self.host else f"tcp://{self.host}:{self.port}"
+
+    @property
+    def is_name(self) -> bool:
+        """Whether somebody has to look up the host."""
+        return bool(self.host) and self.host not in ANY_HOSTS and address_in(self.host) is None
+
+    @property
+    def is_reachable(self) -> bool:
+        """Whether other machines can reach it. A host name counts as reachable, unless it is localhost."""
+        address = address_in(self.host)
+        return bool(self.host) and self.host != "localhost" and not (address is not None and address.is_loopback)
+
+
+def address_in(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
+    """None: this is no address."""
+    try:
+        return ipaddress.ip_address(host)
+    except ValueError:
+        return None
+
+
+def read_all(texts: Iterable[object], name: str, read: Callable[[object, str], str]) -> list[str]:
+    """All endpoints in these texts. Each may have several, with spaces or commas between them. `read`: `to_connect` or
+    `to_listen`. Raises InvalidArgument."""
+    return [endpoint for text in texts for endpoint in _read_several(text, name, read)]
+
+
+def _read_several(text: object, name: str, read: Callable[[object, str], str]) -> list[str]:
+    parts = _split(text) if isinstance(text, str) else []
+    if len(parts) < 2:
+        return [read(text, name)]
+    try:
+        return [read(part, name) for part in parts]
+    except InvalidArgument:
+        meant = str(text).strip().removeprefix("tcp://").replace(",", ".")
+        if why_no_place(meant):
+            raise
+        raise _refused(text, name, "there is a comma where a dot belongs", f"tcp://{meant}") from None
+
+
+def _split(text: str) -> list[str]:
+    parts = BEFORE_SCHEME.split(text.strip(" \t\r\n,"))
+    return [each for part in parts for each in ([part] if part.startswith("ipc://") else BETWEEN.split(part)) if each]
+
+
+def to_connect(text: object, name: str = "endpoint") -> str:
+    """Where to connect, always written in the same way. Raises InvalidArgument, which says that `name` is `text`."""
+    endpoint = _read(text, name)
+    if endpoint.host == "*" or endpoint.port in (ANY_PORT, "0"):
+        raise _refused(text, name, "a client needs the host and its port", EXAMPLE)
+    return str(endpoint)
+
+
+def to_listen(text: object, name: str) -> str:
+    """Where to listen. Port 0 and * are any free one. Raises InvalidArgument."""
+    return str(_read(text, name))
+
+
+def parse(endpoint: str) -> Endpoint:
+    """The parts of an endpoint that was checked before."""
+    scheme, _, rest = endpoint.partition("://")
+    if scheme == "ipc":
+        return Endpoint("", path=rest)
+    host, _, port = rest.rpartition(":")
+    return Endpoint(host.strip("[]"), port)
+
+
+def _read(text: object, name: str) -> Endpoint:
+    if not isinstance(text, str) or not text.strip():
+        raise InvalidArgument(f"{name} is {text!r:.80}", f'give an endpoint, such as "{EXAMPLE}"')
+    scheme, separator, rest = text.strip().partition("://")
+    if not separator:
+        scheme, rest = "tcp", text.strip()
+    if scheme.lower() == "ipc":
+        return _at_path(text, name, rest)
+    if scheme.lower() != "tcp":
+        host = rest.partition("/")[0].partition(":")[0]
+        example = EXAMPLE if why_no_host(host) else f"tcp://{host}:{PORT}"
+        why = f"{scheme}:// does not lead to a daemon"
+        if scheme.lower() == "ssh":
+            why = "a daemon does not listen by ssh: only clients have such addresses"
+        raise _refused(text, name, why, example)
+    if rest.startswith("127.1:"):  # a common way to write it, which the system knows
+        rest = f"127.0.0.1:{rest.removeprefix('127.1:')}"
+    if why := why_no_place(rest):
+        raise _refused(text, name, why, _repaired(rest))
+    host, _, port = rest.rpartition(":")
+    return Endpoint(host.strip("[]"), port)
+
+
+def why_no_place(place: str) -> str:
+    """Why this is not HOST:PORT; "": it is."""
+    if BETWEEN.search(place):
+        return "this must be a single one, without spaces and commas"
+    if place.endswith("/"):
+        return "there is a slash at its end"
+    host, colon, port = place.rpartition(":")
+    if place.endswith("]") or not colon or not port:
+        return "it has no port"
+    is_bracketed = host.startswith("[") and host.endswith("]")
+    if ":" in host and not is_bracketed:
+        return "an IPv6 address needs brackets"
+    if port != ANY_PORT and not (port.isascii() and port.isdecimal() and int(port) < 65536):
+        return f"{port!r} is no port"
+    host = host[1:-1] if is_bracketed else host
+    if not host:
+        return "it has no host"
+    return f"{host!r} is no IPv6 address" if is_bracketed and ":" not in host else why_no_host(host)
+
+
+def why_no_host(host: str) -> str:
+    """Why this is neither an address nor a possible name; "": it is one."""
+    if host in ANY_HOSTS or address_in(host) is not None:
+        return ""
+    if ":" in host:
+        return f"{host!r} is no IPv6 address"
+    if NUMBER.fullmatch(host.rstrip(".").rpartition(".")[2]):
+        return f"{host!r} is no address: those have four numbers up to 255"
+    if not NAME.fullmatch(host) or len(host) > NAME_MAX:
+        return f"{host!r} is neither an address nor the name of a host"
+    return ""
+
+
+def _repaired(place: str) -> str:
+    """What was probably meant."""
+    bare = place.strip("/")
+    host, _, port = bare.rpartition(":")
+    guesses = (bare, f"{bare}:{PORT}", f"[{host}]:{port}", f"[{bare}]:{PORT}")
+    return next((f"tcp://{guess}" for guess in guesses if not why_no_place(guess)), EXAMPLE)
+
+
+def _at_path(text: str, name: str, path: str) -> Endpoint:
+    if len(path.encode()) > IPC_PATH_MAX:
+        raise InvalidArgument(f"{name} is {text!r:.80}", f"the path of an ipc socket has at most {IPC_PATH_MAX} bytes")
+    if not path or path.endswith("/"):
+        raise _refused(text, name, "it names no file", "ipc:///run/penstock/socket")
+    return Endpoint("", path=path)
+
+
+def _refused(text: object, name: str, why: str, example: str) -> InvalidArgument:
+    return InvalidArgument(
+        f"{name} is {text!r:.80}: {why}", f'give "tcp://HOST:PORT" or "ipc://PATH", such as "{example}"'
+    )

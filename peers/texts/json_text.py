@@ -1,0 +1,110 @@
+"""JSON that people write: it may be wrong, nearly right, or nested deeper than anything can hold."""
+
+from __future__ import annotations
+
+import json
+import re
+from typing import Any, Final
+
+from ..errors import InvalidArgument
+
+EXAMPLE: Final = """write for example '{"assets": [0, 1]}'"""
+LEVELS_MAX: Final = 1_000  # msgpack packs 1,024, and some may be needed around a value
+SHOWN_MAX: Final = 200  # characters of what was probably meant
+# What word processors, telephones and shells make of the quotation marks of JSON.
+_QUOTES: Final = re.compile("[\u201c\u201d\u201e\u201f\u2033\uff02\u00ab\u00bb]")
+_SINGLE: Final = re.compile("[\u2018\u2019\u201a\u201b\u2032`\u00b4]")
+_TOKEN: Final = re.compile(
+    r"""(?P<text>"(?:[^"\\]|\\.)*")"""
+    r"""|(?P<single>'(?:[^'\\]|\\.)*')"""
+    r"""|(?P<comma>,\s*(?=[\]}]))"""
+    r"""|(?P<word>[^\s"'\[\]{}:,][^"'\[\]{}:,]*)""",
+    re.DOTALL,
+)
+# Whatever begins like this was to be JSON, also if nobody can tell how it should go on.
+_BEGUN: Final = re.compile(r"""[\[{\s]*[\[{]\s*["']|\{\s*[\w.-]+\s*:.*\}\Z""", re.DOTALL)
+_PYTHON: Final = {"True": "true", "False": "false", "None": "null"}
+
+
+def parse_json(text: str, name: str, hint: str = EXAMPLE, levels: int = LEVELS_MAX) -> Any:
+    """The value of a text in JSON, with at most so many `levels`. Raises InvalidArgument, which calls the text
+    `name`."""
+    try:
+        value = json.loads(text.removeprefix("\ufeff"))
+    except RecursionError as fault:
+        raise _too_deep(name, levels) from fault
+    except ValueError as fault:
+        right = repaired(text)
+        raise InvalidArgument(
+            f"{name} is not JSON: {fault}", hint if right is None else f"did you mean {right[:SHOWN_MAX]}"
+        ) from fault
+    if text.count("[") + text.count("{") > levels and _levels(value) > levels:
+        raise _too_deep(name, levels)
+    return value
+
+
+def parse_value(text: str, name: str, hint: str) -> Any:
+    """A value that was typed: JSON, or a text if it is none. Raises InvalidArgument if it was probably to be JSON;
+    `hint` then says how to give it as a text."""
+    try:
+        return parse_json(text, name)
+    except InvalidArgument as fault:
+        if isinstance(fault.__cause__, RecursionError) or fault.__cause__ is None:
+            raise
+        right = repaired(text)
+        if right is None and not _BEGUN.match(_plain_quotes(text)):
+            return text
+        meant = "" if right is None else f"did you mean {right[:SHOWN_MAX]}? "
+        raise InvalidArgument(fault.message, meant + hint) from fault
+
+
+def repaired(text: str) -> str | None:
+    """The JSON that somebody probably meant: with other quotation marks, or without a trailing comma. None: `text` is
+    something else, such as `10.0.0.1` or `[draft] call back`."""
+    text = _plain_quotes(text)
+    if text[:1] + text[-1:] not in ("{}", "[]", '""', "''"):
+        return None
+    if text[0] == "[" and "," not in text and not set(text) & {'"', "'", "{"}:
+        return None  # such as [draft]: no shell has taken quotation marks from it, since it had a list of one word then
+    tried = _TOKEN.sub(_as_json, text)
+    try:
+        json.loads(tried)
+    except (ValueError, RecursionError):
+        return None
+    return tried
+
+
+def _plain_quotes(text: str) -> str:
+    return _SINGLE.sub("'", _QUOTES.sub('"', text.strip()))
+
+
+def _levels(value: Any) -> int:
+    """How deep lists and maps lie within each other."""
+    count, level = 0, [value]
+    while level := [item for item in level if isinstance(item, (list, dict))]:
+        count += 1
+        level = [item for each in level for item in (each.values() if isinstance(each, dict) else each)]
+    return count
+
+
+def _too_deep(name: str, levels: int) -> InvalidArgument:
+    return InvalidArgument(
+        f"{name} has more than {levels} lists and maps within each other", "give a value that is less deep"
+    )
+
+
+def _as_json(found: re.Match[str]) -> str:
+    """A part of a text as JSON has it."""
+    kind, part = found.lastgroup, found[0]
+    if kind == "single":
+        return json.dumps(re.sub(r"\\(.)", r"\1", part[1:-1]), ensure_ascii=False)
+    if kind == "comma":
+        return ""
+    if kind == "word":
+        word = part.rstrip()
+        try:
+            json.loads(word)
+            return part
+        except ValueError:
+            return _PYTHON.get(word) or json.dumps(word, ensure_ascii=False)
+    return part

@@ -1,0 +1,123 @@
+"""Binds ZeroMQ sockets: at the address that was asked for, and nowhere else.
+
+libzmq would look up the name of a host and take its first IPv4 address. Many machines know themselves by a loopback
+address: Debian's installer writes `127.0.1.1 HOSTNAME` into /etc/hosts. No other machine would reach such a node. So a
+node that others know by its name listens at its port on all addresses, if keys protect it.
+"""
+
+from __future__ import annotations
+
+import errno
+import logging
+import os
+import socket
+import stat
+
+import zmq
+
+from ..errors import PenstockError
+from ..texts.endpoints import ANY_HOSTS, ANY_PORT, Endpoint, parse
+
+BACKLOG = 1024  # connections that the kernel accepts before libzmq does
+PROBE_S = 1.0  # whoever listens at a path accepts at once, or has a full queue
+HINTS: dict[int | None, str] = {
+    errno.EADDRINUSE: "is another daemon there?",
+    errno.EADDRNOTAVAIL: "does this machine have that address?",
+    errno.ENOENT: "make the folder of that file first.",
+    errno.EACCES: "this user may not listen there.",
+}
+
+
+logger = logging.getLogger("penstock.transport")
+
+
+class CannotListen(PenstockError):
+    """An endpoint cannot be used now. That may pass: a port becomes free, and a network gets its address."""
+
+
+def bind(listener: zmq.Socket[bytes], endpoint: str, is_member: bool) -> str:
+    """Listen at `endpoint`. Returns where the socket does so, as an address. `is_member`: it belongs to a node of a
+    cluster with keys. Raises CannotListen."""
+    asked = parse(endpoint)
+    if asked.path:
+        _check_path(endpoint, asked.path)
+    place = _at_address(asked, is_member) if asked.is_name else asked
+    try:
+        listener.setsockopt(zmq.IPV6, int(":" in place.host))
+        listener.bind(str(place))
+    except zmq.ZMQError as fault:
+        hint = HINTS.get(fault.errno, "is it an endpoint of this machine?")
+        raise CannotListen(f"cannot listen on {endpoint}: {zmq.strerror(fault.errno or 0)}", hint) from fault
+    bound = listener.getsockopt_string(zmq.LAST_ENDPOINT)
+    if asked.is_name and place.host in ANY_HOSTS:
+        _bind_ipv6(listener, int(parse(bound).port))
+    if asked.is_name:
+        logger.info("listens on %s for %s", bound, endpoint)
+        if asked.is_reachable and not parse(bound).is_reachable:
+            logger.warning(
+                "other machines cannot connect to %s: on this one, %s is %s (see /etc/hosts); listen on tcp://0.0.0.0:%s",
+                endpoint, asked.host, parse(bound).host, parse(bound).port,
+            )  # fmt: skip
+    return bound
+
+
+def as_asked(endpoint: str, bound: str) -> str:
+    """`endpoint` with the port that the system has chosen, if it left that open. `bound`: what `bind` has returned."""
+    asked = parse(endpoint)
+    return str(asked._replace(port=parse(bound).port)) if asked.port in (ANY_PORT, "0") else endpoint
+
+
+def _at_address(asked: Endpoint, is_member: bool) -> Endpoint:
+    """Where a socket listens that was asked to do so at the name of a host."""
+    if asked.host in (name for _, name in socket.if_nameindex()):
+        return asked  # libzmq takes the address of this network interface
+    if is_member and asked.is_reachable:
+        return asked._replace(host="0.0.0.0")
+    try:
+        found = socket.getaddrinfo(asked.host, None, type=socket.SOCK_STREAM)
+    except OSError as fault:
+        raise CannotListen(
+            f"cannot listen on {asked}: this machine knows no host {asked.host}", "give one of its addresses"
+        ) from fault
+    addresses = [str(place[0]) for family, *_, place in sorted(found, key=lambda it: it[0] != socket.AF_INET)]
+    return asked._replace(host=addresses[0])
+
+
+def _bind_ipv6(listener: zmq.Socket[bytes], port: int) -> None:
+    """Listen on all IPv6 addresses, too. libzmq would take the IPv4 ones again, so it gets a socket that does not."""
+    try:
+        with socket.socket(socket.AF_INET6) as ready:
+            ready.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+            ready.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            ready.setblocking(False)
+            ready.bind(("::", port))
+            ready.listen(BACKLOG)
+            listener.setsockopt(zmq.USE_FD, ready.fileno())
+            listener.bind(f"tcp://[::]:{port}")
+            ready.detach()
+    except OSError as fault:
+        if fault.errno != errno.EAFNOSUPPORT:  # this machine has no IPv6
+            logger.warning("cannot listen on tcp://[::]:%d: %s", port, fault.strerror)
+    finally:
+        listener.setsockopt(zmq.USE_FD, -1)
+
+
+def _check_path(endpoint: str, path: str) -> None:
+    """libzmq deletes what is at the path of a new ipc socket, whatever it is and whoever uses it."""
+    if path.startswith(("@", "*")):
+        return  # this is no file, or a new one
+    try:
+        mode = os.stat(path).st_mode
+    except OSError:
+        return
+    if not stat.S_ISSOCK(mode):
+        raise CannotListen(f"cannot listen on {endpoint}: there is a file that is no socket", "give another path")
+    with socket.socket(socket.AF_UNIX) as probe:
+        probe.settimeout(PROBE_S)
+        try:
+            probe.connect(path)
+        except (ConnectionRefusedError, FileNotFoundError):
+            return  # nobody listens there any more
+        except OSError:
+            pass  # somebody does, but is busy, or belongs to another user
+    raise CannotListen(f"cannot listen on {endpoint}: Address already in use", HINTS[errno.EADDRINUSE])

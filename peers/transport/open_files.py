@@ -1,0 +1,51 @@
+"""How many files this process may have open. Each of its connections takes several of them."""
+
+from __future__ import annotations
+
+import errno
+import os
+
+from ..errors import LimitReached
+
+try:
+    import resource
+except ImportError:  # Windows, which has no such limit
+    resource = None  # type: ignore[assignment]
+
+RAISE = "raise it where this program starts: LimitNOFILE= of a systemd unit, or nofile in /etc/security/limits.conf"
+
+
+def raise_file_limit() -> None:
+    """Raise the limit of open files as far as it goes, for this process and those that it starts. Processes often start
+    with a limit of 1024, because select() cannot handle more."""
+    if resource is None:
+        return
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if soft != hard:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+
+
+def check_free_files(count: int) -> None:
+    """Raises LimitReached if this process cannot open so many files more. libzmq would only never connect."""
+    if resource is None:
+        return
+    opened: list[int] = []
+    try:
+        for _ in range(count):
+            opened.append(os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC))
+    except OSError as fault:
+        if fault.errno == errno.ENFILE:
+            raise LimitReached(
+                "this machine has no file descriptor left", "end some programs, or raise it: sysctl fs.file-max"
+            ) from None
+        if fault.errno != errno.EMFILE:
+            raise
+        soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+        remedy = f"start this program after `ulimit -n {hard}`" if soft != hard else RAISE
+        raise LimitReached(
+            f"this process has no file descriptor left for a connection: it may have {soft}",
+            f"share one client within a process, or {remedy}",
+        ) from None
+    finally:
+        for each in opened:
+            os.close(each)

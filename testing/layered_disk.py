@@ -1,0 +1,69 @@
+"""A disk in memory above the data folder of a node, which it only reads.
+
+A node that starts with it has everything that the folder has, and is alone: the log names no other members. What it
+writes stays in memory.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from heapq import merge
+from itertools import islice
+from operator import itemgetter
+
+from ..broker.node.checkpoint import Checkpoint, Consensus, pack_consensus, unpack_consensus
+from ..broker.offline.stored_data import StoredData
+from ..broker.storage.rows import OWN_ROWS, saved_state
+from ..peers.commands import SetMembers
+from ..peers.entry import Entry
+from ..peers.raft.messages import Members
+from .memory_disk import MemoryDisk
+
+NODE = 1
+ALONE = SetMembers((NODE,), (), (), ())
+ALL = 1 << 62
+
+
+class LayeredDisk(MemoryDisk):
+    """That of node 1."""
+
+    def __init__(self, below: StoredData) -> None:
+        super().__init__()
+        self._below = below
+        self._deleted: dict[str, set[bytes]] = {table: set() for table in self.tables}
+        self.hard, self.floor = saved_state(below.state).hard, below.floor
+        state = {key: row for key, row in below.state.items() if key not in OWN_ROWS}
+        if (raw := state.get(b"consensus")) is not None:
+            state[b"consensus"] = pack_consensus(Consensus(*unpack_consensus(raw)[:2], history=[(0, Members((NODE,)))]))
+        self.tables["state"] = state
+
+    def save(self, made: Checkpoint) -> None:
+        for table, rows in made.rows.items():
+            self._deleted[table] |= {key for key, packed in rows.items() if packed is None}
+        super().save(made)
+
+    def row(self, table: str, key: bytes) -> bytes | None:
+        found = super().row(table, key)
+        return found if found is not None or key in self._deleted[table] else self._below.row(table, key)
+
+    def rows(
+        self, table: str, start: bytes, end: bytes, limit: int, is_reverse: bool = False
+    ) -> list[tuple[bytes, bytes]]:
+        above = super().rows(table, start, end, ALL, is_reverse)
+        hidden = self._deleted[table] | {key for key, _ in above}
+        below = (item for item in self._below.rows(table, start, end, is_reverse) if item[0] not in hidden)
+        return [*islice(merge(above, below, key=itemgetter(0), reverse=is_reverse), limit)]
+
+    def replay(self, after: int | None = None) -> Iterator[Entry]:
+        """Only for a start: nothing is written yet."""
+        yield from map(_alone, self._below.replay(self.floor if after is None else after))
+
+    def raw_entry(self, index: int) -> bytes | None:
+        return self.log.get(index) or self._below.raw_entry(index)
+
+    def _entry(self, index: int) -> Entry:
+        return _alone(super()._entry(index))
+
+
+def _alone(entry: Entry) -> Entry:
+    return entry._replace(command=ALONE) if type(entry.command) is SetMembers else entry

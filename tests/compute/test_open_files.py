@@ -1,0 +1,39 @@
+"""The files that ranks have open, and what a pool says if there are too few for them."""
+
+from __future__ import annotations
+
+import os
+import resource
+import subprocess
+import sys
+
+import pytest
+
+from penstock.compute.pool.config import PoolConfig, plan_of
+from penstock.peers.errors import LimitReached
+
+RANK = """
+import os
+from penstock.compute.process.open_files import close_foreign_pipes
+close_foreign_pipes()
+print([fd for fd in map(int, os.environ["GIVEN"].split()) if os.path.exists(f"/proc/self/fd/{fd}")])
+"""
+
+
+@pytest.mark.parametrize("launcher", ["MPICH", "another"])
+def test_a_rank_of_mpich_closes_the_pipes_of_the_ranks_before_it(launcher: str) -> None:
+    reader, writer = os.pipe()
+    folder = os.open(".", os.O_RDONLY)
+    given = (reader, writer, folder)
+    env = {**os.environ, "GIVEN": " ".join(map(str, given))} | ({"PMI_FD": str(folder)} if launcher == "MPICH" else {})
+    left = subprocess.run([sys.executable, "-c", RANK], env=env, pass_fds=given, capture_output=True, check=True).stdout
+    for each in given:
+        os.close(each)
+    assert left.decode().strip() == str([folder] if launcher == "MPICH" else [*given])
+
+
+def test_more_ranks_than_there_are_files_for_are_refused_before_the_start(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(resource, "prlimit", lambda pid, which: (1_024, 4_000))
+    with pytest.raises(LimitReached, match=r"2000 ranks need 4100 open files, and .* 4000 here .*at most 1950 ranks"):
+        plan_of(PoolConfig("", "work", "sample_tasks", ranks=2_000, mpi=False))
+    plan_of(PoolConfig("", "work", "sample_tasks", ranks=1_950, mpi=False))

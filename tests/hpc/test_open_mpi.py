@@ -1,0 +1,56 @@
+"""Pools with the Open MPI of a site and an mpi4py that was built with it: here, those of Debian."""
+
+from __future__ import annotations
+
+import shutil
+import sysconfig
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+from hpc.alloc_desk import Desk
+from hpc.site import Site
+from hpc.wide import fails, hosts
+from kit.waiting import wait_until
+
+from penstock.peers.errors import JobFailed
+
+pytestmark = pytest.mark.slow
+
+HERE = Path(__file__).parent
+MPI4PY = Path("/usr/lib/python3/dist-packages/mpi4py")
+LIBRARY = MPI4PY / f"MPI{sysconfig.get_config_var('EXT_SUFFIX')}"
+AS_ROOT = "OMPI_ALLOW_RUN_AS_ROOT=1 OMPI_ALLOW_RUN_AS_ROOT_CONFIRM=1"
+
+
+@pytest.fixture(scope="module")
+def desk(site: Site) -> Iterator[Desk]:
+    if not LIBRARY.exists() or shutil.which("mpiexec.openmpi") is None:
+        pytest.skip("needs the Debian packages openmpi-bin and python3-mpi4py, and the Python of Debian")
+    with ExitStack() as stack:
+        desk = Desk(site, stack, "openmpi")
+        shutil.copytree(MPI4PY, desk.home / "site" / "mpi4py")
+        (desk.home / "wide.py").write_text((HERE / "wide.py").read_text())
+        yield desk
+
+
+@pytest.mark.parametrize("where", ["--ranks 4", "--hosts n1,n2"])
+def test_collective_jobs_run_with_open_mpi_on_one_host_and_on_several(desk: Desk, where: str) -> None:
+    ssh = f"dbclient -y -y -i {desk.site.home}/.ssh/id_dropbear"
+    variables = f"{AS_ROOT} OMPI_MCA_plm_rsh_agent='{ssh}' PYTHONPATH={desk.home}/site"
+    launcher = "--launcher 'mpiexec.openmpi -n {ranks}'"
+    with desk.running(f"{variables} penstock pool start --tasks wide {launcher} {where}") as log:
+        try:
+            wait_until(lambda: " ranks are ready " in log.read_text(), "the ranks")
+            expected = ["n1", "n2"] if "--hosts" in where else ["head"] * 4
+            assert hosts.submit(desk.client).result(60) == expected
+            if "--hosts" in where:
+                with pytest.raises(JobFailed, match="MPI rank 1 on n2 was killed by SIGSEGV"):
+                    fails.submit(desk.client, how="crash").result(60)
+                assert hosts.submit(desk.client).result(60) == expected, "new ranks are started"
+        except BaseException:
+            print(log.read_text())  # noqa: T201 (why)
+            raise
+    left = "pgrep -af '[c]ompute.rank|[o]rted'"
+    wait_until(lambda: not any(desk.site.run(node, left).stdout for node in ("n1", "n2")), "nothing to be left")

@@ -1,0 +1,53 @@
+"""Tables for spreadsheets: texts stay texts, and numbers numbers."""
+
+from __future__ import annotations
+
+import csv
+from typing import Any
+
+import pytest
+
+from penstock.peers.texts.spreadsheet import CELL_MAX, Spreadsheet, cell
+
+TAKEN_FOR_SOMETHING_ELSE = [
+    "=1+1", "+49 30 1", "-", "@sum", "\tx", "'x", "007", "1-2", "3/4", "12:30", "1e5", "1,5", "2030-01-31", "12 %",
+    "MAR/17", "sept1", "1-Dez", "true", " 007 ", "123456789012345678901", "=a\nb", "9 am",
+]  # fmt: skip
+PLAIN = ["study/17", "node3", "ValueError: no disk", "a=1", "1st", "marble", "x-1", "", "3 of 4", "truely", "decide"]
+
+
+@pytest.mark.parametrize("text", TAKEN_FOR_SOMETHING_ELSE)
+def test_a_text_that_looks_like_something_else_is_marked(text: str) -> None:
+    assert cell(text) == f"'{text}"
+
+
+@pytest.mark.parametrize("text", PLAIN)
+def test_other_texts_stay_as_they_are(text: str) -> None:
+    assert cell(text) == text
+
+
+@pytest.mark.parametrize(
+    ("value", "shown"),
+    [
+        (None, ""), (True, "TRUE"), (1.5, 1.5), (-3, -3), (10**15, f"'{10**15}"), ([1, "ä"], '[1, "ä"]'),
+        ({"a": None}, '{"a": null}'),
+    ],
+)  # fmt: skip
+def test_values_are_shown_as_a_spreadsheet_reads_them(value: Any, shown: Any) -> None:
+    assert cell(value) == shown
+
+
+def test_a_long_text_does_not_flow_into_other_rows() -> None:
+    shown = str(cell("x" * 100_000))
+    assert len(shown) < 32_767
+    assert shown.endswith(f"... {100_000 - CELL_MAX} characters left out")
+
+
+def test_columns_come_from_all_rows() -> None:
+    with Spreadsheet() as sheet:
+        sheet.add({"id": "a/1", "x": 1})
+        sheet.add({"id": "a/2", "y": 'two\n"lines"'})
+        text = "".join(sheet.lines())
+    assert text.startswith("\ufeffid,x,y\r\n")
+    rows = [*csv.reader(text.removeprefix("\ufeff").splitlines(keepends=True))]
+    assert rows == [["id", "x", "y"], ["a/1", "1", ""], ["a/2", "", 'two\n"lines"']]

@@ -1,0 +1,60 @@
+"""Where a broker with users is: its nodes may move while this process runs."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
+
+from ..client.async_client import AsyncClient
+from ..client.connection.closing import log
+from ..client.connection.credentials import mechanism_of
+from ..client.login import published_address
+from ..peers.errors import PenstockError, Timeout
+from ..peers.users.addresses import Address
+
+T = TypeVar("T")
+
+
+class Cluster:
+    """`look`: where this process has its address from, which may know a newer one by now."""
+
+    def __init__(self, address: str, look: Callable[[], str | None] | None = None) -> None:
+        self.address = Address.parse(address)
+        self._look = look
+
+    def learn(self, client: AsyncClient) -> None:
+        """Its connection is told when the nodes change."""
+        if client._connection.session.known_nodes.members_index > self.address.members_index:
+            self.address = published_address(client._connection)
+
+    async def answers(self) -> bool:
+        """Whether a node answers."""
+        return await self._has_node() or (await self._has_moved() and await self._has_node())
+
+    async def reach(self, connect: Callable[[str], Awaitable[T]]) -> T:
+        """`connect` to this address; if no node answers there and the cluster has moved, to the new one."""
+        try:
+            return await connect(str(self.address))
+        except Timeout:
+            if not await self._has_moved():
+                raise
+        return await connect(str(self.address))
+
+    async def _has_node(self) -> bool:
+        return any(
+            await asyncio.gather(*(asyncio.to_thread(mechanism_of, endpoint) for endpoint in self.address.nodes))
+        )
+
+    async def _has_moved(self) -> bool:
+        """Look for a new address of the same cluster."""
+        try:
+            text = None if self._look is None else await asyncio.to_thread(self._look)
+            found = self.address if text is None else Address.parse(text)
+        except PenstockError as fault:
+            log.warning("nobody knows where the cluster is: %s", fault)
+            return False
+        if found.realm != self.address.realm or found.nodes == self.address.nodes:
+            return False
+        self.address = found
+        return True

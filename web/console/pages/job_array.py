@@ -1,0 +1,186 @@
+"""The page of several jobs of a queue, such as a study: a square for each of them."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack
+from itertools import islice
+from typing import Any, Final
+
+from fastapi import Request
+from fastapi.responses import Response, StreamingResponse
+from starlette.datastructures import FormData
+
+from ....client.jobs.job_table import columns_of
+from ....client.jobs.summaries import BLOCK, Neighbours, job_courses, job_parts
+from ....client.types.job_ids import Span, array_id, parse_array_id, parse_id
+from ....client.types.job_search import JobRow
+from ....peers.errors import InvalidArgument, NotFound, ProtocolError
+from ....peers.job_status import RETRIED, UNFINISHED, JobStatus
+from ....peers.queue_options import QUEUE
+from ....peers.texts.plain_values import jsonable
+from ....peers.texts.spreadsheet import Spreadsheet
+from ..page import Done, action, confirm, in_background, page, router, view_of
+from ..squares import by_duration, by_status, by_worst
+from ..view import View
+from ..works import Work
+from .jobs import ROWS, Row, row_of
+
+SQUARES_MAX: Final = 10_000  # with more jobs, a square stands for BLOCK neighbours, or more
+LINK_MAX, NAME_MAX = 200, 100  # characters of a link, and of the name of a file
+LINES: Final = 500  # of a file that are sent at once
+
+
+@page("/jobs/{queue}/{parts}", "job_array.html")
+async def job_array(view: View, queue: str, parts: str) -> dict[str, Any]:
+    _, spans = parse_array_id(f"{queue}/{parts}")
+    total, last = sum(count for _, count in spans), max(map(sum, spans)) - 1
+    info = await view.described(queue, QUEUE)
+    if last >= info.next and last >= (info := await view.client.describe(queue)).next:  # it may be a moment old
+        raise NotFound(f"job {queue}/{last} does not exist", f"there are {queue}/0 to {info.next - 1}")
+    has_durations = view.arg("by") == "duration" and total <= SQUARES_MAX
+    size = 1 if total <= SQUARES_MAX else -(-total // (SQUARES_MAX * BLOCK)) * BLOCK
+    failed: Sequence[Row] = ()
+    try:
+        if size == 1:
+            jobs = await _jobs(view, queue, spans, has_durations)
+            squares = by_duration(jobs) if has_durations else by_status(jobs)
+            counts = _counted(jobs)
+            failed = await _failed(view, queue, jobs)
+        else:
+            found = [part for span in spans for part in await view.client._run(job_parts(queue, span, size))]
+            squares = by_worst(found)
+            counts = sum((Counter(part.counts) for part in found), Counter())
+    except ProtocolError as fault:
+        hint = f"upgrade it; `penstock job list {queue}` shows the jobs"
+        raise InvalidArgument("this node is of an earlier release, which cannot show several jobs", hint) from fault
+    return {
+        "queue": queue,
+        "id": f"{queue}/{parts}",
+        "total": total,
+        "size": size,
+        "spans": ",".join(f"{first}-{first + count - 1}" for first, count in spans),
+        "squares": squares,
+        "has_durations": has_durations,
+        "counts": counts,
+        "dead": counts[JobStatus.DEAD],
+        "unfinished": sum(counts[status] for status in UNFINISHED),
+        "failed": failed,
+        "last": last,
+    }
+
+
+def _counted(jobs: Sequence[Neighbours]) -> Counter[str]:
+    counts: Counter[str] = Counter()
+    for each in jobs:
+        counts[each.status] += each.count
+    return counts
+
+
+async def _jobs(view: View, queue: str, spans: Sequence[Span], has_durations: bool) -> list[Neighbours]:
+    """All of them. Those that have ended are not asked for again, unless somebody has retried dead ones."""
+    retried = (await view.sampler.shared(("statuses", queue), lambda: view.client.count_jobs(queue)))[RETRIED]
+    known: dict[Span, list[Neighbours]] = view.kept("jobs", dict)
+    if view.state.get("retried") != retried:
+        known.clear()
+        view.state["retried"] = retried
+    found: list[Neighbours] = []
+    for part in _blocks(spans):
+        some = known.get(part)
+        if some is None:
+            some = await view.client._run(job_courses(queue, part, has_durations))
+            if not any(each.status in UNFINISHED for each in some):
+                known[part] = some
+        found += some
+    return found
+
+
+def _blocks(spans: Sequence[Span]) -> Iterator[Span]:
+    for first, count in spans:
+        end = first + count
+        while first < end:
+            stop = min(end, (first // BLOCK + 1) * BLOCK)
+            yield first, stop - first
+            first = stop
+
+
+async def _failed(view: View, queue: str, jobs: Sequence[Neighbours]) -> Sequence[Row]:
+    """The first dead ones, with their errors."""
+    dead = [at for each in jobs if each.status == JobStatus.DEAD for at in range(each.first, each.first + each.count)]
+    dead = sorted({*dead[:ROWS]})
+    if view.state.get("dead") != dead:
+        view.state["dead"], view.state["failed"] = dead, await _found(view, queue, dead)
+    found: Sequence[Row] = view.state["failed"]
+    return found
+
+
+async def _found(view: View, queue: str, dead: Sequence[int]) -> Sequence[Row]:
+    rows: list[JobRow] = []
+    after = dead[-1] + 1 if dead else 0
+    while dead and after > dead[0]:
+        some = await view.client.search_jobs(queue, status=JobStatus.DEAD, limit=ROWS, after=after, arguments=True)
+        rows += [job for job in some.jobs if parse_id(job.id)[1] in dead]
+        if some.next is None:
+            break
+        after = some.next
+    return [row_of(job, 0) for job in reversed(rows)]
+
+
+async def save(request: Request) -> Response:
+    """The table of these jobs, as `penstock job result --csv` saves it. All rows have to be there before its columns
+    are known."""
+    view = await view_of(request)
+    id = f"{request.path_params['queue']}/{request.path_params['parts']}"
+    table = view.client.job_array(id)._table()
+    with ExitStack() as stack:
+        sheet = stack.enter_context(Spreadsheet())
+        while not table.over:
+            rows = await view.client._run(table.more())
+            await asyncio.to_thread(_add, sheet, rows)
+        opened = stack.pop_all()
+
+    def text() -> Iterator[str]:
+        with opened:
+            lines = sheet.lines()
+            while some := [*islice(lines, LINES)]:
+                yield "".join(some)
+
+    name = id.replace("/", "-")[:NAME_MAX]
+    headers = {"Content-Disposition": f'attachment; filename="{name}.csv"'}
+    return StreamingResponse(text(), media_type="text/csv", headers=headers)
+
+
+def _add(sheet: Spreadsheet, rows: Iterable[Mapping[str, Any]]) -> None:
+    for row in rows:
+        sheet.add(dict(columns_of(jsonable(row))))
+
+
+router.add_route("/jobs/{queue}/{parts}/table.csv", save, methods=["GET"])
+
+
+@action("/jobs/{queue}/{parts}/retry")
+async def retry(view: View, form: FormData, queue: str, parts: str) -> Done:
+    id = f"{queue}/{parts}"
+    links: list[str] = []
+
+    async def work() -> AsyncIterator[int]:
+        again = await view.client.job_array(id).retry()
+        links.append(f"/jobs/{again.id}")
+        yield len(again)
+
+    done = await in_background(view, Work(f"Retry the dead jobs of {id}", work()))
+    return done._replace(link=links[0]) if links and len(links[0]) < LINK_MAX else done
+
+
+@action("/jobs/{queue}/{parts}/cancel")
+async def cancel(view: View, form: FormData, queue: str, parts: str) -> Done:
+    id = f"{queue}/{parts}"
+    confirm(form, id)
+
+    async def work() -> AsyncIterator[int]:
+        for span in _blocks(parse_array_id(id)[1]):
+            yield await view.client.job_array(array_id(queue, [span])).cancel()
+
+    return await in_background(view, Work(f"Cancel the jobs of {id}", work()))

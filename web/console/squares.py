@@ -1,0 +1,96 @@
+"""A square for each job of an array, drawn by the server: as many lines of a path as there are different neighbours.
+
+Each kind of square has a shape of its own, so nobody has to tell them by their colour: see `templates/squares.html`.
+With very many jobs, a square stands for several neighbours, and looks like the worst of them.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+from itertools import accumulate
+from typing import Final, NamedTuple
+
+from markupsafe import Markup
+
+from ...client.jobs.summaries import Neighbours, Part
+from ...peers.job_status import RETRIED, JobStatus
+from ...peers.units import age_text
+
+COLUMNS: Final = ((200, 25), (2_000, 50))  # up to so many squares, a line has so many; with more, COLUMNS_MAX
+COLUMNS_MAX: Final = 100
+LEVELS: Final = (0.35, 0.7, 1.4, 2.8)  # where each level of durations ends, as a part of the median
+STATUSES: Final = (  # the worst first
+    JobStatus.DEAD, JobStatus.FAILED, JobStatus.RUNNING, JobStatus.LEASED, JobStatus.QUEUED, JobStatus.DELAYED,
+    JobStatus.WAITING, JobStatus.CANCELLED, JobStatus.EXPIRED, RETRIED, JobStatus.DONE,
+)  # fmt: skip
+
+Run = tuple[str, int]  # a shape, and how many neighbouring squares have it
+
+
+class Marks(NamedTuple):
+    """The squares that look alike. `count`: of jobs; `path`: where they are."""
+
+    shape: str
+    label: str
+    count: int  # type: ignore[assignment]
+    path: Markup
+
+
+class Squares(NamedTuple):
+    """`columns`, `rows`: how many squares there are in each direction."""
+
+    columns: int
+    rows: int
+    marks: Sequence[Marks]
+
+
+def by_status(jobs: Iterable[Neighbours]) -> Squares:
+    runs = [(each.status, each.count) for each in jobs]
+    return _drawn(runs, {status: status for status in STATUSES}, _sizes(runs))
+
+
+def by_duration(jobs: Sequence[Neighbours]) -> Squares:
+    """In levels: most are about as long as the median, and what takes much longer stands out."""
+    known = sorted((each.ms, each.count) for each in jobs if each.ms is not None)
+    places = [*accumulate(count for _, count in known)]
+    median_ms = known[bisect_left(places, places[-1] / 2)][0] if known else 0
+    ends = [share * median_ms for share in LEVELS]
+    runs = [("none" if each.ms is None else f"level{1 + bisect_left(ends, each.ms)}", each.count) for each in jobs]
+    labels = {f"level{level}": f"up to {age_text(end / 1000)}" for level, end in enumerate(ends, 1)}
+    return _drawn(runs, {**labels, f"level{1 + len(ends)}": "longer", "none": "no duration"}, _sizes(runs))
+
+
+def by_worst(parts: Iterable[Part]) -> Squares:
+    """A square for each part."""
+    counts: Counter[str] = Counter()
+    runs = []
+    for each in parts:
+        counts.update(each.counts)
+        runs.append((next(status for status in STATUSES if each.counts.get(status)), 1))
+    return _drawn(runs, {status: status for status in STATUSES}, counts)
+
+
+def _sizes(runs: Iterable[Run]) -> Counter[str]:
+    sizes: Counter[str] = Counter()
+    for shape, count in runs:
+        sizes[shape] += count
+    return sizes
+
+
+def _drawn(runs: Sequence[Run], labels: Mapping[str, str], counts: Mapping[str, int]) -> Squares:
+    """In lines, from above. `labels`: of the shapes, in the order of the legend; `counts`: of the jobs."""
+    size = sum(count for _, count in runs)
+    columns = next((columns for most, columns in COLUMNS if size <= most), COLUMNS_MAX)
+    paths: dict[str, list[str]] = {shape: [] for shape in labels}
+    place = 0
+    for shape, count in runs:
+        end = place + count
+        while place < end:
+            row, column = divmod(place, columns)
+            length = min(end - place, columns - column)
+            paths[shape].append(f"M{column} {row}.5h{length}")
+            place += length
+    marks = [Marks(shape, label, counts[shape], Markup("".join(paths[shape]))) for shape, label in labels.items()]
+    return Squares(columns, -(-size // columns), [each for each in marks if each.count])
