@@ -1,12 +1,15 @@
 """MPI ranks on the host of the supervisor. Each has a socket to it, and its Python stack in a file.
 
 When one of them ends, the launcher ends all others. Which one was the first, only the order tells in which their
-sockets are closed: MPICH names the lowest rank that has ended by a signal, which may be one of these others.
+sockets are closed: MPICH names the lowest rank that has ended by a signal, which may be one of these others. The kernel
+keeps that order in an epoll that waits for nothing else, however late the supervisor looks. The selector does not: it
+reports first what was readable first.
 """
 
 from __future__ import annotations
 
 import re
+import select
 import socket
 import time
 from collections.abc import Callable, Collection, Mapping
@@ -34,6 +37,7 @@ class _Rank:
     pid: int
     ticks: int  # its start time
     stream: FrameStream
+    descriptor: int  # of the stream
 
 
 class LocalRanks:
@@ -51,9 +55,7 @@ class LocalRanks:
         self._handle = handle
         self._connecting: list[FrameStream] = []
         self._ranks: dict[int, _Rank] = {}
-        self._heard: set[FrameStream] = set()  # of the ranks that have sent something since the last look,
-        self._heard_before: set[FrameStream] = set()  # and since the one before
-        self._ended: list[FrameStream] = []  # of those that have ended since then, the first one first
+        self._hangups = select.epoll()
         self._lost: tuple[int, float] | None = None  # the first rank that has ended, and when
         self._has_begun = False  # MPI has started in a rank
         output.hold()  # a launcher that refuses says the same in each attempt
@@ -77,6 +79,7 @@ class LocalRanks:
 
     def stop(self) -> None:
         for each in self._ranks.values():
+            self._hangups.unregister(each.descriptor)  # a child that was just forked may have the socket, too
             each.stream.close()
         self._ranks.clear()
 
@@ -101,13 +104,9 @@ class LocalRanks:
         return Cause(rank, f"MPI rank {rank} on {socket.gethostname()} {how}", stacks)
 
     def _look_who_ended(self) -> None:
-        """Call it in each turn. If several have ended in one, those count first that have sent nothing lately: the
-        kernel reports a socket that was readable before the others, also if it was closed after them."""
-        if self._lost is None and self._ended:
-            heard = self._heard | self._heard_before
-            first = next((each for each in self._ended if each not in heard), self._ended[0])
-            self._lost = next(rank for rank, each in self._ranks.items() if each.stream is first), time.monotonic()
-        self._heard_before, self._heard = self._heard, set()
+        if self._lost is None and (ended := self._hangups.poll(0, maxevents=1)):
+            rank = next(rank for rank, each in self._ranks.items() if each.descriptor == ended[0][0])
+            self._lost = rank, time.monotonic()
 
     def close(self) -> None:
         for stream in (*self._connecting, *(each.stream for each in self._ranks.values())):
@@ -115,6 +114,7 @@ class LocalRanks:
             stream.close()
         self._selector.unregister(self._listener)
         self._listener.close()
+        self._hangups.close()
 
     def _accept(self) -> None:
         connection, _ = self._listener.accept()
@@ -124,13 +124,9 @@ class LocalRanks:
         def handle(frame: Frame) -> None:
             if frame.kind is Kind.READY and frame.rank not in self._ranks:  # `MpiWorld` refuses a second one
                 self._connecting.remove(stream)
-                self._ranks[frame.rank] = _Rank(frame.size, started_ticks(frame.size) or 0, stream)
-            self._heard.add(stream)
+                self._ranks[frame.rank] = _Rank(frame.size, started_ticks(frame.size) or 0, stream, connection.fileno())
+                self._hangups.register(connection, select.EPOLLRDHUP)
             self._handle(frame)
 
-        def ended() -> None:
-            if stream not in self._connecting:
-                self._ended.append(stream)
-
-        stream = FrameStream(connection, self._selector, handle, ended)
+        stream = FrameStream(connection, self._selector, handle)
         self._connecting.append(stream)

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import fcntl
 import os
 import resource
+import socket
 from contextlib import suppress
 from math import ceil
 
@@ -25,6 +27,14 @@ def close_foreign_pipes() -> None:
         with suppress(OSError):  # that of the folder itself is closed by now
             if int(name) > 2 and os.readlink(f"/proc/self/fd/{name}").startswith("pipe:"):
                 os.close(int(name))
+
+
+def socket_that_closes_first() -> socket.socket:
+    """If this process dies, the other end learns of it before those of all files that are open now: Linux releases the
+    files of a dead process from the highest number down."""
+    with socket.socket(socket.AF_UNIX) as anywhere:
+        highest = max(map(int, os.listdir("/proc/self/fd")))
+        return socket.socket(fileno=fcntl.fcntl(anywhere, fcntl.F_DUPFD_CLOEXEC, highest + 1))
 
 
 def check_ranks(ranks: int, hosts: int, has_mpi: bool, pid: int = 0) -> None:

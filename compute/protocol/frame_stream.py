@@ -16,21 +16,13 @@ from .frames import LENGTH, Frame, decode
 
 
 class FrameStream:
-    """`handle` gets each frame that arrives, and `ended` is called when the process has closed its side. The keys of
-    the selector have the function to call as their data."""
+    """`handle` gets each frame that arrives. The keys of the selector have the function to call as their data."""
 
-    def __init__(
-        self,
-        stream: socket.socket,
-        selector: BaseSelector,
-        handle: Callable[[Frame], None],
-        ended: Callable[[], None] = lambda: None,
-    ) -> None:
+    def __init__(self, stream: socket.socket, selector: BaseSelector, handle: Callable[[Frame], None]) -> None:
         stream.setblocking(False)
         self._socket = stream
         self._selector = selector
         self._handle = handle
-        self._ended = ended
         self._open = True
         self._unsent: deque[memoryview] = deque()
         self._length = bytearray(LENGTH.size)
@@ -79,7 +71,6 @@ class FrameStream:
             count = 0
         if count == 0:
             self._stop_watching()  # a closed connection is always readable
-            self._ended()
             return False
         self._missing = self._missing[count:]
         return True

@@ -10,11 +10,10 @@ every launcher would then end the others.
 from __future__ import annotations
 
 import os
-import socket
 import sys
 
 from ..process.mpi_files import unlink_names
-from ..process.open_files import close_foreign_pipes
+from ..process.open_files import close_foreign_pipes, socket_that_closes_first
 from ..process.process_state import ProcessState
 from ..process.resources import gpus_of_mpi_process
 from ..process.startup import prepare_process
@@ -32,15 +31,14 @@ def main() -> None:
     if link := LinkSettings.from_environment():
         become_rank(link, launcher)
     settings = PoolSettings.from_environment()
-    # The kernel closes the files of a dead process in the order of their numbers. So the supervisor hears of its end
-    # before the launcher does, which then ends all others.
-    with socket.socket(socket.AF_UNIX) as stream:
-        prepare_process(settings.stack_file(os.getpid()))
-        os.environ.update(gpus_of_mpi_process(os.environ))
-        from mpi4py import MPI  # starts MPI
+    prepare_process(settings.stack_file(os.getpid()))
+    os.environ.update(gpus_of_mpi_process(os.environ))
+    from mpi4py import MPI  # starts MPI
 
-        unlink_names(MPI, launcher)
-        sys.path[:] = settings.sys_path
+    unlink_names(MPI, launcher)
+    sys.path[:] = settings.sys_path
+    # The supervisor has to hear of the end of this process before the launcher does, which then ends all others.
+    with socket_that_closes_first() as stream:
         stream.connect(settings.ranks_socket)
         member = CollectiveMember(MPI, settings, CancelFlags(settings.cancel_file), stream)
         state = ProcessState()

@@ -13,10 +13,9 @@ LARGE = bytes(4 << 20)
 
 def test_frames_leave_when_there_is_room_and_arrive_in_parts() -> None:
     received: list[Frame] = []
-    ended: list[bool] = []
     ours, theirs = socket.socketpair()
     with DefaultSelector() as selector, theirs:
-        stream = FrameStream(ours, selector, received.append, lambda: ended.append(True))
+        stream = FrameStream(ours, selector, received.append)
 
         def turn(timeout_s: float = 10) -> None:
             for key, _ in selector.select(timeout_s):
@@ -40,7 +39,7 @@ def test_frames_leave_when_there_is_room_and_arrive_in_parts() -> None:
         ]
         theirs.shutdown(socket.SHUT_RDWR)
         turn()
-        assert ended == [True]
+        assert not selector.get_map(), "a closed connection is always readable"
         stream.send(Frame(Kind.JOBS))  # is lost, and raises nothing
         stream.close()
 

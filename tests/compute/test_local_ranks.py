@@ -61,6 +61,17 @@ def test_the_first_of_all_ranks_that_have_ended_is_named_with_its_host(world: Wo
     assert (cause.rank, cause.text) == (5, f"MPI rank 5 on {socket.gethostname()} exited with status 9")
 
 
+def test_a_rank_that_dies_right_after_it_has_sent_something_is_named_however_late_the_supervisor_looks(
+    world: World,
+) -> None:
+    write(world.sockets[5], Frame(Kind.MEMBER_RESULT, rank=5))
+    world.turn()
+    for rank in (5, 7, 0, 1, 2, 3, 4, 6):
+        world.sockets[rank].close()
+    world.turn()
+    assert world.ranks.end(9, ()).rank == 5
+
+
 def test_the_signal_of_a_fault_is_that_which_the_rank_has_noted(world: World) -> None:
     """The launcher adds up the statuses of all ranks."""
     stack = 'Fatal Python error: Aborted\n\nCurrent thread 0x1 (most recent call first):\n  File "a.py", line 1 in f\n'

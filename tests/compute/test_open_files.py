@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import os
 import resource
+import select
+import socket
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -17,6 +20,12 @@ import os
 from penstock.compute.process.open_files import close_foreign_pipes
 close_foreign_pipes()
 print([fd for fd in map(int, os.environ["GIVEN"].split()) if os.path.exists(f"/proc/self/fd/{fd}")])
+"""
+WAITING_RANK = """
+from penstock.compute.process.open_files import socket_that_closes_first
+stream = socket_that_closes_first()
+stream.connect("s")
+stream.recv(1)
 """
 
 
@@ -30,6 +39,21 @@ def test_a_rank_of_mpich_closes_the_pipes_of_the_ranks_before_it(launcher: str) 
     for each in given:
         os.close(each)
     assert left.decode().strip() == str([folder] if launcher == "MPICH" else [*given])
+
+
+def test_the_supervisor_hears_of_the_death_of_a_rank_before_its_launcher(tmp_path: Path) -> None:
+    launcher, to_launcher = socket.socketpair()
+    with launcher, socket.socket(socket.AF_UNIX) as listener, select.epoll() as hangups:
+        listener.bind(str(tmp_path / "s"))
+        listener.listen()
+        with to_launcher:  # its number is higher than the first free one of the rank
+            rank = subprocess.Popen([sys.executable, "-c", WAITING_RANK], cwd=tmp_path, pass_fds=[to_launcher.fileno()])
+        with rank, listener.accept()[0] as supervisor:
+            for each in (launcher, supervisor):
+                hangups.register(each, select.EPOLLRDHUP)
+            rank.kill()
+            rank.wait()
+            assert hangups.poll(0)[0][0] == supervisor.fileno()
 
 
 def test_more_ranks_than_there_are_files_for_are_refused_before_the_start(monkeypatch: pytest.MonkeyPatch) -> None:
