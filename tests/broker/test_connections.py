@@ -16,7 +16,7 @@ import psutil
 import pytest
 import zmq
 from kit.raw_client import RawClient
-from kit.waiting import wait_until
+from kit.waiting import wait_for_log, wait_until
 
 import penstock
 from penstock.broker.config import Limits
@@ -219,7 +219,7 @@ def test_who_says_no_hello_in_time_is_disconnected_and_others_stay(impatient: Pr
         assert talker.ask("ping").status == "ProtocolError"
         assert slowest_s(impatient, lambda: counter(impatient, "closed_connections") >= before + 51) < HONEST_S
         assert reader.ask("ping").status == "ok", "a connection that is read-only needs no session"
-    assert "did not say hello" in impatient.log.read_text()
+    wait_for_log(impatient.log, "did not say hello")
 
 
 def test_a_client_whose_hello_waits_for_the_daemon_is_not_late() -> None:
@@ -333,7 +333,7 @@ def test_a_client_that_does_not_read_is_paused_then_disconnected(impatient: Priv
         assert slowest_s(impatient, is_closed) < HONEST_S
     assert counter(impatient, "paused_connections") > paused
     assert peak - before < 200 * MIB
-    assert "did not read its replies" in impatient.log.read_text()
+    wait_for_log(impatient.log, "did not read its replies")
 
 
 @pytest.mark.slow

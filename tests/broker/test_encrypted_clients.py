@@ -19,7 +19,7 @@ import pytest
 import zmq
 from kit.command_line import run_command
 from kit.raw_client import RawClient
-from kit.waiting import wait_until
+from kit.waiting import wait_for_log, wait_until
 
 import penstock
 from penstock.broker.config import Limits
@@ -465,7 +465,7 @@ def test_a_user_has_a_limited_number_of_connections_and_hears_of_it(limited: tup
             ["status", "--timeout", "300ms"], b"", {**os.environ, "PENSTOCK_TOKEN": str(ana)}, timeout_s=60
         )
         assert (done.returncode, b"no further connection of this user" in done.stderr) == (7, True)
-        assert "refused a connection of ana" in daemon.log.read_text()
+        wait_for_log(daemon.log, "refused a connection of ana")
         with penstock.connect(token=str(admin)) as other:
             assert other.status()
         clients[0].close()
@@ -532,7 +532,7 @@ def test_admins_get_in_when_users_have_taken_all_connections_of_the_process(home
             for _ in range(8 + RESERVED):
                 with suppress(penstock.Timeout, LimitReached):
                     stack.enter_context(penstock.connect(token=str(ana), retry_for=0.1))
-            assert "the process may not open more files" in daemon.log.read_text()
+            wait_for_log(daemon.log, "the process may not open more files")
             for _ in range(4):
                 assert stack.enter_context(penstock.connect(token=str(admin))).list_queues() == []
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 import pytest
-from kit.waiting import wait_until
+from kit.waiting import wait_for_log, wait_until
 
 import penstock
 from penstock.cli.local.private_cluster import PrivateCluster, configuration
@@ -63,6 +63,6 @@ def test_a_node_that_is_only_listed_says_that_it_is_no_member(cluster: PrivateCl
     cluster.start()
     with listed:
         wait_until(lambda: "it does not count node 3 as a member" in refusals(listed), "node 3 is told")
-        assert "run `penstock cluster add 3`" in listed.log.read_text()
+        wait_for_log(listed.log, "run `penstock cluster add 3`")
         with penstock.connect(listed.listen, read_only=True) as client:
             assert client.cluster().primary is None

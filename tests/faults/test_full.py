@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from kit.waiting import wait_until
+from kit.waiting import wait_for_log, wait_until
 
 import penstock
 from faults.disk import fill_at_once, fill_to_the_last_byte, small_disk
@@ -89,8 +89,9 @@ def test_a_full_map_refuses_messages_takes_acks_and_deletes_and_survives_kills(s
             storage = client.status()["storage"]
             assert storage["used_bytes"] > 0.8 * storage["map_bytes"]
             assert storage["room_bytes"] < 2 * BODY_BYTES
-            log = [line for line in daemon.log.read_text(encoding="utf-8").splitlines() if "storage full" in line]
-            assert len(log) == 1, "once a minute, however often it is asked"
+            assert wait_for_log(daemon.log, "storage full").count("storage full") == 1, (
+                "once a minute, however often it is asked"
+            )
             daemon.kill()
             daemon.start()
             assert not publishes(producer), "a restart makes no room"
@@ -305,7 +306,7 @@ def test_a_full_replica_holds_the_others_up_for_a_limited_time_and_catches_up_on
             wait_until(lambda: publishes(producer), "the others go on without it")
             producer.send_many([body(number) for number in range(200)]).wait()
             assert daemon.running
-            assert "copies no more of the log" in daemon.log.read_text()
+            wait_for_log(daemon.log, "copies no more of the log")
             subprocess.run(["mount", "-o", f"remount,size={4 * DISK_BYTES}", str(disk)], check=True)
             wait_until(lambda: "the disk has room again" in daemon.log.read_text(), "it has noticed")
             cluster.settle(lag_max=0)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 import pytest
-from kit.waiting import wait_until
+from kit.waiting import wait_for_log, wait_until
 
 import penstock
 from faults.cluster import NODES, STEP, begin, end_alike, no_violations
@@ -72,7 +72,7 @@ def test_a_primary_whose_commits_take_longer_than_an_election_is_replaced(
     wait_until(lambda: cluster.sees(old, lambda info: info.primary == new), "the old primary follows")
     with penstock.connect(cluster.client(old), read_only=True, retry_for=LIMIT_S) as client:
         assert client.status()["counters"]["commit_max_ms"] >= 4 * ELECTION_MS
-    assert "slow disk: a commit took" in cluster.nodes[old].log.read_text()
+    wait_for_log(cluster.nodes[old].log, "slow disk: a commit took")
     no_violations(workers, "a primary slow by 4 s")
 
 

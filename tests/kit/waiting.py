@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 
 LIMIT_S = 60.0
@@ -17,3 +18,9 @@ def wait_until(condition: Callable[[], Any], what: str, limit_s: float = LIMIT_S
         assert time.monotonic() < deadline, f"not within {limit_s:g} s: {what}"
         time.sleep(POLL_S)
     return value
+
+
+def wait_for_log(log: Path, text: str) -> str:
+    """All of a log, once `text` is in it. A daemon may write a line later than the reply that it belongs to."""
+    wait_until(lambda: text in log.read_text(errors="replace"), f"{text!r} is in {log}")
+    return log.read_text(errors="replace")
