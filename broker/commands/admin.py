@@ -27,7 +27,7 @@ def create(state: State, entry: Entry, command: cmd.Create) -> Body:
     if command.name == ONCE:
         raise InvalidArgument(f"{ONCE} is the name of a table that the daemon makes", "take another name")
     if command.name in state.queues or command.name in state.tables:
-        kind = state.queues[command.name].kind if command.name in state.queues else TABLE
+        kind = state.queues.named[command.name].kind if command.name in state.queues else TABLE
         raise AlreadyExists(f"{kind} {command.name} exists already", "take another name, or use the one that is there")
     options = Options(**check_options(command.options, command.kind))
     user = state.user_in(entry.session)
@@ -84,8 +84,7 @@ def delete_queue(state: State, queue: Queue) -> None:
         for lease in state.leases_of(queue):
             state.end_lease(lease)
     state.unbind_queue(queue)
-    state.unlist_queue(queue)
-    queue.deleted = True
+    state.queues.delete(queue)
     for group in queue.groups.values():
         group.pending.clear()
     dependencies.forget_queue(state, queue)
@@ -133,7 +132,7 @@ def sweep(state: State, entry: Entry, command: cmd.Sweep) -> Body:
     table = state.unswept_tables.get(command.queue_id)
     if table is not None:
         state.sweep_table(table)
-    queue = state.by_id.get(command.queue_id)
+    queue = state.queues.with_id(command.queue_id)
     if queue is not None:
         state.drop_unneeded(queue)
     return {}

@@ -9,7 +9,6 @@ from ...peers.entry import Entry
 from ...peers.queue_options import QUEUE
 from ...peers.version import PROTOCOLS
 from ..queues.queue import Queue
-from ..queues.queue_row import StoredQueue
 from ..state.sessions import Body
 from ..state.state import State
 from .cancel import cancel_range
@@ -63,8 +62,8 @@ def set_clock(state: State, entry: Entry, command: cmd.SetClock) -> Body:
     by_ms = command.offset_ms - state.clock.offset_ms
     state.clock.offset_ms = command.offset_ms
     state.schedules.set_clock(by_ms, command.next_times)
-    for queue in state.queues.values():
-        group = None if isinstance(queue, StoredQueue) else queue.groups.get("")
+    for queue in state.queues.loaded.values():  # no other one has pending messages
+        group = queue.groups.get("")
         if group is not None and group.pending.has_moments:
             group.timer_ms = None
             state.set_group_timer(queue, group, state.stamp_ms)
@@ -84,7 +83,7 @@ def discard_entries(state: State, entry: Entry, command: cmd.DiscardEntries) -> 
     entry_indexes = {*command.entries}
     for schedule in [it for it in state.schedules.by_name.values() if it.entry_index in entry_indexes]:
         remove(state, entry, cmd.RemoveSchedule(schedule.name))
-    for queue in [queue for queue in state.by_id.values() if queue.kind == QUEUE and not queue.deleted]:
+    for queue in [queue for queue in state.queues.load_all().values() if queue.kind == QUEUE and not queue.deleted]:
         _forget_results(state, queue, entry_indexes)
         for first, end in list(_ranges_in(queue, entry_indexes)):
             cancel_range(state, queue, first, end, DAMAGED)

@@ -38,7 +38,7 @@ class Wanted:
 
     def add_results(self, state: State, lease: Lease, ranges: cmd.Ranges, size: int) -> None:
         """The results of these jobs also go to the result queue, if there is one. Raises InvalidArgument."""
-        queue = state.by_id[lease.queue_id]
+        queue = state.queues.of(lease)
         if queue.kind != QUEUE:
             # Each group could complete the same message, but a message has one outcome.
             raise InvalidArgument(f"{queue.name} is a topic and has no jobs", "ack what comes from a topic")

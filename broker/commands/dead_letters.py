@@ -65,11 +65,11 @@ def dead_letter_queues(state: State, queue: Queue) -> list[Queue]:
     keeps_own = queue.name.endswith(DEAD_SUFFIX) and queue.kind == QUEUE
     found = []
     state.work += len(state.queues) >> 3
-    for name, other in state.queues.items():
+    for name, other in state.queues.named.items():
         suffix = name[len(queue.name) :]
         is_dead_letter_queue = suffix == DEAD_SUFFIX * (len(suffix) // len(DEAD_SUFFIX))
         if other.kind == QUEUE and name.startswith(queue.name) and is_dead_letter_queue and (suffix or keeps_own):
-            found.append(other)
+            found.append(state.queues[name])
     return found
 
 

@@ -74,7 +74,7 @@ def _joined(spans: list[Span]) -> list[Span]:
 
 def pieces_of(state: State, lease: Lease) -> list[Piece]:
     """The messages of a lease, to deliver them again: the highest priority first."""
-    queue = state.by_id[lease.queue_id]
+    queue = state.queues.of(lease)
     pieces = [
         (extent, span._replace(first=start, end=end))
         for span in lease.spans
@@ -114,7 +114,7 @@ def take_from_lease(
     state.work += RANGE_WORK * len(ranges)
     if taken is None:
         raise not_held(lease, ranges)
-    queue, count = state.by_id[lease.queue_id], sum([span.end - span.first for span in taken])
+    queue, count = state.queues.of(lease), sum([span.end - span.first for span in taken])
     state.count_returned(lease, count)
     if is_settled and (figures := state.job_figures.counting(queue, entry.index)) is not None:
         names, run_ms = lease.group.kinds.names, entry.stamp_ms - lease.since_ms

@@ -79,7 +79,7 @@ def resolve_dependencies(state: State) -> None:
         if not state.parent_ends:
             return
         queue_id, first, ended, failed = state.parent_ends.popleft()
-        queue = state.by_id.get(queue_id)
+        queue = state.queues.with_id(queue_id)
         batch = None if queue is None else queue.waiting_batches.pop((first,))
         if queue is None or batch is None:
             continue

@@ -108,7 +108,7 @@ def end_messages(state: State, queue: Queue, group: Group, span: Span, status: s
 
 def expire_messages(state: State, entry: Entry, command: cmd.ExpireMessages) -> Body:
     """End pending messages whose time to live is over."""
-    queue = state.by_id.get(command.queue_id)
+    queue = state.queues.with_id(command.queue_id)
     if queue is None or queue.deleted:
         return {}
     group = queue.groups[""]

@@ -45,7 +45,7 @@ def _running_job(state: State, entry: Entry, lease_id: int, offset: int) -> Queu
             f"lease {lease_id} does not hold message {offset}",
             "it has ended, or is another session's, or the message was settled or cancelled",
         )
-    queue = state.by_id[lease.queue_id]
+    queue = state.queues.of(lease)
     if queue.kind != QUEUE:
         raise InvalidArgument(f"{queue.name} is a topic and has no jobs", "jobs live in queues")
     state.touched_queues.add(queue.id)

@@ -155,7 +155,7 @@ def _due_times(asked: dict[str, Any], state: State, count: int) -> list[int]:
 
 def forget_ids(state: State, entry: Entry, command: cmd.ForgetIds) -> Body:
     """Producers may use these ids again, except those of jobs that have not ended."""
-    queue = state.by_id.get(command.queue_id)
+    queue = state.queues.with_id(command.queue_id)
     if queue is None or queue.deleted:
         return {}
     state.touched_queues.add(queue.id)

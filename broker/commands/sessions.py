@@ -62,7 +62,7 @@ def _end(state: State, session: Session, expired: bool) -> None:
 
 def _release_all(state: State, leases: list[Lease]) -> None:
     for lease in leases:
-        queue, taken = state.by_id[lease.queue_id], lease.spans
+        queue, taken = state.queues.of(lease), lease.spans
         state.work += RANGE_WORK * len(taken)
         state.end_lease(lease)
         requeue(state, queue, lease.group, taken)
@@ -110,7 +110,7 @@ def fail_leases(state: State, session: Session | None, leases: list[Lease], caus
     several = set() if session is None else _groups_with_several(state, session, leases)  # before any lease ends
     guilty = [lease.group not in several and _is_guilty(state, session, lease) for lease in leases]
     for lease, is_guilty in zip(leases, guilty, strict=True):
-        queue, group, taken = state.by_id[lease.queue_id], lease.group, lease.spans
+        queue, group, taken = state.queues.of(lease), lease.group, lease.spans
         holder = holder_of(state, lease)
         state.end_lease(lease)
         if is_guilty:
@@ -145,7 +145,7 @@ def _is_guilty(state: State, session: Session | None, lease: Lease) -> bool:
     # A silent client may have had others, which it has lost already.
     if session is None or (session.leased == 1 and not session.is_silent):
         return True
-    return is_isolated(state.by_id[lease.queue_id], lease.group, *pieces_of(state, lease))
+    return is_isolated(state.queues.of(lease), lease.group, *pieces_of(state, lease))
 
 
 def use_sequence(state: State, entry: Entry, command: cmd.UseSequence) -> Body:

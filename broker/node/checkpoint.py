@@ -24,8 +24,9 @@ from ..queues.leases import Lease
 from ..queues.message_ranges import Span
 from ..queues.outcomes import Outcomes
 from ..queues.queue import Queue, queues_with_cells
-from ..queues.queue_row import GroupRow, QueueRow, StoredQueue, row_of, unpack_row
+from ..queues.queue_row import GroupRow, QueueRow, queue_of, row_of, unpack_row
 from ..queues.queue_row import key_of as queue_key
+from ..queues.queues import IdleQueue
 from ..rows.cells import TABLE, read_cells
 from ..rows.row_store import Changes
 from ..state.access import AccessTable
@@ -77,7 +78,7 @@ def take(state_machine: StateMachine, consensus: Consensus) -> Checkpoint:
     for lease in state.leases.values():
         leases.setdefault(lease.queue_id, []).append(lease)
     state.sort_touched()
-    for queue in [state.by_id[id] for id in sorted(state.unsaved_queues) if id in state.by_id]:
+    for queue in filter(None, map(state.queues.with_id, sorted(state.unsaved_queues))):
         queue.save_submitters()
         rows.write("state", queue_key(queue.id), msgpack.packb(row_of(queue, leases.get(queue.id, []))))
     for table in [state.tables_by_id[id] for id in sorted(state.touched_tables) if id in state.tables_by_id]:
@@ -129,7 +130,7 @@ def digest(state_machine: StateMachine) -> str:
     for lease in state.leases.values():
         leases.setdefault(lease.queue_id, []).append(lease)
     parts: list[Any] = [_pack_meta(state)]
-    for id, queue in sorted(state.by_id.items()):
+    for id, queue in state.queues.load_all().items():
         parts.append(row_of(queue, leases.get(id, [])))
         parts += [group.pending.chunks.pack() for group in queue.groups.values()]
         parts += [values.pack() for values in queue.maps()]
@@ -210,15 +211,12 @@ def restore(state_machine: StateMachine, meta: bytes | None, queues: list[bytes]
 
 def _restore_queue(state: State, row: QueueRow, with_cells: set[int]) -> None:
     """Load a queue if it has leases, pending messages or something to delete. Others are loaded when they are used."""
-    queue = StoredQueue(row, state.rows, state.clock)
-    state.by_id[row.id] = queue
-    if not row.deleted:
-        state.list_queue(queue)
     is_counted = has_counts(row.outcomes) or next(Outcomes(row.id, state.rows).steps_after(0), None) is None
     if row.id not in with_cells and row.is_quiet() and is_counted:
+        state.queues.add(IdleQueue(row))
         return
-    queue.load(row)
-    if not is_counted:  # the next checkpoint has what `load` has counted
+    state.queues.add(queue := queue_of(row, state.rows, state.clock))
+    if not is_counted:  # the next checkpoint has what `queue_of` has counted
         state.touched_queues.add(row.id)
     for fields in row.groups:
         _restore_leases(state, queue, GroupRow(*fields))

@@ -19,7 +19,6 @@ from ...peers.queue_options import TOPIC
 from ..commands.topics import past_retention
 from ..queues.message_ranges import Outcome
 from ..queues.queue import Queue
-from ..queues.queue_row import StoredQueue
 from ..queues.ranges import RangeSet
 from ..requests.job_details import is_letter_there
 from ..requests.schedule_runner import ScheduleRunner
@@ -79,9 +78,7 @@ class Housekeeping:
         timers = [Timer(lease.ends_ms + away_ms, lease.id, "", "") for lease in self.state.leases.values()]
         holds = self.state.holds.values.items()
         timers += [Timer(hold.ends_ms + away_ms, lease_id, "", "") for (lease_id,), hold in holds]
-        for queue in self.state.queues.values():
-            if isinstance(queue, StoredQueue):
-                continue  # it has no pending messages
+        for queue in self.state.queues.loaded.values():  # no other one has pending messages
             for group in queue.groups.values():
                 group.timer_ms = None
                 # -1: also for messages that fell due or expired while there was no primary
@@ -322,17 +319,18 @@ class RetentionScan:
                 self.due_ms = now_ms + SCAN_STEP_MS
                 return
             self._start_ms = now_ms
-            self._left = sorted(self.state.by_id, reverse=True)
+            self._left = self.state.queues.ids()[::-1]
             if now_ms >= self._review_ms:
                 self._passed, self._review_ms = {}, now_ms + REVIEW_MS
         behind: list[int] = []
         scanned = 0
         while self._left and scanned < SCANNED_MAX and len(behind) < BEHIND_MAX:
             scanned += 1
-            queue = self.state.by_id.get(self._left.pop())
-            if queue is None or (isinstance(queue, StoredQueue) and now_ms < queue.rests_until_ms()):
+            queue_id = self._left.pop()
+            idle = self.state.queues.idle.get(queue_id)
+            if idle is not None and now_ms < idle.rests_until_ms(self.state.rows):
                 continue
-            if not queue.deleted:
+            if (queue := self.state.queues.with_id(queue_id)) is not None and not queue.deleted:
                 is_behind = yield from self._retention_of(queue, now_ms)
                 behind += [queue.id] if is_behind else []
         self._left = behind + self._left  # last in line: a queue that never catches up must not keep the others waiting

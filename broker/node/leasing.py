@@ -85,7 +85,7 @@ class Leasing:
     def repeat(self, route: bytes, sequence: int, lease: Lease, sources: tuple[Source, ...]) -> None:
         """The delivery was lost on its way. Raises ProtocolError if the lease belongs to another pull, since its client
         would take the messages of one queue for those of another."""
-        queue, group = self.context.state.by_id[lease.queue_id], lease.group.name
+        queue, group = self.context.state.queues.of(lease), lease.group.name
         if not any((source.queue, source.group) == (queue.name, group) for source in sources):
             raise ProtocolError(
                 f"sequence {sequence} belongs to a pull from {queue.name}{f', group {group}' if group else ''}",
@@ -136,7 +136,7 @@ class Leasing:
         ranges, payload = delivery(pieces, context.payload)
         context.counters.delivered += sum([some[1] for some in ranges])
         ends_ms = context.state.clock.at(lease.ends_ms)
-        queue = context.state.by_id[lease.queue_id].name
+        queue = context.state.queues.of(lease).name
         body = {"lease": lease.id, "ends_ms": ends_ms, "ranges": ranges, "queue": queue}
         context.reply(route, sequence, body, payload)
         if len(ranges) < len(pieces) or ranges[-1][1] < pieces[-1][1].end - pieces[-1][1].first:

@@ -100,7 +100,7 @@ def _check_queues_of_user(state: State, limits: Limits, caller: Caller | None) -
         _check_user(
             state,
             caller,
-            [*state.queues.values(), *state.tables.values()],
+            [*state.queues.named.values(), *state.tables.values()],
             limits,
             "queues",
             "delete some that are not used",

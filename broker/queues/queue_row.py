@@ -1,14 +1,8 @@
-"""The row of a queue in a checkpoint, and queues of which only that row exists.
-
-A start makes a `StoredQueue` of each row. It knows its name, kind and creator. The first use of anything else reads the
-row from disk and makes the object a complete `Queue`. So a queue that nobody uses takes a start microseconds, and
-little memory.
-"""
+"""The row of a queue in a checkpoint: all of it that has no rows of its own."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from itertools import islice
+from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 import msgpack
@@ -17,12 +11,9 @@ from ...peers.commands import JobKinds
 from ...peers.queue_options import QUEUE, Options, options_of
 from ..rows.row_store import RowStore, number
 from .consumer_group import Group
-from .extents import Extents
 from .key_order import KeyOrder
 from .kind_index import UNKNOWN
 from .leases import Lease
-from .message_ids import MessageIds
-from .outcomes import Outcomes
 from .queue import Queue
 from .ranges import RangeSet
 from .suspects import Suspects
@@ -131,67 +122,21 @@ def stored_row(store: RowStore, queue_id: int) -> QueueRow:
     return unpack_row(raw)
 
 
-class StoredQueue(Queue):
-    """A queue that was not used since the start. It has no leases and no pending messages."""
-
-    def __init__(self, row: QueueRow, store: RowStore, clock: WallClock) -> None:
-        vars(self).update(id=row.id, name=row.name, kind=row.kind, user=row.user, store=store, clock=clock)
-
-    def __getattr__(self, name: str) -> Any:
-        """Python calls this for an attribute that the object lacks."""
-        self._load_from_disk()
-        return getattr(self, name)
-
-    def __setattr__(self, name: str, value: Any) -> None:
-        self._load_from_disk()
-        setattr(self, name, value)
-
-    def _load_from_disk(self) -> None:
-        self.load(stored_row(self.store, self.id))
-
-    def rests_until_ms(self) -> int:
-        """Before this time no outcome, message id or message of it is past its retention."""
-        known: int | None = vars(self).get("_rests_until_ms")
-        if known is None:
-            known = vars(self)["_rests_until_ms"] = min(self._retention_ends())
-        return known
-
-    def has_children(self) -> bool:
-        """Whether an unfinished job of it may wait for others, or run with their results."""
-        known: bool | None = vars(self).get("_has_children")
-        if known is None:
-            row = stored_row(self.store, self.id)
-            known = row.has_properties and row.next > GroupRow(*row.groups[0]).floor
-            vars(self)["_has_children"] = known
-        return known
-
-    def _retention_ends(self) -> Iterator[int]:
-        options = Options(**stored_row(self.store, self.id).options)
-        for _, step in islice(Outcomes(self.id, self.store).steps_after(0), 1):
-            yield step[0].stamp_ms + options.result_ttl_ms
-        yield MessageIds(self.id, self.store).next_recheck_ms()
-        has_retention = (options.retention_ms, options.retention_bytes, options.retention_messages) != (None,) * 3
-        if has_retention and Extents(self.id, self.store):
-            yield 0  # a loaded topic is needed to find out
-
-    def load(self, row: QueueRow) -> None:
-        """Become a complete queue, without its leases and cells."""
-        store, clock = self.store, self.clock
-        vars(self).clear()
-        object.__setattr__(self, "__class__", Queue)
-        Queue.__init__(self, row.id, row.name, row.kind, Options(**row.options), row.created_ms, store, clock)
-        self.paused, self.deleted, self.next, self.bytes = row.paused, row.deleted, row.next, row.size
-        self.dropped, self.trimmed, self.has_properties = row.dropped, row.trimmed, row.has_properties
-        self.holes = RangeSet.unpack(row.holes)
-        self.rate_limiter.next_us = row.rate_us
-        self.outcomes.restore(row.outcomes)
-        self.job_records.restore(row.job_records)
-        self.message_ids.count = row.message_ids
-        self.next_group_id = row.next_group_id
-        self.user = row.user
-        for fields in row.groups:
-            group = _group_of(GroupRow(*fields), self)
-            self.groups[group.name] = group
+def queue_of(row: QueueRow, store: RowStore, clock: WallClock) -> Queue:
+    """The queue of a row, without its leases and cells."""
+    queue = Queue(row.id, row.name, row.kind, Options(**row.options), row.created_ms, store, clock)
+    queue.paused, queue.deleted, queue.next, queue.bytes = row.paused, row.deleted, row.next, row.size
+    queue.dropped, queue.trimmed, queue.has_properties = row.dropped, row.trimmed, row.has_properties
+    queue.holes = RangeSet.unpack(row.holes)
+    queue.rate_limiter.next_us = row.rate_us
+    queue.outcomes.restore(row.outcomes)
+    queue.job_records.restore(row.job_records)
+    queue.message_ids.count = row.message_ids
+    queue.next_group_id, queue.user = row.next_group_id, row.user
+    for fields in row.groups:
+        group = _group_of(GroupRow(*fields), queue)
+        queue.groups[group.name] = group
+    return queue
 
 
 def _group_of(row: GroupRow, queue: Queue) -> Group:

@@ -150,7 +150,7 @@ def with_arguments(proposal: Proposal, payloads: PayloadReader) -> Proposal:
     lease = state.leases.get(command.lease) if isinstance(command, Complete) else None
     if not isinstance(command, Complete) or lease is None or not command.plain or command.outputs:
         return proposal
-    queue = state.by_id[lease.queue_id]
+    queue = state.queues.of(lease)
     if queue.kind != QUEUE or queue.options.result_queue is not None:  # there, the headers would be those of messages
         return proposal
     headers: list[bytes] = []

@@ -21,7 +21,6 @@ from typing import Any, Final, NamedTuple
 
 from ...peers.access import SEE
 from ...peers.errors import InvalidArgument, shown
-from ..queues.queue_row import StoredQueue
 from ..state.access import Caller
 from ..state.queue_info import Figures, figures_of, stored_figures
 from ..state.state import State
@@ -74,7 +73,7 @@ class Overview:
         if state.unseen_queues is None:  # nobody has looked, or the state was loaded anew
             self._forget()
             self._history = f"{self._random.getrandbits(64):x}"
-            state.unseen_queues = set(state.by_id)
+            state.unseen_queues = set(state.queues.ids())
         self._asked_ms = now_ms
         history = self._history if caller is None else f"{self._history}-{caller.fingerprint()}"
         seen = self._version_of(args["after"], history)
@@ -143,24 +142,24 @@ class Overview:
     def _look_at(self, queue_id: int, now_ms: int) -> int:
         """Renew the row of a queue. Returns the work."""
         self._due_ms.pop(queue_id, None)
-        queue = self._state.by_id.get(queue_id)
-        if queue is None or self._state.queues.get(queue.name) is not queue:
-            return self._remove(queue_id, now_ms)
-        is_stored, row = isinstance(queue, StoredQueue), self._rows.get(queue_id)
-        figures = stored_figures(self._state, queue_id) if is_stored else figures_of(queue, now_ms)
-        if row is None or row.figures != figures:
-            self._put(queue_id, figures)
-        if is_stored:
+        queues = self._state.queues
+        if queue_id in queues.idle:
+            self._renew(queue_id, stored_figures(self._state, queue_id))
             return STORED_WORK
+        queue = queues.loaded.get(queue_id)
+        if queue is None or queue.deleted:
+            return self._remove(queue_id, now_ms)
+        self._renew(queue_id, figures_of(queue, now_ms))
         for pending in [group.pending for group in queue.groups.values() if group.pending.total]:
             if pending.delayed and (due_ms := pending.next_due_ms(now_ms)) is not None:
                 self._due_ms[queue_id] = min(due_ms, self._due_ms.get(queue_id, due_ms))
         return QUEUE_WORK + len(queue.groups) - 1
 
-    def _put(self, queue_id: int, figures: Figures) -> None:
-        self._rows.pop(queue_id, None)  # the row goes to the end
-        self._version += 1
-        self._rows[queue_id] = _Row(self._version, figures)
+    def _renew(self, queue_id: int, figures: Figures) -> None:
+        if queue_id not in self._rows or self._rows[queue_id].figures != figures:
+            self._rows.pop(queue_id, None)  # the row goes to the end
+            self._version += 1
+            self._rows[queue_id] = _Row(self._version, figures)
 
     def _remove(self, queue_id: int, now_ms: int) -> int:
         """The queue was deleted."""
@@ -168,11 +167,12 @@ class Overview:
         if row is None or len(row.figures) == 1:
             return 1
         name = row.figures[0]
-        self._put(queue_id, (name,))
+        self._renew(queue_id, (name,))
         self._gone += 1
         if self._gone > GONE_MAX:
             self._forget_gone()
-        if (later := self._state.queues.get(name)) is not None:  # clients take the rows in order, and have to keep it
+        later = self._state.queues.named.get(name)
+        if later is not None:  # clients take the rows in order, and have to keep it
             self._rows.pop(later.id, None)
             return self._look_at(later.id, now_ms)
         return 1

@@ -203,7 +203,7 @@ def _check_shared(state: State, caller: Caller, leases: Iterable[int]) -> None:
         lease = state.leases.get(lease_id)
         if lease is None or lease.shared_by is None:
             continue
-        if PULL not in caller.on(state.by_id[lease.queue_id].name):
+        if PULL not in caller.on(state.queues.of(lease).name):
             raise lost(lease_id)
 
 

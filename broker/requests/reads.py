@@ -40,7 +40,7 @@ def list_queues(state: State, args: Args, now_ms: int, payload: PayloadReader, c
     state.work += 2 * len(state.queues)
     names = sorted(
         name
-        for name, queue in state.queues.items()
+        for name, queue in state.queues.named.items()
         if name > args["after"] and kind in (None, queue.kind) and (caller is None or SEE in caller.on(name))
     )
     items: list[dict[str, Any]] = []

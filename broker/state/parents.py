@@ -8,7 +8,6 @@ from itertools import islice
 from typing import Final
 
 from ...peers.queue_options import TOPIC
-from ..queues.queue_row import StoredQueue
 from ..queues.ranges import RangeSet
 from .state import State
 
@@ -44,10 +43,12 @@ class Parents:
 
     def _ask_all(self) -> Iterator[None]:
         """Each step looks at one queue or batch."""
-        for queue_id in sorted(self._state.by_id):
+        queues = self._state.queues
+        for queue_id in queues.ids():
             yield
-            queue = self._state.by_id.get(queue_id)
-            if queue is None or queue.kind == TOPIC or (isinstance(queue, StoredQueue) and not queue.has_children()):
+            if queue_id in queues.idle and not queues.idle[queue_id].may_have_children:
+                continue
+            if (queue := queues.with_id(queue_id)) is None or queue.kind == TOPIC:
                 continue
             at = 0 if queue.has_properties else queue.next
             while not queue.deleted and (at := max(at, queue.groups[""].floor)) < queue.next:

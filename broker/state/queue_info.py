@@ -79,7 +79,7 @@ def dead_letter_name(state: State, queue: Queue) -> str:
     """The name of the queue for the dead letters of a queue or topic, whether it exists or not. A dead-letter queue
     keeps its own dead letters."""
     name = queue.name if queue.name.endswith(DEAD_SUFFIX) and queue.kind == QUEUE else queue.name + DEAD_SUFFIX
-    while (found := state.queues.get(name)) is not None and found.kind != QUEUE:
+    while (found := state.queues.named.get(name)) is not None and found.kind != QUEUE:
         name += DEAD_SUFFIX
     return name
 
@@ -107,7 +107,7 @@ def figures_of(queue: Queue, now_ms: int) -> Figures:
 
 
 def stored_figures(state: State, queue_id: int) -> Figures:
-    """The same of a `StoredQueue`, which has no leases and no pending messages. It is not loaded for that."""
+    """The same of an `IdleQueue`. It is not loaded for that."""
     row = stored_row(state.rows, queue_id)
     groups = [GroupRow(*fields) for fields in row.groups]
     ready = sum([row.next - group.floor - RangeSet.unpack(group.ended).total for group in groups])

@@ -21,13 +21,14 @@ from typing import Any, NamedTuple
 from ...peers.commands import Address, JobKinds
 from ...peers.errors import InvalidArgument, NotFound
 from ...peers.job_status import JobStatus
-from ...peers.queue_options import QUEUE, TOPIC, Options
+from ...peers.queue_options import QUEUE, Options
 from ..queues.consumer_group import Group
 from ..queues.dependents import ParentEnd
 from ..queues.leases import Lease, SharedLeases
 from ..queues.message_ranges import Extent, Outcome, SavedValues, Span
 from ..queues.queue import Queue
 from ..queues.queue_row import key_of
+from ..queues.queues import Queues
 from ..queues.submitters import UNKNOWN, Submitter, user_of
 from ..queues.wall_clock import WallClock
 from ..rows.cells import BOUND, HOLD, TABLE, PersistentMap, read_cells
@@ -84,9 +85,7 @@ class State:
         self.clock = WallClock()
         self.protocol = 1  # what all nodes know: see peers/version.py
         self.next_queue_id = 1  # tables have such ids, too
-        self.queues: dict[str, Queue] = {}
-        self.topic_count = 0  # how many of them are topics
-        self.by_id: dict[int, Queue] = {}  # also deleted queues, until all of their rows are deleted
+        self.queues = Queues(self.rows, self.clock)
         self.unswept: dict[int, Queue] = {}  # queues with more to delete than one command may; `Sweep` continues
         self.tables: dict[str, Table] = {}
         self.tables_by_id: dict[int, Table] = {}  # also deleted ones, until all of their rows are removed
@@ -136,14 +135,14 @@ class State:
 
     def queue(self, name: str) -> Queue:
         """The queue or topic of that name. Raises NotFound."""
-        if name not in self.queues:
+        if (queue := self.queues.get(name)) is None:
             if name in self.tables:
                 raise InvalidArgument(f"{name} is a table", "it has rows, and no messages")
             raise NotFound(
                 f"there is no queue or topic {name!r}",
                 "create it first, or start its pool, which creates the queue; or look at the list for its name",
             )
-        return self.queues[name]
+        return queue
 
     def group(self, queue: Queue, name: str) -> Group:
         """The group of that name. Raises NotFound."""
@@ -166,21 +165,10 @@ class State:
         if kind == QUEUE:
             queue.new_group("", 0)
         self.next_queue_id += 1
-        self.list_queue(queue)
-        self.by_id[queue.id] = queue
+        self.queues.add(queue)
         self.touched_queues.add(queue.id)
         self.emit(f"{kind}.created", name)
         return queue
-
-    def list_queue(self, queue: Queue) -> None:
-        """Clients find this queue or topic by its name."""
-        self.queues[queue.name] = queue
-        self.topic_count += queue.kind == TOPIC
-
-    def unlist_queue(self, queue: Queue) -> None:
-        """The name is free again."""
-        del self.queues[queue.name]
-        self.topic_count -= queue.kind == TOPIC
 
     # -- tables ------------------------------------------------------------------------------------------------------
 
@@ -190,7 +178,7 @@ class State:
             raise InvalidArgument(f"{name} belongs to the daemon", "ask for the answer to a request with answered")
         if name not in self.tables:
             if name in self.queues:
-                raise InvalidArgument(f"{name} is a {self.queues[name].kind} and has no rows", "name a table")
+                raise InvalidArgument(f"{name} is a {self.queues.named[name].kind} and has no rows", "name a table")
             raise NotFound(f"there is no table {name!r}", "create it first, or look at the list of tables for its name")
         return self.tables[name]
 
@@ -251,7 +239,8 @@ class State:
         hold = self.holds.pop((lease_id,))
         if hold is not None and hold.session in self.sessions:
             self.sessions[hold.session].holds.remove(lease_id)
-        queues = [self.by_id[id] for id, _ in self.bound.get(lease_id, ()) if id in self.bound_queues]
+        ids = [id for id, _ in self.bound.get(lease_id, ()) if id in self.bound_queues]
+        queues = [*filter(None, map(self.queues.with_id, ids))]
         for queue in queues:
             self.unbind_queue(queue)
         self._remove_bound_rows(lease_id)
@@ -448,7 +437,7 @@ class State:
             if not more:
                 queue.submitters.clear()
                 self.rows.write("state", key_of(queue.id), None)
-                del self.by_id[queue.id]
+                del self.queues.loaded[queue.id]
                 self.job_figures.forget(queue.id)
         if more:
             self.unswept[queue.id] = queue

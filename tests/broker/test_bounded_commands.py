@@ -48,7 +48,7 @@ def statuses(client: Client, first: int, count: int) -> list[str]:
 
 
 def waiting(world: World) -> int:
-    return sum(len(queue.waiting_batches.values) for queue in world.node.context.state.by_id.values())
+    return sum(len(queue.waiting_batches.values) for queue in world.node.context.state.queues.load_all().values())
 
 
 @pytest.mark.parametrize("checkpoints", [OFTEN, 4, NEVER])

@@ -93,7 +93,7 @@ def essence(state_machine: StateMachine) -> bytes:
     leases: dict[int, list[Any]] = {}
     for lease in known.leases.values():
         leases.setdefault(lease.queue_id, []).append(lease)
-    packed = [row_of(queue, leases.get(id, [])) for id, queue in sorted(known.by_id.items())]
+    packed = [row_of(queue, leases.get(id, [])) for id, queue in known.queues.load_all().items()]
     references = sorted(known.references.shared.items())
     some: bytes = msgpack.packb([packed, sorted(known.sessions), references, tables_of(known)])
     return some
@@ -671,17 +671,17 @@ class TwoModels(TableRules):
         disk.save(checkpoint.take(self.model, nothing_below(self.model)))
         extents, steps = owned(disk.tables["extents"]), owned(disk.tables["steps"])
         needed = {home for _, home in steps}
-        for queue_id, queue in self.model.state.by_id.items():
+        for queue_id, queue in self.model.state.queues.load_all().items():
             rows = kept_extents(queue)
             assert {extent.first for extent in rows} == {first for id, first in extents if id == queue_id}
             needed |= {extent.entry_index for extent in rows}
         assert set(disk.log) == needed, (set(disk.log) ^ needed, needed)
         others = owned(disk.tables["outcomes"]) | owned(disk.tables["job_records"])
-        assert {id for id, _ in extents | steps | others} <= set(self.model.state.by_id)
+        assert {id for id, _ in extents | steps | others} <= set(self.model.state.queues.load_all())
         state = {(key[:1], int.from_bytes(key[1:], "big")) for key in disk.tables["state"]}
-        assert {id for kind, id in state if kind == b"q"} == set(self.model.state.by_id)
+        assert {id for kind, id in state if kind == b"q"} == set(self.model.state.queues.load_all())
         of_submitters = {int.from_bytes(key[1:5], "big") for key in disk.tables["cells"] if key.startswith(SUBMITTERS)}
-        assert of_submitters <= set(self.model.state.by_id)
+        assert of_submitters <= set(self.model.state.queues.load_all())
         assert {id for kind, id in state if kind == b"s"} == set(self.model.state.sessions)
         self.the_disk_has_the_rows_and_no_others()
 

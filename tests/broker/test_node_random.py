@@ -177,7 +177,7 @@ class Crowd:
             return {"lease": dice.choice([*self.world.node.context.state.leases, 12345]), "ranges": [[0, 1]]}
         lease = dice.choice(mine)
         if verb == "job_save":
-            queue = self.world.node.context.state.by_id[lease.queue_id].name
+            queue = self.world.node.context.state.queues.of(lease).name
             return {
                 "queue": queue,
                 "offset": dice.choice(lease.spans).first,

@@ -9,7 +9,6 @@ from kit.viewer import FIELDS, Viewer, all_figures
 from kit.world import Client, World
 
 from penstock.broker.node.turn_context import Limits
-from penstock.broker.queues.queue_row import StoredQueue
 from penstock.broker.requests import overview
 from penstock.peers.wire import pack_payload
 
@@ -143,12 +142,12 @@ def test_it_does_not_load_queues_that_rest_on_disk(world: World, ana: Client) ->
     before = viewer_of(ana)
     before.refresh()
     world.restart(clean=True)
-    resting = {name for name, queue in world.node.context.state.queues.items() if isinstance(queue, StoredQueue)}
+    resting = {queue.name for queue in world.node.context.state.queues.idle.values()}
     assert resting == {"a", "b", "c", "t"}
     viewer = viewer_of(Client(world, "bob"))
     viewer.refresh()
     assert viewer.rows == before.rows
-    assert all(isinstance(queue, StoredQueue) for queue in world.node.context.state.queues.values())
+    assert not world.node.context.state.queues.loaded
     before.ask = viewer.ask
     before.refresh()
     assert before.resets == 2, "another history"

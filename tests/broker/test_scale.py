@@ -14,7 +14,7 @@ from penstock.broker.node import node
 from penstock.broker.node.checkpoint import Checkpoint
 from penstock.broker.node.housekeeping import SCANNED_MAX, RetentionScan
 from penstock.broker.node.turn_context import Limits
-from penstock.broker.queues.queue_row import StoredQueue, row_of
+from penstock.broker.queues.queue_row import row_of
 from penstock.peers import wire
 
 FEW, MANY = 20, 1_000
@@ -194,7 +194,7 @@ def test_topics_with_many_groups_make_short_pages() -> None:
 
 def idle(world: World) -> int:
     """How many queues are on disk only."""
-    return sum(isinstance(queue, StoredQueue) for queue in world.node.context.state.by_id.values())
+    return len(world.node.context.state.queues.idle)
 
 
 def test_a_start_costs_little_for_each_idle_queue() -> None:
@@ -240,14 +240,14 @@ def test_an_idle_queue_forgets_results_and_ids_in_time() -> None:
     assert idle(world) == 3
     world.advance(30_000)
     state = world.node.context.state
-    assert {queue.name for queue in state.by_id.values() if isinstance(queue, StoredQueue)} == {"jobs", "kept"}
+    assert {queue.name for queue in state.queues.idle.values()} == {"jobs", "kept"}
     world.advance(40_000)
     assert state.queues["news"].trimmed == 1
     assert next(state.queues["jobs"].outcomes.after(0), None) is None
     assert state.queues["jobs"].message_ids.count == 1
     world.advance(40_000)
     assert state.queues["jobs"].message_ids.count == 0
-    assert isinstance(state.queues["kept"], StoredQueue)
+    assert [queue.name for queue in state.queues.idle.values()] == ["kept"]
 
 
 def test_a_loaded_queue_is_what_it_was() -> None:
@@ -266,7 +266,7 @@ def test_a_loaded_queue_is_what_it_was() -> None:
 
 
 def packed_queues(world: World) -> list[Any]:
-    return [row_of(queue, []) for _, queue in sorted(world.node.context.state.by_id.items())]
+    return [row_of(queue, []) for _, queue in world.node.context.state.queues.load_all().items()]
 
 
 def rows_of(made: Checkpoint) -> int:

@@ -170,7 +170,7 @@ def digest(store: Store, last: int) -> str:
         if entry.index <= last:
             state_machine.apply(entry)
     state_machine.state.addresses = {}  # a checkpoint has those of the configuration, too
-    for queue in state_machine.state.by_id.values():
+    for queue in state_machine.state.queues.load_all().values():
         queue.outcomes.acked = RangeSet()  # earlier releases forget it, so each node knows it since its own upgrade
     found = checkpoint.digest(state_machine)
     store.close()
