@@ -12,7 +12,6 @@ from ...peers.headers import JOB, STATUS
 from ...peers.job_status import JobStatus
 from ...peers.queue_options import QUEUE, Options
 from ..queues.consumer_group import Group
-from ..queues.kind_index import UNKNOWN
 from ..queues.leases import Lease
 from ..queues.message_ranges import Span
 from ..queues.queue import Queue
@@ -20,7 +19,7 @@ from ..state.sessions import Body
 from ..state.state import State
 from .delivery import finish, take_from_lease
 from .endings import check_room, holder_of, record_outcome
-from .publish import Bodies, add
+from .publish import Bodies, add, add_all
 
 Taken: TypeAlias = tuple[Queue, Group, list[Span]]
 
@@ -63,10 +62,8 @@ def complete(state: State, entry: Entry, command: cmd.Complete) -> Body:
         wanted.check(state)
     taken = take_jobs(state, entry, command.lease, command.ranges, 0)
     at = sum([count for _, count in command.ranges])
-    for name, count, size, keys, *kinds in command.outputs:
-        batch = cmd.AppendMessages(name, count, size, command.plain, None, keys, kinds[0] if kinds else UNKNOWN)
-        add(state, entry, state.queue(name), batch, Bodies(entry.index, at, command.total), may_exceed=False)
-        at += count
+    batches = [cmd.AppendMessages(*output[:3], command.plain, None, *output[3:]) for output in command.outputs]
+    add_all(state, entry, batches, Bodies(entry.index, at, command.total))
     end_jobs(state, entry, taken, Bodies(entry.index, 0, command.total), command.size, command.plain)
     return {}
 

@@ -86,6 +86,16 @@ def add(
     return first
 
 
+def add_all(state: State, entry: Entry, batches: list[cmd.AppendMessages], bodies: Bodies) -> list[int]:
+    """Add the batches that a command brings beside something else, and for which it has found room. Their bodies follow
+    each other. Returns the first offset of each."""
+    offsets = []
+    for batch in batches:
+        offsets.append(add(state, entry, state.queue(batch.queue), batch, bodies, may_exceed=False))
+        bodies = bodies._replace(start=bodies.start + batch.count)
+    return offsets
+
+
 def check(state: State, queue: Queue, asked: dict[str, Any]) -> None:
     """Whether the queue or topic takes messages with these properties. Raises InvalidArgument, AlreadyExists,
     NotFound."""

@@ -100,19 +100,22 @@ def start_of(args: Args) -> tuple[str, int]:
 
 
 def append(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
-    name, count = args["queue"], args["count"]
-    raw, some, headers = bodies(payload, count, bounds, args.get("after", ()))
-    queue, properties = bounds.state.queues.get(name), None
+    raw, some, headers = bodies(payload, args["count"], bounds, args.get("after", ()))
+    return Proposal(_batch(bounds.state, args, some, headers, len(raw)), raw)
+
+
+def _batch(state: State, args: Args, some: list[bytes], headers: Headers, size: int = -1) -> cmd.AppendMessages:
+    """The command that publishes these messages, whichever request brings them. `args`: as those of an `append`;
+    `size`: by default that of the bodies. Raises InvalidArgument, TooLarge."""
+    queue, properties = state.queues.get(args["queue"]), None
     if len(args) > 2:
-        properties = properties_of(args, count)
+        properties = properties_of(args, len(some))
         if args.get("jobs"):
             _check_takes_jobs(queue)
-    keys = check_for(queue, some, headers)
-    kinds = kinds_of(headers, bounds.state.protocol)
-    if kinds:
-        kinds = _rounded(kinds, queue)
-    command = cmd.AppendMessages(name, count, len(raw), headers is None, properties, keys, kinds)
-    return Proposal(command, raw)
+    _check_size(queue, some)
+    size = sum(map(len, some)) if size < 0 else size
+    keys, kinds = _keys_and_kinds(state, queue, headers)
+    return cmd.AppendMessages(args["queue"], len(some), size, headers is None, properties, keys, kinds)
 
 
 def _check_takes_jobs(queue: Queue | None) -> None:
@@ -125,22 +128,22 @@ def _call(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
     return Proposal(cmd.Call(tuple(command)), raw)
 
 
-def check_for(queue: Queue | None, some: list[bytes], headers: Headers) -> tuple[str | None, ...] | None:
-    """Check a batch against the options of its queue. Returns the keys, if the queue is ordered by them. Raises
-    TooLarge."""
-    if queue is None:
-        return None
-    if (largest := queue.options.max_message) is not None and max(map(len, some)) > largest:
+def _check_size(queue: Queue | None, some: list[bytes]) -> None:
+    """Raises TooLarge if a body is larger than the options of its queue allow."""
+    if queue is not None and (largest := queue.options.max_message) is not None and max(map(len, some)) > largest:
         raise TooLarge(
             f"a body has {max(map(len, some))} bytes, {queue.name} takes at most {largest}",
             "send smaller ones, or raise max_message of the queue",
         )
-    return keys_of(headers) if queue.options.ordered_by else None
 
 
-def _rounded(kinds: JobKinds, queue: Queue | None) -> JobKinds:
-    """The kinds of a batch, as its queue is to remember them."""
-    return queue.groups[""].kinds.rounded(kinds) if kinds and queue is not None and queue.kind == QUEUE else kinds
+def _keys_and_kinds(state: State, queue: Queue | None, headers: Headers) -> tuple[cmd.Keys, JobKinds]:
+    """What a queue remembers of the headers of a batch. It has keys only if it is ordered by them."""
+    keys = keys_of(headers) if queue is not None and queue.options.ordered_by else None
+    kinds = kinds_of(headers, state.protocol)
+    if kinds and queue is not None and queue.kind == QUEUE:
+        kinds = queue.groups[""].kinds.rounded(kinds)
+    return keys, kinds
 
 
 def bodies(
@@ -205,13 +208,7 @@ def _transact(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
         asked = batch_args(name, count, properties)
         if header is not None:
             check_headers(header, asked.get("after", ()))
-        queue = bounds.state.queues.get(name)
-        if asked.get("jobs"):
-            _check_takes_jobs(queue)
-        keys, size = check_for(queue, batch, header), sum(map(len, batch))
-        properties = properties_of(asked, count) if properties else None
-        kinds = _rounded(kinds_of(header, bounds.state.protocol), queue)
-        sends.append(cmd.AppendMessages(name, count, size, headers is None, properties, keys, kinds))
+        sends.append(_batch(bounds.state, asked, batch, header))
         at += count
     changes = args["expect"], args["put"], args["remove"], args["add"], args["ack"]
     return Proposal(cmd.Transact(*changes, tuple(sized), tuple(sends), headers is None), raw)
@@ -301,11 +298,9 @@ def _complete(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
     sized: list[cmd.Output] = []
     at, size = results, len(raw) if not outputs else sum(map(len, some[:results]))
     for name, count in outputs:
-        batch, end = some[at : at + count], at + count
-        header = headers and headers[at:end]
-        queue = bounds.state.queues.get(name)
-        keys, kinds = check_for(queue, batch, header), _rounded(kinds_of(header, bounds.state.protocol), queue)
-        sized.append((name, count, sum(map(len, batch)), keys, kinds))
+        end = at + count
+        batch = _batch(bounds.state, {"queue": name}, some[at:end], headers and headers[at:end])
+        sized.append((name, count, batch.size, batch.keys, batch.kinds))
         at = end
     return Proposal(cmd.Complete(args["lease"], args["ranges"], tuple(sized), at, size, headers is None), raw)
 
@@ -366,8 +361,7 @@ def _restore(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
         asked = properties_of(batch_args(args["queue"], count, properties), count) if properties else None
         ranges += len((asked or {}).get("after", ()))
         size, header = sum(map(len, some_bodies[at : at + count])), headers and headers[at : at + count]
-        kinds = _rounded(kinds_of(header, bounds.state.protocol), queue)
-        keys = keys_of(header) if queue is not None and queue.options.ordered_by else None
+        keys, kinds = _keys_and_kinds(bounds.state, queue, header)
         messages.append(cmd.StoredMessages._make((*row[:-1], asked, size, keys, kinds)))
         at += count
     if ranges > PARENTS_MAX:
