@@ -31,7 +31,6 @@ from ..state.state import State
 from . import publish
 
 DONE = -1  # as `due_ms` of a message that a group has done
-ROW_WORK = 16  # of each row that is stored, see `State.work`
 Part: TypeAlias = cmd.StoredMessages | cmd.EndedJobs
 
 
@@ -65,7 +64,6 @@ def restore(state: State, entry: Entry, command: cmd.Restore) -> Body:
     for stored in messages:
         _check_messages(state, queue, stored)
     _check_groups(queue, command, groups)
-    state.work += ROW_WORK * sum(map(len, (parts, command.records, command.saved, command.ids, groups)))
     for part, start in placed:
         _pass_over(state, queue, part.first)
         if isinstance(part, cmd.StoredMessages):

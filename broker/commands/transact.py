@@ -24,7 +24,7 @@ from ..tables.table import Row, Table, size_of
 from .admin import check_bound
 from .complete import Wanted, end_jobs, take_jobs
 from .delivery import ack, not_held, own_lease
-from .publish import Bodies, add, check
+from .publish import Bodies, add_all, check
 
 ABSENT: Final = 0  # as a version: there is no such row
 PRESENT: Final = -1  # as a version: there is one
@@ -41,16 +41,12 @@ class Write(NamedTuple):
     row: Row | None
 
 
-ROW_WORK = 32  # of each row that is written, see `State.work`
-
-
 def transact(state: State, entry: Entry, command: cmd.Transact) -> Body:
     """The reply has the version that all written rows get, the sums of `adds`, and the first offset of each batch."""
     bodies = unpack_payload(entry.payload)[0] if command.puts else []
     for expect in command.expects:
         _expected(state, *expect)
     writes, sums = _writes(state, entry, command, bodies)
-    state.work += ROW_WORK * len(writes)
     if any(put[4] is not None for put in command.puts):
         _check_leases(state, entry, writes)
     _check_tables(writes)
@@ -217,12 +213,7 @@ def _carry_out(state: State, entry: Entry, command: cmd.Transact, writes: list[W
         taken = take_jobs(state, entry, lease_id, ranges, bodies.start)
         end_jobs(state, entry, taken, bodies, size, command.plain)
         bodies = bodies._replace(start=bodies.start + sum([count for _, count in ranges]))
-    offsets = []
-    for fields in command.sends:
-        batch = cmd.AppendMessages(*fields)
-        offsets.append(add(state, entry, state.queue(batch.queue), batch, bodies, may_exceed=False))
-        bodies = bodies._replace(start=bodies.start + batch.count)
-    return offsets
+    return add_all(state, entry, [cmd.AppendMessages(*fields) for fields in command.sends], bodies)
 
 
 # -- rows that end by themselves ---------------------------------------------------------------------------------------

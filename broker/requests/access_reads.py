@@ -90,7 +90,6 @@ def audit(state: State, args: Args, now_ms: int, payload: PayloadReader, caller:
     if "since_ms" in args:
         first = log.first_since(args["since_ms"] - state.clock.offset_ms)
     lines: list[str] = []
-    state.work += 4 * min(args["limit"], log.next - log.first)
     for line in islice(log.lines(max(first, args["first"])), args["limit"]):
         if (user, ops, key) != (None, None, None):
             record = json.loads(line)

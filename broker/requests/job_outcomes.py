@@ -30,7 +30,7 @@ from .proposals import Args, Proposal
 
 SCAN_MAX: Final = 2_000  # steps that one request looks at in vain, so that rare jobs do not make a turn long
 READ_WORK: Final = 24_000  # of one answer, see `State.work`: a few results may lie in each of many log entries
-STRETCH_WORK: Final = 4  # of each outcome: it may have to be read from disk
+OUTCOME_WORK: Final = 4  # one row has all of a step
 SHARED_MAX: Final = 4 << 20  # bytes of the errors of one step, once for each of the jobs that share one
 WHOLE_REASONS_MAX: Final = 100  # outcomes of one step; if there are more, long reasons are cut
 ROW_BYTES: Final = 100  # of an outcome without its data, and its reason
@@ -76,7 +76,7 @@ def outcomes(
     parts: list[Part] = []
     for entry_index, step in queue.outcomes.after(after):
         after = entry_index
-        state.work += STRETCH_WORK * (1 + len(step))
+        state.work += OUTCOME_WORK * len(step)
         if "jobs" in args:
             step = list(_wanted_part(step, args["jobs"]))
         if user is not None:

@@ -20,7 +20,6 @@ from .payload_reader import PayloadReader, ReadResult
 from .permissions import is_of, only_of
 from .proposals import Args
 
-STRETCH_WORK: Final = 4  # of each: it may have to be read from disk
 RANGES_WORK: Final = 8_000  # of one request for ranges, see `State.work`: about 16 ms
 
 Stretch = tuple[int, int, str, bool]  # (first, end, status, is_kept): whether there is an outcome, if they have ended
@@ -30,7 +29,7 @@ def job_status(state: State, args: Args, now_ms: int, payload: PayloadReader, ca
     queue = job_queue(state, args["queue"])
     jobs = Jobs(state, queue, now_ms)
     offsets = args["offsets"]
-    state.work += STRETCH_WORK * len(offsets)
+    state.work += 2 * len(offsets)
     known = sorted({*offsets} - {-1}, key=queue.outcomes.step_of)  # -1 is the offset of no job
     found = {offset: _listed(jobs.describe(offset)) for offset in [*known, -1]}
     return ReadResult({"jobs": [found[offset] for offset in offsets]})
@@ -80,7 +79,6 @@ def _ended(jobs: Jobs, first: int, end: int) -> Iterator[Stretch]:
             yield first, stop, status, True
         else:
             for outcome in queue.outcomes.between(first, stop):
-                jobs.state.work += STRETCH_WORK
                 yield from _without_outcome(jobs, first, outcome.first)
                 first = outcome.first + outcome.count
                 yield outcome.first, first, outcome.status, True
@@ -101,7 +99,6 @@ def _listed(info: dict[str, Any]) -> dict[str, Any]:
 
 def find_jobs(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
     queue = job_queue(state, args["queue"])
-    state.work += STRETCH_WORK * len(args["ids"])
     offsets, user = [holder_of(state, queue, id) for id in args["ids"]], only_of(caller, queue.name)
     if user is not None:
         known = sorted({at for at in offsets if at is not None})  # neighbours are read from the disk together

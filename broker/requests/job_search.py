@@ -38,7 +38,7 @@ Stretch = tuple[int, int, str, Outcome | None]  # (first, end, status, outcome) 
 
 SEARCH_WORK: Final = 8_000  # of one request, see `State.work`: about 16 ms
 WINDOW_MIN: Final = 64  # jobs of the first window; each one has twice as many as the one before, up to a BLOCK
-STRETCH_WORK, ROW_WORK = 4, 8  # of each: some of it may have to be read from disk
+STRETCH_WORK: Final = 4  # of each, and of each job that is listed; their rows take about as much again
 TEXT_BYTES: Final = 2048  # in which a text is looked for with one unit of work
 EVERY: Final = frozenset().union(*SEARCHED.values())  # status
 FAR: Final = 1 << 62  # later than all times
@@ -113,7 +113,6 @@ class _Search:
     def _submitted_ms(self, offset: int) -> int:
         """When the next job from `offset` on was submitted of which anything is known."""
         queue, group = self._queue, self._queue.groups[""]
-        self._state.work += STRETCH_WORK
         found = [(FAR, FAR)]
         for first, _ in group.ended.gaps(max(offset, group.floor), queue.next):
             found.append((first, queue.extents.at(first).stamp_ms))
@@ -159,7 +158,7 @@ class _Search:
                 self._state.work += STRETCH_WORK
                 if self._state.work >= self._work_max:
                     return
-            affordable = (self._work_max - self._state.work) // STRETCH_WORK
+            affordable = (self._work_max - self._state.work) // (2 * STRETCH_WORK)
             size = min(2 * size, BLOCK, max(affordable, WINDOW_MIN))
 
     def _window(self, size: int) -> tuple[int, int]:
@@ -307,7 +306,7 @@ class _Search:
     def _row(self, offset: int, outcome: Outcome | None) -> dict[str, Any]:
         """What a list shows of a job."""
         jobs, record = self._jobs, self._queue.job_records.at(offset)
-        self._state.work += ROW_WORK
+        self._state.work += STRETCH_WORK
         info = jobs.describe(offset) if outcome is None else {"offset": offset, **jobs.ended(outcome, offset)}
         info |= course_of(jobs, info, outcome, record)
         if reason := _reason(outcome, record):

@@ -17,14 +17,12 @@ from .proposals import Args
 EXPIRED_MAX: Final = (
     10_000  # rows that have expired, but are not deleted yet: one scan passes over no more, about 40 ms
 )
-ROW_WORK: Final = 4  # of each row: it may have to be read from disk
 
 
 def get_rows(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
     found: list[list[Any] | None] = []
     values: list[bytes] = []
     size = 0
-    state.work += ROW_WORK * len(args["rows"])
     for name, key in args["rows"]:
         row = state.table(name).find(key, now_ms)
         found.append(None if row is None else _info(state, row))
@@ -48,7 +46,6 @@ def scan_rows(state: State, args: Args, now_ms: int, payload: PayloadReader, cal
     values: list[bytes] = []
     size, more, expired = 0, False, 0
     for key, row in rows:
-        state.work += ROW_WORK
         if row.is_over(now_ms):
             expired += 1
             if more := expired == EXPIRED_MAX:
@@ -83,7 +80,6 @@ def row_changes(
             next_index, more = items[-1][1], True
             break
         row = table.find(key, now_ms)
-        state.work += ROW_WORK
         items.append([key, index, None if row is None else _info(state, row)])
         if row is not None:
             values.append(row.value)

@@ -17,7 +17,7 @@ from ..queues.message_ranges import JobRecord, Outcome
 from ..queues.outcomes import BLOCK
 from .job_status import Jobs
 
-COURSE_WORK: Final = 4  # of jobs that are alike: their outcome or their record may have to be read from disk
+COURSE_WORK: Final = 2  # of jobs that are alike, beside their rows; see `State.work`
 
 
 class Course(NamedTuple):
@@ -76,7 +76,6 @@ def _parts(jobs: Jobs, course: Course, outcome: Outcome | None, has_times: bool)
         yield course
         return
     for start, stop, record in jobs.queue.job_records.along(first, end):
-        jobs.state.work += COURSE_WORK
         is_retried = status == JobStatus.DEAD and record is not None and record.again is not None
         ms = _ran_ms(jobs, start, outcome, record) if has_times else None
         yield Course(start, stop, RETRIED if is_retried else status, ms)
@@ -108,7 +107,6 @@ def counts_of_block(jobs: Jobs, block: int) -> Counter[str]:
     found = Counter({status: blocks.get(block, 0) for status, blocks in queue.outcomes.counts.blocks.items()})
     if found[JobStatus.DEAD] and queue.job_records.retried:
         for start, stop, record in queue.job_records.along(first, end):
-            jobs.state.work += 1
             if record is not None and record.again is not None:
                 found[RETRIED] += stop - start
         found[JobStatus.DEAD] -= found[RETRIED]

@@ -13,7 +13,6 @@ from ..queues.queue import Queue
 from .queue_info import dead_letter_name
 from .state import State
 
-LETTERS_WORK: Final = 4  # of neighbouring dead letters: they may have to be read from disk
 WITH_DIGITS: Final = re.compile(r"\S*\d\S*(\s+\S*\d\S*)*")
 
 
@@ -28,7 +27,6 @@ def errors_of(
     for first, end, headers in () if letters is None else _waiting(letters, after):
         if state.work >= work_max:
             return found, first
-        state.work += LETTERS_WORK
         count = end - first
         if user is not None and letters is not None:
             count = sum(stop - start for start, stop, by in letters.submitters.users(first, end) if by == user)

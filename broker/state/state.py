@@ -126,10 +126,17 @@ class State:
         self.queues_with_ended_jobs: dict[str, None] = {}
         self.rows_to_tell: dict[tuple[str, str], None] = {}  # (table, key) of rows that have changed
         self.timers: list[Timer] = []
-        # What the requests of this turn have cost, about 2 us each. Whatever may take longer than a millisecond adds to
-        # it, by the number of things that it looks at, not by what it finds. There is no clock here, and a simulated
-        # run must repeat.
-        self.work = 0
+
+    @property
+    def work(self) -> int:
+        """What the requests of this turn have cost, about 2 us each. Rows count by themselves. Whatever else may take
+        longer than a millisecond adds to it, by the number of things that it looks at, not by what it finds. There is
+        no clock here, and a simulated run must repeat."""
+        return self.rows.work
+
+    @work.setter
+    def work(self, work: int) -> None:
+        self.rows.work = work
 
     # -- queues and groups -------------------------------------------------------------------------------------------
 
