@@ -6,6 +6,7 @@ Each commit begins at seeds of its own, so that not the same ones are played aga
 from __future__ import annotations
 
 import argparse
+import gc
 import os
 import subprocess
 import sys
@@ -18,6 +19,7 @@ import click
 from .plan import Outcome, run
 
 ID_DIGITS = 7  # of the commit's id: so many that two commits hardly ever share seeds, and short enough to type
+YOUNG_OBJECTS = 100_000  # between two collections of garbage; as they come, these take a tenth of the time
 
 
 def main() -> int:
@@ -34,7 +36,7 @@ def main() -> int:
     failed: list[Outcome] = []
     acked = answered = terms = worst_ms = 0
     # Unlike multiprocessing.Pool it sends so if a worker dies, and does not wait for ever.
-    with ProcessPoolExecutor(options.jobs) as pool:
+    with ProcessPoolExecutor(options.jobs, initializer=gc.set_threshold, initargs=(YOUNG_OBJECTS,)) as pool:
         for done, outcome in enumerate(pool.map(run, seeds, chunksize=5), 1):
             acked, answered, terms = acked + outcome.acked, answered + outcome.answered, terms + outcome.terms
             worst_ms = max(worst_ms, outcome.recovery_ms)
