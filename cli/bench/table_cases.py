@@ -22,7 +22,7 @@ from ...broker.node.checkpoint_policy import ROWS_MAX
 from ...client import connect
 from ...client.connection.connection import Connection
 from ...client.session.request import Request
-from ...peers import wire
+from ...peers import values, wire
 from ..common.exit_codes import Refused
 from ..local.private_daemon import PrivateDaemon
 from .cases import PATIENCE_S, Row, Setting, rss_anon_bytes
@@ -101,7 +101,7 @@ def _connection(endpoint: str) -> Iterator[Connection]:
 
 def _put(keys: list[int], value: bytes) -> Request:
     puts: list[list[Any]] = [[TABLE, _key(number), None, None, None] for number in keys]
-    return Request("transact", {"put": puts}, wire.pack_payload([value] * len(keys)))
+    return Request("transact", {"put": puts}, wire.pack_payload([values.pack(value)] * len(keys)))
 
 
 def load(ready: Ready, endpoint: str, rows: int, size: int) -> Measured:

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, NamedTuple, Protocol, runtime_checkable
 
 from ...peers import values, wire
-from ...peers.errors import InvalidArgument, Timeout, shown
+from ...peers.errors import InvalidArgument, ProtocolError, Timeout, shown
 from ...peers.limits import ROWS_MAX
 from ...peers.operations import KEY, NAME, PREFIX
 from ..connection.base_connection import BaseConnection
@@ -39,8 +39,14 @@ class PackedRow(NamedTuple):
     expires_ms: int | None
 
     def unpacked(self) -> Row:
+        """Raises ProtocolError: a client in another language may have written any bytes."""
+        try:
+            value = values.unpack(self.data)
+        except ProtocolError as fault:
+            hint = "write this row anew, packed with msgpack, or delete it"
+            raise ProtocolError(f"the row {shown(self.key)} cannot be read: {fault.message}", hint) from fault
         expires = None if self.expires_ms is None else self.expires_ms / 1000
-        return Row(self.key, values.unpack(self.data), self.version, self.created, expires)
+        return Row(self.key, value, self.version, self.created, expires)
 
 
 class Leased(Protocol):

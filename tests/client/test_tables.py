@@ -14,6 +14,7 @@ from kit.waiting import wait_until
 import penstock
 from penstock import Client, Table
 from penstock.client.connection import operations
+from penstock.client.session.request import Request
 from penstock.client.tables import rows
 from penstock.peers import wire
 from penstock.testing import Broker
@@ -461,3 +462,13 @@ def test_tables_for_an_event_loop(with_client: Play) -> None:
         assert (await table.describe()).rows == 2  # no candidate is left
 
     with_client(play)
+
+
+def test_a_row_whose_bytes_are_no_value_is_named_and_can_be_deleted(timed: Client, table: Table) -> None:
+    table.put("good", 1)
+    put = {"put": [["table", "odd", None, None, None]]}
+    timed._connection.do_all([Request("transact", put, wire.pack_payload([b"\xc1"]))])
+    with pytest.raises(penstock.ProtocolError, match="the row 'odd' cannot be read"):
+        list(table.scan())
+    table.delete("odd")
+    assert [row.key for row in table.scan()] == ["good"]
