@@ -71,6 +71,7 @@ def outcomes(
     if "jobs" in args:
         wanted = args["jobs"] = _ranges_in(args["jobs"])
         after = after or queue.outcomes.before(wanted.start)
+        limit = min(limit, max(1, wanted.total))  # behind the last of them, all steps would be passed in vain
     user, read_max, passed = only_of(caller, queue.name), state.work + READ_WORK, 0
     rows: list[list[Any]] = []
     parts: list[Part] = []

@@ -136,3 +136,14 @@ def test_the_statuses_of_many_jobs_cost_little(world: World, ana: Client) -> Non
     before = state.work
     assert len(ana.do("job_ranges", queue="jobs", offset=0, count=9_000).ok["ranges"]) == 5_000
     assert state.work - before < 9_000 + 5_000  # the leases, which each request about jobs looks at, and the ranges
+
+
+def test_a_small_array_costs_the_same_however_many_jobs_have_ended_after_it(world: World, ana: Client) -> None:
+    lease, work = submit(ana, 200), []
+    complete(ana, lease, range(BATCH))
+    for later in (range(BATCH, 10), range(10, 200)):
+        for offset in later:
+            complete(ana, lease, [offset])
+        assert len(ana.do("outcomes", queue="jobs", after=0, jobs=[[0, BATCH]]).bodies) == BATCH
+        work.append(world.node.context.state.work)
+    assert work[1] <= work[0]
