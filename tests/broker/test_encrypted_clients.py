@@ -73,6 +73,18 @@ def password_of(daemon: PrivateDaemon) -> str:
     return (daemon.data / "admin.login").read_text().strip()
 
 
+def first_password(cluster: PrivateCluster) -> str:
+    """After an election a second node may have such a file, until it learns who has added the users."""
+
+    def read() -> str:
+        with suppress(FileNotFoundError):
+            found = [file.read_text().strip() for file in cluster.folder.glob("*/data/admin.login")]
+            return found[0] if len(found) == 1 else ""
+        return ""
+
+    return str(wait_until(read, "exactly one node has the first password"))
+
+
 def add_key(client: penstock.Client, kind: str = "token", **args: Any) -> str:
     """Add a key of the user. Returns its secret part."""
     keys = new_keys()
@@ -163,7 +175,7 @@ def test_a_revoked_key_ends_its_standing_connection_and_no_other(daemon: Private
     with penstock.connect(token=str(login)) as admin:
         admin.create_queue("revoked", exist_ok=True)
         lost = login._replace(secret=add_key(admin, name="lost"), is_login=False)
-        with penstock.connect(token=str(lost), retry_for=5) as thief:
+        with penstock.connect(token=str(lost)) as thief:
             thief.list_queues()
             thief.submit("revoked", 1)
             admin._connection.call("key_remove", {"name": "lost"})
@@ -326,7 +338,7 @@ def test_a_socket_that_was_open_to_everybody_accepts_only_keys_at_the_same_endpo
     with context.socket(zmq.DEALER) as plain, context.socket(zmq.DEALER) as client:
         plain.connect(server.endpoints[0])
         plain.send_multipart([b"a", b""])
-        assert [frames for _, frames in server.receive(lambda: 5_000, 10, 1 << 20)] == [[b"a", b""]]
+        assert [frames for _, frames in server.receive(lambda: 60_000, 10, 1 << 20)] == [[b"a", b""]]
         before = server.endpoints
         server.encrypt(own)
         assert server.endpoints == before
@@ -334,7 +346,8 @@ def test_a_socket_that_was_open_to_everybody_accepts_only_keys_at_the_same_endpo
         client.curve_publickey, client.curve_secretkey = client_keys.public.encode(), client_keys.secret.encode()
         client.curve_serverkey = own.public.encode()
         client.connect(server.endpoints[0])
-        plain.send_multipart([b"b", b""])
+        with suppress(zmq.Again):  # if its new handshake has failed already, it would wait for ever
+            plain.send_multipart([b"b", b""], zmq.NOBLOCK)
         client.send_multipart([b"c", b""])
         received: list[Any] = []
         wait_until(lambda: received.extend(server.receive(lambda: 100, 10, 1 << 20)) or received, "a request")
@@ -350,14 +363,18 @@ def test_a_node_whose_configuration_has_no_users_serves_nobody_without_a_key_eit
     cluster = PrivateCluster(3, "auth = true\n", home / "cluster")
     third = cluster.nodes[3]
     third._settings = third._settings.replace("auth = true\n", "")
-    with cluster:
-        if cluster.settle() == 3:  # it adds no users, and those who are to add them are not primary
-            with penstock.connect(third.listen) as plain:
+
+    def has_users() -> bool:
+        if cluster.primary() == 3:  # it adds no users, and those who are to add them are not primary
+            # The transfer ends with a question to the new primary, which wants a key.
+            with suppress(Unauthenticated), penstock.connect(third.listen) as plain:
                 plain.cluster_transfer(1)
-        wait_until((third.data / "address").exists, "the users")
-        assert "the configuration of this node has none" in third.log.read_text()
-        (file,) = home.glob("cluster/*/data/admin.login")
-        with penstock.connect(token=str(log_in(address_of(third), "admin", file.read_text().strip()))) as admin:
+        return (third.data / "address").exists()
+
+    with cluster:
+        wait_until(has_users, "the users")
+        wait_for_log(third.log, "the configuration of this node has none")
+        with penstock.connect(token=str(log_in(address_of(third), "admin", first_password(cluster)))) as admin:
             with pytest.raises(Unauthenticated, match="takes encrypted connections only"):
                 penstock.connect(third.listen, read_only=True)
             admin.cluster_transfer(3)
@@ -376,11 +393,11 @@ def test_clients_follow_the_primary_and_learn_which_nodes_there_are(
     monkeypatch.setenv("PENSTOCK_TOKEN", str(Token(Address("", nodes), secret)))
     with cluster:
         primary = cluster.settle()
+        wait_until((cluster.nodes[primary].data / "address").exists, "the users")
         address = address_of(cluster.nodes[primary])
         assert address.nodes == nodes
-        (file,) = home.glob("cluster/*/data/admin.login")
         one = next(endpoint for endpoint in nodes if endpoint != cluster.nodes[primary].listen)
-        password = file.read_text().strip()
+        password = first_password(cluster)
         token = log_in(address._replace(nodes={one: nodes[one]}), "admin", password)
         assert token.address.nodes == nodes
         with penstock.connect(token=str(token)) as client:
@@ -457,13 +474,24 @@ def new_user(admin: Token, name: str) -> Token:
 def test_a_user_has_a_limited_number_of_connections_and_hears_of_it(limited: tuple[PrivateDaemon, Token]) -> None:
     daemon, admin = limited
     ana = new_user(admin, "ana")
+
+    # Both try until their time is over, so it is short. On a busy machine it can end before the daemon's first answer.
+    def connect() -> bool:
+        with suppress(penstock.Timeout):
+            penstock.connect(token=str(ana), retry_for=0.3).close()
+            return True
+        return False
+
+    def status() -> Any:
+        environment = {**os.environ, "PENSTOCK_TOKEN": str(ana)}
+        done = run_command(["status", "--timeout", "300ms"], b"", environment, timeout_s=60)
+        return done.returncode not in (5, 6) and done  # no primary, time-out
+
     with ExitStack() as stack:
         clients = [stack.enter_context(penstock.connect(token=str(ana))) for _ in range(4)]
         with pytest.raises(LimitReached, match=r"no further connection of this user.*\[limits\] user_connections"):
-            penstock.connect(token=str(ana), retry_for=0.3)
-        done = run_command(
-            ["status", "--timeout", "300ms"], b"", {**os.environ, "PENSTOCK_TOKEN": str(ana)}, timeout_s=60
-        )
+            wait_until(connect, "an answer")
+        done = wait_until(status, "an answer")
         assert (done.returncode, b"no further connection of this user" in done.stderr) == (7, True)
         wait_for_log(daemon.log, "refused a connection of ana")
         with penstock.connect(token=str(admin)) as other:

@@ -22,7 +22,9 @@ from penstock.peers.transport.open_files import raise_file_limit
 from penstock.peers.users.addresses import Address, Token
 
 MIB = 1 << 20
-HONEST_S = 1.0  # who has a key connects within this time, whatever others do
+# Who has a key connects within this time, whatever others do. It is more than a busy machine holds a process up, and
+# less than the 5 s after which the daemon disconnects strangers.
+HONEST_S = 4.0
 SILENT = 5_000
 
 

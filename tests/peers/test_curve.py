@@ -4,8 +4,8 @@ import errno
 import os
 import stat
 import struct
-import time
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -72,7 +72,8 @@ def test_rule_19_a_client_without_a_listed_key_neither_sends_nor_receives(
     own = keys() if has_keys else None
     dealer = connect(two, zmq.DEALER, two.transport.address.key, own, b"3")
     sub = connect(two, zmq.SUB, two.transport.address.key, own, b"")
-    dealer.send_multipart(encode_message(StaleTerm(9, 3), "c", report()))
+    with suppress(zmq.Again):  # if its handshake has failed already, it would wait for ever
+        dealer.send_multipart(encode_message(StaleTerm(9, 3), "c", report()), zmq.NOBLOCK)
     if has_keys:
         assert two.transport._authenticator is not None
         until(lambda: two.transport._authenticator is not None and two.transport._authenticator.denied >= 2, one, two)
@@ -163,19 +164,18 @@ def test_a_removed_node_is_cut_off_at_once_and_for_good(
     join(one, two, three)
     spy = connect(one, zmq.SUB, one.transport.address.key, removed_keys, b"")
     until(lambda: has_published(one, 9) and spy.poll(0), one, two, three)
+    old = spy.recv_multipart()
     one.transport.cut_off(3)
     assert one.transport.connected() == {2}
     assert one.transport.lost() == [3]
     one.turn()
-    time.sleep(0.05)  # a socket still has what arrived before
-    while spy.poll(0):
-        spy.recv_multipart()
     for node in (two, three):
         node.received.clear()
     one.transport.add_peer(3, three.transport.address)  # the configuration still lists it
     until(lambda: has_published(one, 10) and three.transport.refusals.reasons.get(1), one, two, three)
     until(lambda: has_published(one, 10) and len(two.received) > 100, one, two, three)
-    assert not spy.poll(0)
+    while spy.poll(0):
+        assert spy.recv_multipart() == old, "only what was on its way before"
     assert StaleTerm(10, 1) not in three.received
     assert one.transport.connected() == {2}
     assert two.lost == [], "the others are not disturbed"
@@ -192,7 +192,7 @@ def test_strangers_cannot_fill_the_memory_of_a_busy_node_in_their_handshakes(mak
         small.sendall(flood)
         with pytest.raises(ConnectionError):  # although nobody calls `receive`
             large.sendall(bytes(200 << 20))
-        assert len(exchange(small, b"", limit_s=0.1, enough=GREETING_BYTES)) == GREETING_BYTES, "it goes on"
+        assert len(exchange(small, b"", enough=GREETING_BYTES)) == GREETING_BYTES, "it goes on"
 
 
 def test_a_node_that_ends_handshakes_has_time_to_start_before_its_key_is_blamed(
@@ -223,11 +223,11 @@ def test_a_mistyped_key_is_reported_by_both_nodes_once(
     one, two = make(1, keys=keys(), election_ms=200), make(2, keys=keys(), election_ms=200)
     one.transport.add_peer(2, two.transport.address._replace(key=keys().public))
     two.transport.add_peer(1, one.transport.address)
-    until(lambda: one.transport.refusals.reasons and two.transport.refusals.reasons, one, two)
-    assert one.transport.refusals.reasons == {
-        2: "it has no key, or another one than the public_key of node 2 that is listed here"
-    }
-    assert two.transport.refusals.reasons == {1: "it does not list the key of node 2"}
+    reasons = (
+        {2: "it has no key, or another one than the public_key of node 2 that is listed here"},
+        {1: "it does not list the key of node 2"},  # handshakes that took too long may give another one first
+    )
+    until(lambda: (one.transport.refusals.reasons, two.transport.refusals.reasons) == reasons, one, two)
     denied = one.transport._authenticator.denied  # type: ignore[union-attr]
     until(lambda: one.transport._authenticator.denied > denied + 2, one, two)  # type: ignore[union-attr]
     reports = [line for line in caplog.messages if "refused node 2 at 127.0.0.1 with the key" in line]

@@ -478,7 +478,7 @@ def meet(one: Node, process: "subprocess.Popen[str]") -> PeerAddress:
 
 @pytest.mark.slow
 def test_a_peer_whose_process_is_killed_is_lost_and_comes_back(make: Make, spawn: Spawn) -> None:
-    one = make(1)
+    one = make(1, election_ms=10_000)  # a process that is only slow is not lost
     process = spawn(one)
     address = meet(one, process)
     assert one.lost == []
@@ -486,12 +486,22 @@ def test_a_peer_whose_process_is_killed_is_lost_and_comes_back(make: Make, spawn
     process.wait()
     until(lambda: one.lost == [2], one)
     assert one.transport.connected() == set()
-    one.transport.send([(2, StaleTerm(20, 1))])
-    assert one.transport.unsent == 1
+
+    def is_dropped() -> bool:
+        """The connection that the peer has made may end a moment later than the own one."""
+        before = one.transport.unsent
+        one.transport.send([(2, StaleTerm(20, 1))])
+        return one.transport.unsent == before + 1
+
+    def is_answered() -> bool:
+        """It may also be there a moment later."""
+        one.transport.send([(2, StaleTerm(30, 1))])
+        return StaleTerm(31, 2) in one.received
+
+    until(is_dropped, one)
     endpoints_of(spawn(one, process=2, endpoints=address))
     until(lambda: one.transport.connected() == {2}, one)
-    one.transport.send([(2, StaleTerm(30, 1))])
-    until(lambda: StaleTerm(31, 2) in one.received, one)
+    until(is_answered, one)
     until(lambda: has_published(one, 40) and StaleTerm(41, 2) in one.received, one)
     assert StaleTerm(21, 2) not in one.received
     assert one.lost == [2]
@@ -501,6 +511,7 @@ def test_a_peer_whose_process_is_stopped_is_lost(make: Make, spawn: Spawn) -> No
     one = make(1, election_ms=300)
     process = spawn(one)
     meet(one, process)
+    one.lost.clear()  # a busy machine may have stopped it for as long
     os.kill(process.pid, signal.SIGSTOP)
     until(lambda: one.lost == [2], one)
     os.kill(process.pid, signal.SIGCONT)
