@@ -20,6 +20,7 @@ from penstock.testing import Broker
 from penstock.testing.fixtures import broker as broker
 
 from .loops import FACTORIES, Play, Run, Scene, run_in
+from .programs.patience import allow_late_answers
 
 START_S = 20.0
 LIMITS = {
@@ -27,6 +28,13 @@ LIMITS = {
 }  # fmt: skip
 
 _numbers = count()
+
+
+@pytest.fixture(autouse=True)
+def late_answers() -> Iterator[None]:
+    with pytest.MonkeyPatch.context() as patches:  # not the fixture: what a test patches would outlive its fixtures
+        allow_late_answers(patches)
+        yield
 
 
 @pytest.fixture(scope="package")

@@ -8,13 +8,16 @@ from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager
 from typing import Any, TypeAlias
 
+import pytest
 import uvloop
 
 import penstock
 from penstock import AsyncClient, AsyncMessage
+from penstock.client.messages.prefetch import Prefetcher
+from penstock.client.session.request import Request
 
 LIMIT_S = 20.0
-WHOLE_S = 60.0  # a test
+WHOLE_S = 200.0  # a test
 FACTORIES = {"asyncio": asyncio.new_event_loop, "uvloop": uvloop.new_event_loop}
 
 Run: TypeAlias = Callable[[Coroutine[Any, Any, None]], None]
@@ -63,6 +66,19 @@ async def settle_down(ready: Callable[[], Coroutine[Any, Any, object]]) -> None:
     async with asyncio.timeout(LIMIT_S):
         while not await ready():
             await asyncio.sleep(0.005)
+
+
+def note_renewals(monkeypatch: pytest.MonkeyPatch) -> list[Request]:
+    """A list that grows with each renewal of leases that the daemon has answered."""
+    renewals: list[Request] = []
+    renewed = Prefetcher._renewed
+
+    def note(prefetcher: Prefetcher, request: Request) -> None:
+        renewed(prefetcher, request)
+        renewals.append(request)
+
+    monkeypatch.setattr(Prefetcher, "_renewed", note)
+    return renewals
 
 
 async def take(consumer: penstock.AsyncConsumer, number: int) -> list[AsyncMessage]:

@@ -247,12 +247,12 @@ def test_a_client_that_was_not_closed_is_reported_and_does_not_block_the_exit(lo
 
 
 def test_no_thread_is_started(with_client: Play) -> None:
-    before = threading.active_count()
+    before = set(threading.enumerate())  # those of earlier tests may still end
 
     async def play(client: AsyncClient, queue: str) -> None:
         async with client.producer(queue) as producer, client.consumer(queue) as consumer:
             await producer.send(b"x")
             await (await (await take(consumer, 1))[0].ack())
-            assert threading.active_count() == before
+            assert set(threading.enumerate()) <= before
 
     with_client(play)

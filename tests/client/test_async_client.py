@@ -10,9 +10,10 @@ import pytest
 
 import penstock
 from penstock import AsyncClient
+from penstock.testing import Broker
 
 from .conftest import FakeDaemon
-from .loops import LIMIT_S, Play, Run, take, worker
+from .loops import LIMIT_S, Play, Run, note_renewals, settle_down, take, worker
 
 # -- messages ----------------------------------------------------------------------------------------------------------
 
@@ -74,16 +75,30 @@ def test_flush_raises_a_refusal_that_no_receipt_has_raised(with_client: Play) ->
 
 
 @pytest.mark.slow
-def test_leases_are_renewed_while_the_loop_does_other_things(with_client: Play) -> None:
-    async def play(client: AsyncClient, queue: str) -> None:
-        async with client.producer(queue) as producer:
-            await producer.send(b"x")
-        async with client.consumer(queue, lease="300ms") as consumer, client.consumer(queue) as other:
+def test_leases_are_renewed_while_the_loop_does_other_things(
+    run: Run, broker: Broker, timed: penstock.Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    renewals = note_renewals(monkeypatch)
+    timed.submit("q", 1)
+
+    async def is_renewed() -> bool:
+        return len(renewals) > 1  # the first one may have been sent before the clock moved
+
+    async def main() -> None:
+        async with (
+            penstock.connect_async(broker.endpoints) as client,
+            client.consumer("q", lease="300ms") as consumer,
+            client.consumer("q") as other,
+        ):
             (message,) = await take(consumer, 1)
-            assert await other.receive(timeout=1.0) is None
+            for _ in range(3):
+                broker.advance("200ms")
+                renewals.clear()
+                await settle_down(is_renewed)
+            assert await other.receive(timeout=0) is None
             await (await message.ack())
 
-    with_client(play)
+    run(main())
 
 
 def test_a_lost_lease_is_raised_by_the_receipt(with_client: Play) -> None:

@@ -26,6 +26,7 @@ def send(count, **options):
 def ended(program: str, broker: Broker) -> subprocess.CompletedProcess[str]:
     """Run a program to its end."""
     env = os.environ | {"PENSTOCK_ENDPOINT": " ".join(broker.endpoints)}
+    program = f"import logging; logging.getLogger('penstock.connecting').disabled = True\n{program}"  # if it is slow
     return subprocess.run([sys.executable, "-c", program], env=env, capture_output=True, text=True, timeout=LIMIT_S)
 
 

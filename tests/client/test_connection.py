@@ -315,7 +315,7 @@ def test_an_invalid_endpoint_is_refused_at_once(endpoint: object) -> None:
 
 def test_the_second_of_two_endpoints_is_found(fake: FakeDaemon) -> None:
     with penstock.connect(["ipc:///nowhere/at/all", fake.endpoint], retry_for=LIMIT_S):
-        assert fake.greetings == 1
+        assert fake.greetings >= 1  # a node of several that answers late is greeted again
 
 
 def test_the_default_endpoint_comes_from_the_environment(

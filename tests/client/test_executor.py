@@ -25,6 +25,8 @@ from penstock.peers.headers import FUNCTION
 from penstock.testing import Broker
 from penstock.testing.fixtures import broker as broker
 
+from .programs.patience import set_retry_for
+
 LIMIT_S = 20
 ALLOWED = ["builtins", "time", "_operator", "io"]
 
@@ -160,6 +162,7 @@ def test_a_call_is_tried_again_if_its_pool_was_lost_and_after_exceptions_only_on
             assert lost.result(LIMIT_S) == 8
     with Executor(client, max_failures=2) as stubborn:
         failing = stubborn.submit(divmod, 1, 0)
+        assert failing.job_id  # it is durable: the pool finds it at once
         assert broker.run_tasks(FUNCTIONS_QUEUE, allow=ALLOWED, until_empty=True).failed == 2
         assert isinstance(failing.exception(LIMIT_S), ZeroDivisionError)
 
@@ -248,9 +251,10 @@ def test_on_a_new_broker_calls_wait_for_the_first_pool(broker: Broker, caplog: p
 def test_futures_outlive_an_outage_that_is_longer_than_the_client_tries(
     broker: Broker, client: penstock.Client, caplog: pytest.LogCaptureFixture
 ) -> None:
-    with broker.connect(retry_for=0.2) as impatient, Executor(impatient) as executor:
+    with broker.connect() as impatient, Executor(impatient) as executor:
         future = executor.submit(pow, 2, 3)
         assert future.job_id == f"{FUNCTIONS_QUEUE}/0"
+        set_retry_for(impatient, 0.2)
         broker.crash()
         wait_until(lambda: "trying again" in caplog.text, "the client to give up once")
         broker.restart()
@@ -260,7 +264,8 @@ def test_futures_outlive_an_outage_that_is_longer_than_the_client_tries(
 
 def test_a_program_ends_although_its_daemon_is_gone(broker: Broker, client: penstock.Client) -> None:
     code = (
-        f"import penstock; client = penstock.connect({broker.endpoints!r}, retry_for=0.2);"
+        f"import penstock; client = penstock.connect({broker.endpoints!r});"
+        "client._connection.session._retry_for_ms = 200;"  # only now: it may take longer to connect
         "print(penstock.Executor(client).submit(pow, 2, 3).job_id, flush=True)"
     )
     with subprocess.Popen([sys.executable, "-c", code], stdout=subprocess.PIPE, stderr=subprocess.PIPE) as program:
@@ -373,8 +378,9 @@ def test_a_timeout_of_map_counts_from_the_call(broker: Broker, client: penstock.
         assert client.describe(FUNCTIONS_QUEUE).ready == 0  # nobody waits for them any more
 
 
-def test_after_a_fork_the_child_needs_an_executor_of_its_own(executor: Executor) -> None:
-    waiting = executor.submit(time.sleep, 1)
+def test_after_a_fork_the_child_needs_an_executor_of_its_own(broker: Broker, client: penstock.Client) -> None:
+    executor = Executor(broker.endpoints)
+    waiting = executor.submit(time.sleep, 0)  # no pool runs it before the fork
     reader, writer = os.pipe()
     with executor._lock, waiting._reader._changed:  # as if other threads used them at this moment
         child = os.fork()
@@ -392,7 +398,8 @@ def test_after_a_fork_the_child_needs_an_executor_of_its_own(executor: Executor)
     with os.fdopen(reader) as pipe:
         assert ["after the fork" in line for line in pipe] == [True, True]
     os.waitpid(child, 0)
-    assert waiting.result(LIMIT_S) is None, "that of the parent goes on"
+    with Pool(broker, ALLOWED), executor:
+        assert waiting.result(LIMIT_S) is None, "that of the parent goes on"
 
 
 def test_what_cannot_run_is_refused_at_once(client: penstock.Client) -> None:

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
+from kit.waiting import wait_until
 
 import penstock
 from penstock.client.tables import fold
@@ -101,9 +102,14 @@ def test_folds_beside_each_other_and_a_fail_over_count_nothing_twice(
     pay(client, *[("a", 1)] * 300)
     counts: list[int] = []
 
+    def fold_some(other: penstock.Client) -> bool:
+        """Whether all are folded: the fail-over may take longer than a fold waits."""
+        counts.append(other.fold("payments", "balance", by_reading, wait="300ms"))
+        return other.describe_group("payments", "balance").lag == 0
+
     def run() -> None:
         with penstock.connect(broker.endpoints) as other:
-            counts.append(other.fold("payments", "balance", by_reading, wait="300ms"))
+            wait_until(lambda: fold_some(other), "all messages are folded")
 
     threads = [threading.Thread(target=run) for _ in range(2)]
     for thread in threads:

@@ -309,7 +309,8 @@ def test_waiting_messages_move_to_another_queue(client: Client, queue: str) -> N
     assert [values.unpack(each.body) for each in client.peek(f"{queue}-b", 10)] == list(range(10))
 
 
-def test_a_consumer_learns_that_its_job_was_cancelled(client: Client, queue: str) -> None:
+def test_a_consumer_learns_that_its_job_was_cancelled(timed: Client) -> None:
+    client, queue = timed, "q"  # its clock stands still, so the short lease outlasts a late renewal
     jobs = client.submit_many(queue, range(3))
     with client.consumer(queue, lease="300ms") as consumer:
         cancelled: list[str] = []

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Iterable
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from kit.waiting import wait_until
@@ -133,11 +134,11 @@ def test_an_event_loop_can_add_jobs_as_well(broker: Broker, client: Client) -> N
 @pytest.mark.parametrize(
     "wait",
     [
-        lambda client: client.call(QUEUE, 1, timeout=0.2),
-        lambda client: client.drain(QUEUE, timeout=0.2),
-        lambda client: list(client.as_completed([client.job(f"{QUEUE}/0")], timeout=0.2)),
-        lambda client: client.job_array(f"{QUEUE}/0").results(timeout=0.2),
-        lambda client: client.job(f"{QUEUE}/0").result(timeout=0.2),
+        lambda client: client.call(QUEUE, 1, timeout=20),
+        lambda client: client.drain(QUEUE, timeout=20),
+        lambda client: list(client.as_completed([client.job(f"{QUEUE}/0")], timeout=20)),
+        lambda client: client.job_array(f"{QUEUE}/0").results(timeout=20),
+        lambda client: client.job(f"{QUEUE}/0").result(timeout=20),
     ],
     ids=["call", "drain", "as_completed", "results", "result"],
 )
@@ -149,11 +150,15 @@ def test_whoever_waits_is_told_that_no_pool_takes_the_jobs(
 ) -> None:
     monkeypatch.setattr(idle, "PATIENCE_S", 0.01)
     client.submit(QUEUE, 0)
-    with caplog.at_level(logging.WARNING, "penstock.idle"), pytest.raises(penstock.Timeout):
-        wait(client)
-    wait_until(lambda: caplog.messages, "the warning")
-    assert f"does not run: no pool runs jobs of {QUEUE}: start one with" in caplog.messages[0]
-    assert len(caplog.messages) == 1
+    with caplog.at_level(logging.WARNING, "penstock.idle"), ThreadPoolExecutor(1) as thread:
+        waiting = thread.submit(wait, client)
+        wait_until(lambda: caplog.messages, "the warning")
+        with pytest.raises(TimeoutError):
+            waiting.result(0.2)  # it goes on waiting, and looks again meanwhile
+        (warning,) = caplog.messages
+        finish(client, 2)
+        waiting.result()
+    assert f"does not run: no pool runs jobs of {QUEUE}: start one with" in warning
 
 
 # -- each with its own needs ---------------------------------------------------------------------------------------
@@ -202,6 +207,6 @@ def test_a_queue_takes_jobs_with_any_number_of_memory_sizes(client: Client) -> N
     assert sum(kind.ready for kind in found) == 1_300
     assert len(found) < 240
     with client.consumer(QUEUE, room=penstock.Room(memory_bytes=4_000_000_000)) as consumer:
-        taken = [message.arguments for message in consumer.receive_many(1_300, timeout=0.1)]
+        taken = [message.arguments for message in consumer.receive_many(1_300, timeout=20)]
     assert max(taken) <= 4_000_000_000
     assert len(taken) > 0.8 * sum(size <= 4_000_000_000 for size in sizes)

@@ -63,6 +63,13 @@ def test_what_failed_together_does_not_come_back_together(client: penstock.Clien
     assert 1_800_000 <= min(pauses_ms) <= max(pauses_ms) <= 3_600_000
 
 
+def refusal(daemon: PrivateDaemon) -> penstock.LimitReached | None:
+    """What a new client is told. None: the daemon has not answered in its short time."""
+    with pytest.raises((penstock.LimitReached, penstock.Timeout)) as caught:
+        penstock.connect(daemon.endpoint, retry_for=0.3)
+    return caught.value if isinstance(caught.value, penstock.LimitReached) else None
+
+
 def test_the_limits_of_a_daemon_are_named_and_a_new_client_waits_for_a_free_session() -> None:
     with PrivateDaemon("[limits]\nqueues = 1\nsessions = 1\n") as daemon:
         with penstock.connect(daemon.endpoint) as client:
@@ -70,7 +77,6 @@ def test_the_limits_of_a_daemon_are_named_and_a_new_client_waits_for_a_free_sess
             with pytest.raises(penstock.LimitReached, match=r"the limit is 1 .*\[limits\] queues") as caught:
                 client.create_queue("two")
             assert not caught.value.retryable
-            with pytest.raises(penstock.LimitReached, match=r"\[limits\] sessions"):
-                penstock.connect(daemon.endpoint, retry_for=0.3)
+            assert "[limits] sessions" in str(wait_until(lambda: refusal(daemon), "the daemon answers a new client"))
         with penstock.connect(daemon.endpoint, retry_for=LIMIT_S) as next_one:
             assert next_one.describe("one").ready == 0

@@ -7,12 +7,14 @@ import time
 from typing import Any
 
 import pytest
+from kit.waiting import wait_until
 
 import penstock
 from penstock.client.messages.batcher import IN_FLIGHT_MAX
 from penstock.testing import Broker
 
 from .conftest import FakeDaemon
+from .loops import note_renewals
 
 LIMIT_S = 20.0
 
@@ -335,12 +337,19 @@ def test_closing_the_client_returns_what_is_in_hand(daemon: Any, client: penstoc
 
 
 @pytest.mark.slow
-def test_leases_are_renewed_in_the_background(client: penstock.Client, queue: str) -> None:
-    with client.producer(queue) as producer:
+def test_leases_are_renewed_in_the_background(
+    broker: Broker, timed: penstock.Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    renewals = note_renewals(monkeypatch)
+    with timed.producer("q") as producer:
         producer.send(b"x")
-    with client.consumer(queue, lease="300ms") as consumer, client.consumer(queue) as other:
+    with timed.consumer("q", lease="300ms") as consumer, timed.consumer("q") as other:
         (message,) = take(consumer, 1)
-        assert other.receive(timeout=1.0) is None
+        for _ in range(3):
+            broker.advance("200ms")
+            renewals.clear()
+            wait_until(lambda: len(renewals) > 1, "a renewal that was sent after the clock has moved")
+        assert other.receive(timeout=0) is None
         message.ack().wait(LIMIT_S)
 
 
@@ -396,7 +405,7 @@ def test_prefetch_0_leases_only_what_is_asked_for(client: penstock.Client, queue
 def test_size_counts_what_waits(client: penstock.Client, queue: str) -> None:
     with client.producer(queue) as producer:
         producer.send_many([b"x"] * 10)
-    with client.consumer(queue) as consumer:
+    with client.consumer(queue, prefetch=10) as consumer:  # no message is on its way while it counts
         assert consumer.size() == 10
         take(consumer, 4)
         assert consumer.size() == 6

@@ -159,16 +159,21 @@ def test_a_lease_may_be_lost_after_the_consumer_has_closed(fake: Any) -> None:
 def share(queue: str, clients: list[penstock.Client], work: Callable[[int], None]) -> list[list[int]]:
     """Consumers with default settings do the jobs of a queue. Returns which ones each has done."""
     done: list[list[int]] = [[] for _ in clients]
+    count = clients[0].describe(queue).ready
+    consumers = [client.consumer(queue) for client in clients]
 
-    def consume(client: penstock.Client, mine: list[int]) -> None:
-        with client.consumer(queue) as consumer:
-            while (message := consumer.receive(timeout=1)) is not None:
+    def consume(consumer: penstock.Consumer, mine: list[int]) -> None:
+        with consumer:
+            while (message := consumer.receive(timeout=LIMIT_S)) is not None:
                 work(message.arguments)
                 mine.append(message.arguments)
                 message.ack()
+                if sum(map(len, done)) == count:  # until then, an idle one may get what another gives back
+                    for each in consumers:
+                        each.stop()
 
     with ThreadPoolExecutor(len(clients)) as threads:
-        list(threads.map(consume, clients, done))
+        list(threads.map(consume, consumers, done))
     return done
 
 

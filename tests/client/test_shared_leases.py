@@ -12,6 +12,7 @@ from penstock.peers.errors import InvalidArgument, LeaseLost, NotFound, TooLarge
 from penstock.testing import Broker
 
 from .loops import LIMIT_S, Play
+from .programs.patience import PATIENT_S, set_retry_for
 from .test_async_cancelling import STEPS, cancelled_after
 
 
@@ -156,11 +157,13 @@ def test_three_hundred_long_polls_of_one_client_do_not_wait_for_each_other(with_
 
 
 def test_a_client_that_cannot_reach_the_daemon_does_not_say_that_tokens_are_lost(broker: Broker) -> None:
-    client = broker.connect(retry_for="1s")
+    client = broker.connect()
     sent(client, 1)
     (message,) = client.lease_messages("q")
+    set_retry_for(client, 1)
     broker.crash()
     with pytest.raises(penstock.Timeout):
         client.settle(ack=[message.lease_token])
+    set_retry_for(client, PATIENT_S)
     broker.restart()
     assert client.settle(release=[message.lease_token]) == {}

@@ -37,6 +37,11 @@ def standing_still(daemon: PrivateDaemon) -> Iterator[None]:
         os.kill(daemon.pid, signal.SIGCONT)
 
 
+@pytest.fixture(autouse=True)
+def late_answers() -> None:
+    """Here no answer comes, and the client waits as long as it does for users."""
+
+
 @pytest.fixture(scope="module")
 def frozen() -> Iterator[tuple[penstock.Client, penstock.Job]]:
     """A client with a job, whose daemon stands still."""
@@ -49,7 +54,7 @@ def frozen() -> Iterator[tuple[penstock.Client, penstock.Job]]:
 
 @pytest.mark.parametrize("name", WAITS)
 def test_a_timeout_holds_although_the_daemon_is_frozen(frozen: tuple[penstock.Client, penstock.Job], name: str) -> None:
-    with pytest.raises(penstock.Timeout, match=r"no answer to '\w+' within 1\.\d+ s"):
+    with pytest.raises(penstock.Timeout, match=r"no answer to '\w+' within \d(\.\d+)? s"):
         WAITS[name](*frozen)
 
 

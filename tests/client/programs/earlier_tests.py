@@ -1,7 +1,7 @@
 """A plugin of pytest for the tests of earlier releases: what they may not expect of today's package.
 
 Their fixtures import some modules that no document names, and that have other names now. And the texts of errors become
-better from release to release: only their types are promised.
+better from release to release: only their types are promised. Some of them allow less time than a busy machine needs.
 """
 
 from __future__ import annotations
@@ -9,14 +9,19 @@ from __future__ import annotations
 import importlib
 import subprocess
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 import command_line
+import patience
 import pytest
 
 import penstock.cli.metrics
 from penstock.cli.metrics.families import Families
+from penstock.client.messages import prefetch
+from penstock.client.session.request import Request
+from penstock.peers.units import duration_ms
+from penstock.testing import Broker
 
 MODULES = {
     "penstock.client.infos": "penstock.client.types.queues",
@@ -26,6 +31,9 @@ MODULES = {
 # How the fixture `shell` of the tests of the command line starts a command.
 COMMAND = [sys.executable, "-m", "penstock.cli"]
 SHELL_OPTIONS = {"input", "capture_output", "timeout", "env", "check"}
+
+# They take a short lease only to hear of a cancellation soon, with the next renewal.
+SHORT_LEASES = {"test_who_holds_a_cancelled_job_is_told", "test_a_consumer_learns_that_its_job_was_cancelled"}
 
 raises = pytest.raises
 run = subprocess.run
@@ -39,6 +47,48 @@ def run_in_fork(command: Sequence[str], **options: Any) -> subprocess.CompletedP
     if [*command[:3]] != COMMAND or options.keys() != SHELL_OPTIONS:
         return run(command, **options)
     return command_line.run_command(command[3:], options["input"], options["env"], options["timeout"])
+
+
+def with_long_lease(op: str, args: dict[str, Any], **options: Any) -> Request:
+    return Request(op, {**args, "lease_ms": 60_000}, **options)
+
+
+def give_up_only_in_outages(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A short `retry_for` of a client of a `Broker` counts from a crash to the restart, and not while it connects."""
+    connect, crash, restart = Broker.connect, Broker.crash, Broker.restart
+    wanted_s: list[tuple[penstock.Client, float]] = []
+
+    def connect_patiently(broker: Broker, *, retry_for: Any = patience.PATIENT_S, **options: Any) -> penstock.Client:
+        seconds = duration_ms(retry_for, "retry_for") / 1000
+        if seconds >= patience.PATIENT_S:
+            return connect(broker, retry_for=retry_for, **options)
+        wanted_s.append((connect(broker, **options), seconds))
+        return wanted_s[-1][0]
+
+    def begin_outage(broker: Broker, node: int | None = None) -> None:
+        for client, seconds in wanted_s:
+            patience.set_retry_for(client, seconds)
+        crash(broker, node)
+
+    def end_outage(broker: Broker) -> None:
+        for client, _ in wanted_s:
+            patience.set_retry_for(client, patience.PATIENT_S)
+        restart(broker)
+
+    monkeypatch.setattr(Broker, "connect", connect_patiently)
+    monkeypatch.setattr(Broker, "crash", begin_outage)
+    monkeypatch.setattr(Broker, "restart", end_outage)
+
+
+@pytest.fixture(autouse=True)
+def on_a_busy_machine(request: pytest.FixtureRequest) -> Iterator[None]:
+    with pytest.MonkeyPatch.context() as patches:
+        if request.path.is_relative_to(request.config.rootpath / "tests"):  # not the examples
+            patience.allow_late_answers(patches)
+            give_up_only_in_outages(patches)
+        if request.node.name in SHORT_LEASES:
+            patches.setattr(prefetch, "Request", with_long_lease)
+        yield
 
 
 def pytest_configure() -> None:
