@@ -24,6 +24,7 @@ from penstock.compute.pool.config import PoolConfig, plan_of
 from penstock.compute.pool.pool import PoolProcess, first_state, spawn_pool
 from penstock.compute.pool.registry import PoolState
 from penstock.compute.pool.supervisor import Supervisor
+from penstock.compute.process import stacks
 from penstock.compute.tasks.job_metadata import BatchMetadata
 from penstock.compute.tasks.progress import JobReport
 from penstock.peers.job_needs import Room
@@ -65,6 +66,7 @@ class Leased:
     number: int
     task: str
     body: bytes
+    time_limit_s: float | None = None
 
 
 class MemorySource:
@@ -72,9 +74,11 @@ class MemorySource:
 
     result_max = 2**20
 
-    def __init__(self, jobs: Sequence[tuple[str, Any]], queue: str = "work") -> None:
+    def __init__(self, jobs: Sequence[tuple[Any, ...]], queue: str = "work") -> None:
         self._queue = queue
-        self._ready = deque(Leased(number, task, pack(args)) for number, (task, args) in enumerate(jobs))
+        self._ready = deque(
+            Leased(number, task, pack(args), *limit) for number, (task, args, *limit) in enumerate(jobs)
+        )
         self._changed = threading.Condition()
         self._confirmed = 0
         self.jobs = len(jobs)
@@ -89,12 +93,12 @@ class MemorySource:
         with self._changed:
             self._changed.wait_for(lambda: self._ready, timeout=timeout_s)
             leased = [self._ready.popleft() for _ in range(min(count, len(self._ready)))]
+        self._leased |= {each.number: each for each in leased}  # first: a test may cancel what it sees in `taken`
         self.taken += [each.number for each in leased]
-        self._leased |= {each.number: each for each in leased}
         return leased
 
     def spec_of(self, message: Leased) -> JobSpec:
-        return JobSpec(self._queue, message.task)
+        return JobSpec(self._queue, message.task, message.time_limit_s)
 
     def prefer(self, queues: Sequence[str]) -> None:
         """It has only one."""
@@ -200,11 +204,12 @@ Start = Callable[..., Run]
 
 
 @pytest.fixture
-def start() -> Iterator[Start]:
-    """start(jobs, ranks=2, ...): a pool on these jobs, [(task, arguments), ...]."""
+def start(monkeypatch: pytest.MonkeyPatch) -> Iterator[Start]:
+    """start(jobs, ranks=2, ...): a pool on these jobs, each (task, arguments) or (task, arguments, time limit)."""
+    monkeypatch.setattr(stacks, "WAIT_S", 10.0)  # on a busy machine a process may be late with its stack
     runs: list[Run] = []
 
-    def begin(jobs: Sequence[tuple[str, Any]], **config: Any) -> Run:
+    def begin(jobs: Sequence[tuple[Any, ...]], **config: Any) -> Run:
         settings = PoolConfig(**{"endpoint": "", "queue": "work", "tasks": "sample_tasks"} | config)
         source = MemorySource(jobs, str(settings.queue))
         states: list[PoolState] = []

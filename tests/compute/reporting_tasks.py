@@ -76,10 +76,11 @@ def obey(began: str, stopped: str) -> None:
 
 
 @task(queue=QUEUE, name="ignore")
-def ignore(began: str, seconds: float = 60) -> float:
+def ignore(began: str, release: str = "") -> None:
+    """Runs until it is killed, or until the file `release` exists."""
     Path(began).touch()
-    time.sleep(seconds)
-    return seconds
+    while not (release and Path(release).exists()):
+        time.sleep(0.01)
 
 
 @task(queue=QUEUE, name="ignore_together", batch=True)

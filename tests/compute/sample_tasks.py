@@ -12,6 +12,7 @@ import signal
 import sys
 import tempfile
 import time
+from pathlib import Path
 from typing import Any
 
 import numpy
@@ -129,6 +130,22 @@ def nap(seconds: float) -> float:
     return seconds
 
 
+def wait_for(file: str) -> None:
+    while not os.path.exists(file):
+        time.sleep(0.01)
+
+
+@task(queue=QUEUE, name="held")
+def held(release: str, began: str = "", fails: bool = False) -> str:
+    """Makes the file `began`, and runs until the file `release` exists."""
+    if began:
+        Path(began).touch()
+    wait_for(release)
+    if fails:
+        raise ValueError("it was to fail")
+    return "released"
+
+
 @task(queue=QUEUE, name="ends_its_child")
 def ends_its_child() -> int | None:
     child = multiprocessing.get_context("fork").Process(target=time.sleep, args=[600])
@@ -218,8 +235,10 @@ def hang(comm: Any) -> None:
 
 
 @task(queue=QUEUE, name="pair", ranks=2)
-def pair(comm: Any, seconds: float = 0.0, die: bool = False) -> int:
+def pair(comm: Any, seconds: float = 0.0, die: bool = False, release: str = "") -> int:
     time.sleep(seconds)
+    if release:
+        wait_for(release)
     if die:
         os._exit(4)
     return int(comm.allreduce(1))

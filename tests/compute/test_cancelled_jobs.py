@@ -54,12 +54,14 @@ def test_a_task_that_ignores_its_cancellation_is_killed_after_the_grace(start: S
 
 
 def test_a_cancelled_job_that_has_not_started_never_does(start: Start, tmp_path: Path) -> None:
-    first, second = tmp_path / "first", tmp_path / "second"
-    jobs = [("ignore", {"began": str(first), "seconds": 1.0}), ("ignore", {"began": str(second)})]
+    first, second, release = tmp_path / "first", tmp_path / "second", tmp_path / "release"
+    jobs = [("ignore", {"began": str(first), "release": str(release)}), ("ignore", {"began": str(second)})]
     run = start([*jobs, *SQUARES], ranks=1, **REPORTING)
     run.until(first.exists, "the job before it to begin")
     run.until(lambda: 1 in run.source.taken, "it to be taken")
     run.source.cancel(1)
+    run.until(lambda: not run.supervisor._cancel_flags.empty, "the pool to know it")
+    release.touch()
     all_but(run, 1)
     assert not second.exists()
 
@@ -85,11 +87,12 @@ def test_a_batch_call_with_one_cancelled_job_goes_on(start: Start, tmp_path: Pat
 
 def test_a_batch_call_all_of_whose_jobs_are_cancelled_is_killed(start: Start, tmp_path: Path) -> None:
     run = start([*batch_of_two(tmp_path), *SQUARES], cancel_grace_s=0.05, ranks=1, **REPORTING)
-    run.until((tmp_path / "calls").exists, "the call")
-    for number in range(3):
+    calls = tmp_path / "calls"
+    run.until(lambda: calls.exists() and calls.read_text(), "the call")
+    for number in (2, 1, 0):  # first the one that waits: it would begin as soon as the call is killed
         run.source.cancel(number)
     assert all_but(run, 0, 1, 2).state.restarts == 1  # of its worker process
-    assert (tmp_path / "calls").read_text() == "2\n"
+    assert calls.read_text() == "2\n"
 
 
 def test_all_ranks_of_a_collective_job_see_its_cancellation(start: Start, tmp_path: Path) -> None:

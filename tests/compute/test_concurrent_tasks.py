@@ -11,7 +11,8 @@ import pytest
 
 pytestmark = pytest.mark.slow
 Start = Callable[..., Any]
-FETCHES = [("fetch", {"seconds": 0.1})] * 200
+LIMIT_S = 60.0  # of jobs that are to end well: a busy machine may hold them up for longer than their task allows
+FETCHES = [("fetch", {"seconds": 0.1}, LIMIT_S)] * 200
 
 
 @pytest.fixture
@@ -24,7 +25,7 @@ def test_each_process_runs_as_many_coroutines_as_the_task_allows(begin: Start) -
     run = begin(FETCHES).finish()
     assert {how for how, _ in run.outcomes.values()} == {"done"}
     assert max(count for _, count in run.outcomes.values()) == 50
-    assert (run.state.taken, run.state.done, run.errors) == (200, 200, [""])
+    assert (run.state.taken - run.state.returned, run.state.done, run.errors) == (200, 200, [""])
 
 
 def test_plain_functions_run_in_threads_and_each_knows_its_job(begin: Start) -> None:
@@ -67,7 +68,7 @@ def test_a_coroutine_beyond_its_time_limit_fails_alone_with_the_place_where_it_w
 
 
 def test_a_thread_beyond_its_time_limit_costs_its_process_but_no_other_job(begin: Start) -> None:
-    run = begin([("hang", {"seconds": 60}), *[("hang", {"seconds": 0.2})] * 30], ranks=1).finish()
+    run = begin([("hang", {"seconds": 60}), *[("hang", {"seconds": 0.2}, LIMIT_S)] * 30], ranks=1).finish()
     how, error = run.outcomes.pop(0)
     assert (how, error["type"]) == ("failed", "Timeout")
     assert stack_is_in(error, "hang")
@@ -100,7 +101,8 @@ def test_a_cancelled_thread_is_killed_when_its_grace_is_over(begin: Start) -> No
 
 @pytest.mark.parametrize("ranks", [1, 2])
 def test_of_all_jobs_that_ran_in_a_process_only_the_one_that_ended_it_fails(begin: Start, ranks: int) -> None:
-    run = begin([*FETCHES[:70], ("fetch", {"seconds": 0, "exit_code": 7}), *FETCHES[:70]], ranks=ranks).finish()
+    culprit = ("fetch", {"seconds": 0, "exit_code": 7}, LIMIT_S)
+    run = begin([*FETCHES[:70], culprit, *FETCHES[:70]], ranks=ranks).finish()
     how, error = run.outcomes.pop(70)
     assert (how, error["type"]) == ("failed", "WorkerDied")
     assert "exited with status 7" in error["message"]

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from kit.waiting import wait_until
 from sample_tasks import nap
 
 from penstock.client import Client
@@ -69,8 +70,11 @@ def test_the_files_of_a_family_are_found_where_it_has_mapped_them(segment: Path)
 def test_a_frozen_family_stands_still(segment: Path) -> None:
     with holder(TREE, segment) as process:
         frozen = freeze(process.pid)
-        states = [Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] for pid in frozen]
-        assert states == ["T", "T"]
+
+        def states() -> list[str]:
+            return [Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] for pid in frozen]
+
+        wait_until(lambda: states() == ["T", "T"], "both to stop")  # a process takes a signal when it gets a core
 
 
 def test_a_file_that_nobody_needs_by_name_is_not_found_any_more(segment: Path) -> None:

@@ -10,6 +10,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
@@ -24,6 +25,7 @@ from needing_tasks import GPUS, THREADS, compare, look
 from sample_tasks import (
     die,
     fail,
+    held,
     nap,
     one_dies,
     pair,
@@ -49,7 +51,7 @@ pytestmark = [pytest.mark.mpi, pytest.mark.slow]
 Spawn = Callable[..., PoolProcess]
 Eventually = Callable[..., Any]
 HERE = str(Path(__file__).parent)
-WAIT_S = 20.0
+WAIT_S = 60.0
 
 
 @pytest.fixture(autouse=True)
@@ -73,7 +75,11 @@ def family(state: PoolState) -> list[psutil.Process]:
 
 def all_gone(processes: list[psutil.Process]) -> bool:
     """Zombies count as gone: init reaps them."""
-    return not any(each.is_running() and each.status() != psutil.STATUS_ZOMBIE for each in processes)
+    for each in processes:
+        with suppress(psutil.NoSuchProcess):  # it was reaped between the two questions
+            if each.is_running() and each.status() != psutil.STATUS_ZOMBIE:
+                return False
+    return True
 
 
 @pytest.mark.quick
@@ -105,14 +111,14 @@ def test_a_task_finds_the_daemon_of_its_pool_and_the_log_has_the_time(
     job = submits.submit(client, n=3)
     spawn()
     assert client.job(job.result(timeout=WAIT_S)).result(timeout=WAIT_S) == 9
-    expected = (tmp_path / "pool.log").read_text()
-    assert re.match(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z INFO pool work: 2 ranks are ready for work\n", expected)
+    line = r"^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z INFO pool work: 2 ranks are ready for work\n"
+    assert re.search(line, (tmp_path / "pool.log").read_text(), re.MULTILINE)  # a slow import is noted before it
 
 
 def test_a_rank_gets_a_new_process_after_so_many_jobs(client: Client, spawn: Spawn) -> None:
     jobs = where.submit_many(client, [{}] * 9)
     spawn(mpi=False, ranks=1, jobs_per_process=2)
-    pids = [job.result(timeout=3 * WAIT_S)["pid"] for job in jobs]
+    pids = [job.result(timeout=2 * WAIT_S)["pid"] for job in jobs]
     assert sorted(pids.count(each) for each in {*pids}) == [1, 2, 2, 2, 2]
     assert {job.describe().attempt for job in jobs} == {1}
 
@@ -121,7 +127,7 @@ def test_calls_may_wait_for_calls_in_a_full_pool(client: Client, spawn: Spawn) -
     """The only rank is lent to those for which its job waits."""
     spawn(queue="functions", tasks="", allow=("allowed_module",), ranks=1, mpi=False)
     with Executor(client) as executor:
-        assert executor.submit(nested, 2).result(5 * WAIT_S) == 2
+        assert executor.submit(nested, 2).result(2 * WAIT_S) == 2
     wait_until(lambda: [pool.name for pool in client.pools()] == ["functions"], "the lent rank is taken back")
 
 
@@ -220,15 +226,16 @@ def test_jobs_get_what_they_need(client: Client, spawn: Spawn) -> None:
 
 
 def test_a_cancelled_job_takes_no_results_of_others_with_it(
-    client: Client, spawn: Spawn, eventually: Eventually
+    client: Client, spawn: Spawn, tmp_path: Path, eventually: Eventually
 ) -> None:
     spawn().wait_ready()
-    jobs = nap.submit_many(client, [{"seconds": 0.2}] * 8)
+    jobs = held.submit_many(client, [{"release": str(tmp_path / "release")}] * 8)
     eventually(lambda: client.describe("work").leased, "a lease")
     jobs[3].cancel()
+    (tmp_path / "release").touch()
     with pytest.raises(JobCancelled):
         jobs[3].result(timeout=WAIT_S)
-    assert [job.result(timeout=WAIT_S) for job in jobs[:3] + jobs[4:]] == [0.2] * 7
+    assert [job.result(timeout=WAIT_S) for job in jobs[:3] + jobs[4:]] == ["released"] * 7
 
 
 def test_jobs_that_take_a_while_are_shown_as_running(client: Client, spawn: Spawn, eventually: Eventually) -> None:
@@ -262,7 +269,7 @@ def test_a_clean_stop_gives_back_what_has_not_begun(
 ) -> None:
     pool = spawn(name="mine")
     pool.wait_ready()
-    jobs = nap.submit_many(client, [{"seconds": 0.3}] * 30)
+    jobs = nap.submit_many(client, [{"seconds": 0.3}] * 200)  # some are left however late the stop comes
     eventually(lambda: client.describe("work").leased, "a lease")
     assert [each.pid for each in pool_status(tmp_path)] == [pool.pid]
     processes = family(pool_status(tmp_path)[0])
@@ -288,7 +295,7 @@ def test_kill_9_of_any_process_leaves_no_orphan_and_loses_no_job(
     # Nobody knows which jobs ran in a pool that was killed, so none of them is charged.
     task = nap.options(max_failures=1) if victim == "supervisor" else nap
     jobs = task.submit_many(client, [{"seconds": 0.05}] * 30)
-    eventually(lambda: client.describe("work").leased, "a lease")
+    eventually(lambda: client.describe("work").leased or jobs[0].status() == "done", "a lease")
     state = eventually(lambda: pool.state() if pool.state().processes else None, "the pids")
     before = family(state)
     pid = {

@@ -90,7 +90,7 @@ def test_a_running_job_sees_its_cancellation_at_once(
     with pytest.raises(JobCancelled):
         job.result(timeout=WAIT_S)
     assert others.results(timeout=WAIT_S) == [n * n for n in range(50)]
-    eventually(lambda: state_of(pool).cancelled == 1, "it to be counted")
+    eventually(lambda: (state := state_of(pool)).cancelled == 1 and state.done >= 50, "all to be counted")
     assert (state_of(pool).restarts, state_of(pool).failed, state_of(pool).done) == (0, 0, 50)
     assert untouched(list(others))
 
@@ -106,6 +106,7 @@ def test_a_job_that_ignores_its_cancellation_is_killed_and_no_other_is_charged(
     assert others.results(timeout=WAIT_S) == [n * n for n in range(50)]
     assert job.status() == "cancelled"
     assert untouched(list(others))
+    eventually(lambda: state_of(pool).restarts, "the restart to be counted")
     assert (state_of(pool).restarts, state_of(pool).failed) == (1, 0)
 
 

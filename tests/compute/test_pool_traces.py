@@ -84,7 +84,14 @@ def test_the_spans_of_a_pool(
     assert client.job(submit(client, "parent").result(WAIT_S)).result(WAIT_S) == 1
     assert submit(client, "pair").result(WAIT_S) == 2
     ended = {"process batch", "process parent", "process flaky", "rank 0", "rank 1", "process pair"}
-    wait_until(lambda: ended <= read(tmp_path).keys(), "the spans")  # a crash takes those that are not exported yet
+
+    def are_exported() -> bool:
+        """Each worker process exports at its own time, and may have some of the spans of one name."""
+        spans = read(tmp_path)
+        jobs = sum(span.attributes.get("messaging.batch.message_count", 1) for span in spans.get("process batch", ()))
+        return ended <= spans.keys() and len(spans["process flaky"]) >= 2 and jobs >= len(batch)
+
+    wait_until(are_exported, "the spans")  # a crash takes those that are not exported yet
     for task in ("crash", "crash_pair"):
         with pytest.raises(JobFailed):
             submit(client, task, max_failures=1).result(WAIT_S)

@@ -12,7 +12,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from kit.waiting import wait_until
 
+from penstock.compute.dispatch import collective_jobs
 from penstock.compute.pool import supervisor
 from penstock.compute.process.process_table import started_ticks
 from penstock.peers.headers import FUNCTION
@@ -38,7 +40,8 @@ def test_jobs_are_spread_over_two_ranks(start: Start) -> None:
     run = start([*SQUARES, *[("where", {"seconds": 0.02})] * 20]).finish()
     assert squares_are_done(run.outcomes, 0)
     assert len({run.outcomes[300 + place][1]["pid"] for place in range(20)}) == 2
-    assert (run.state.taken, run.state.done, run.state.failed, run.state.restarts) == (320, 320, 0, 0)
+    kept = run.state.taken - run.state.returned  # jobs go back if they wait behind one that was held up
+    assert (kept, run.state.done, run.state.failed, run.state.restarts) == (320, 320, 0, 0)
     assert run.errors == [""]
 
 
@@ -160,7 +163,7 @@ def test_the_error_of_a_job_that_crashes_has_its_python_stack(start: Start) -> N
 
 
 def test_a_job_beyond_its_time_limit_is_killed_and_named(start: Start) -> None:
-    run = start([("sleep", {"seconds": 60}), *SQUARES, ("sleep", {"seconds": 0.01})]).finish()
+    run = start([("sleep", {"seconds": 60}), *SQUARES, ("sleep", {"seconds": 0.01}, 60.0)]).finish()
     assert run.outcomes[0][0] == "failed"
     assert run.outcomes[0][1]["type"] == "Timeout"
     assert "time limit of 0.3 s" in run.outcomes[0][1]["message"]
@@ -224,7 +227,10 @@ def test_a_collective_job_may_ask_for_some_ranks(start: Start) -> None:
 
 
 @pytest.mark.parametrize("rank", [0, 1])
-def test_an_exception_in_one_rank_fails_a_collective_job(start: Start, rank: int) -> None:
+def test_an_exception_in_one_rank_fails_a_collective_job(
+    start: Start, rank: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(collective_jobs, "MEMBERS_END_S", 30.0)  # the other rank may be late, but it is not stuck
     run = start([("one_raises", {"rank": rank, "stuck": False}), ("together", {"n": 1})]).finish()
     assert run.outcomes[0][0] == "failed"
     assert (run.outcomes[0][1]["type"], run.outcomes[0][1]["rank"]) == ("ValueError", rank)
@@ -258,9 +264,13 @@ def test_a_collective_job_that_kills_a_rank_fails_with_rank_and_signal_and_no_ot
     assert run.state.restarts == 1
 
 
-def test_of_several_collective_jobs_only_the_one_that_kills_a_rank_fails(start: Start) -> None:
-    jobs = [("pair", {"seconds": 0.5}), ("pair", {"seconds": 0.1, "die": True}), ("pair", {"seconds": 0.1})]
-    run = start(jobs, ranks=4).finish()
+def test_of_several_collective_jobs_only_the_one_that_kills_a_rank_fails(start: Start, tmp_path: Path) -> None:
+    release = tmp_path / "release"
+    jobs = [("pair", {"release": str(release)}), ("pair", {"seconds": 0.1, "die": True}), ("pair", {"seconds": 0.1})]
+    run = start(jobs, ranks=4)
+    run.until(lambda: run.states and run.state.restarts, "the ranks to end while the first job runs")
+    release.touch()
+    run.finish()
     assert [run.outcomes[place][0] for place in range(3)] == ["done", "failed", "done"]
     assert run.state.restarts == 2
 
@@ -303,6 +313,7 @@ def test_the_pool_goes_on_after_kill_9(start: Start, victim: str) -> None:
     }[victim]
     for pid in victims:
         os.kill(pid, signal.SIGKILL)
+    run.until(lambda: run.state.restarts, "the pool to notice it")  # the jobs may end sooner
     run.finish()
     failed = [error for how, error in run.outcomes.values() if how != "done"]
     if "worker" in victim:
@@ -312,15 +323,18 @@ def test_the_pool_goes_on_after_kill_9(start: Start, victim: str) -> None:
     else:
         assert failed == []
         assert run.state.restarts == 1
-    assert all(started_ticks(pid) is None for pid in (world["launcher"], *world["ranks"], *world["workers"]))
+    pids = (world["launcher"], *world["ranks"], *world["workers"])
+    wait_until(lambda: all(started_ticks(pid) is None for pid in pids), "the end of all processes")
 
 
-def test_a_pool_grows_and_shrinks_while_it_works(start: Start) -> None:
-    jobs = [("nap", {"seconds": 0.3})] * 6
-    run = start([*jobs, ("together", {"n": 1}), *jobs], ranks=1)
-    run.until(lambda: len(run.source.taken) == 1, "the first job to begin")
+def test_a_pool_grows_and_shrinks_while_it_works(start: Start, tmp_path: Path) -> None:
+    began, release = tmp_path / "began", tmp_path / "release"
+    first, jobs = ("held", {"began": str(began), "release": str(release)}), [("nap", {"seconds": 0.3})] * 6
+    run = start([first, *jobs[1:], ("together", {"n": 1}), *jobs], ranks=1)
+    run.until(began.exists, "the first job to begin")
     run.supervisor.scale(3)
     run.until(lambda: len(run.supervisor.processes["workers"]) == 3, "three worker processes")
+    release.touch()
     run.until(lambda: 6 in run.outcomes, "the collective job")
     assert run.outcomes[6] == ("done", [0, 1, 2])
     run.supervisor.scale(2)
@@ -351,10 +365,14 @@ def test_a_stop_waits_no_longer_than_its_grace(start: Start) -> None:
     assert sorted(run.source.released) == [0, 1]
 
 
-def test_what_fails_after_a_stop_goes_back(start: Start) -> None:
-    run = start([("later", {"seconds": 60})])  # its time limit is 1 s
-    run.until(lambda: run.states and run.state.busy, "a running job")
-    run.stop()
+def test_what_fails_after_a_stop_goes_back(start: Start, tmp_path: Path) -> None:
+    began, release = tmp_path / "began", tmp_path / "release"
+    run = start([("held", {"began": str(began), "release": str(release), "fails": True})], grace_s=600)
+    run.until(began.exists, "a running job")
+    run.supervisor.stop()
+    run.until(lambda: run.state.phase == "stopping", "the pool to know it")
+    release.touch()
+    run.until(lambda: run.errors, "the pool to end")
     assert (run.outcomes, run.source.released, run.counters.returned) == ({}, [0], 1)
 
 

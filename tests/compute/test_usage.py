@@ -18,15 +18,17 @@ from penstock.compute.process.process_table import family
 from penstock.compute.process.usage import Usage, UsageMeter
 
 BUSY = "for _ in range(10**9): pass"  # for half a minute, if nobody ends it
-PARENT = f"import subprocess, sys; subprocess.run([sys.executable, '-c', {BUSY!r}])"
+PARENT = f"import subprocess, sys; sys.stdin.read(); subprocess.run([sys.executable, '-c', {BUSY!r}])"
 
 
 def test_the_meter_counts_the_processes_that_a_process_has_started() -> None:
     meter = UsageMeter()
-    with subprocess.Popen([sys.executable, "-c", PARENT], start_new_session=True) as process:
+    with subprocess.Popen([sys.executable, "-c", PARENT], stdin=subprocess.PIPE, start_new_session=True) as process:
         try:
             assert meter.look(0, [process.pid]).cpu_percent is None
             alone = meter.look(0, [process.pid]).memory_bytes or 0
+            assert process.stdin is not None
+            process.stdin.close()  # only now may it start its child
             wait_until(lambda: len(family(process.pid)) == 2, "its child to start")
             wait_until(lambda: (meter.look(0, [process.pid]).cpu_percent or 0) > 0, "its child to compute")
             assert (meter.look(0, [process.pid]).memory_bytes or 0) > alone

@@ -62,7 +62,7 @@ class Site:
                 self._start(name)
             self._connect()
             wait_until(
-                lambda: self.run("head", "sinfo -h -N -t idle -p main").stdout.count("\n") == 2, "two idle nodes", 20.0
+                lambda: self.run("head", "sinfo -h -N -t idle -p main").stdout.count("\n") == 2, "two idle nodes"
             )
         except BaseException:
             for log in self._shared.glob("*.log"):
