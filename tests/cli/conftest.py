@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 from kit.command_line import run_command
 
+from penstock.cli.common.options import Options
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.cli.main import run
 from penstock.testing import Broker
@@ -82,6 +83,17 @@ def shell(daemon: PrivateDaemon) -> Shell:
 def here(daemon: PrivateDaemon, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]) -> Here:
     """The same in the process of the test, which is quicker."""
     return Here(daemon.endpoint, monkeypatch, capfd)
+
+
+@pytest.fixture
+def patient(here: Here, monkeypatch: pytest.MonkeyPatch) -> Here:
+    """For a short --timeout or --wait that is meant to end. --timeout also limits the time to connect, and the last
+    answer may be only a second late: a busy machine needs longer for both."""
+    monkeypatch.setattr(Options, "patience", RUN_S)
+    monkeypatch.setattr("penstock.client.connection.steps.LATE_MS", round(RUN_S * 1000))
+    monkeypatch.setattr("penstock.client.jobs.idle.ANSWER_S", RUN_S)
+    monkeypatch.setattr("penstock.client.messages.prefetch.ANSWER_S", RUN_S)
+    return here
 
 
 @pytest.fixture

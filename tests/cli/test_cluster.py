@@ -6,6 +6,7 @@ import re
 import shlex
 import shutil
 import signal
+import subprocess
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
@@ -24,6 +25,9 @@ from penstock.peers.version import VERSION
 from .conftest import Shell
 
 pytestmark = pytest.mark.slow
+
+# An election may take longer than commands wait by default.
+PATIENT, PULL = ("--timeout", "30s"), ("--ack", "--wait", "30s", "--timeout", "30s")
 
 
 @pytest.fixture(scope="module")
@@ -50,8 +54,47 @@ def shell(cluster: PrivateCluster) -> Shell:
 
 
 def status(shell: Shell) -> dict[str, Any]:
-    (record,) = shell.json("cluster", "status")
-    return record  # type: ignore[no-any-return]
+    """Once the node that answers knows a primary."""
+    done = once_past(shell, ("knows no primary",), "cluster", "status", "--json")
+    return json.loads(done.stdout)  # type: ignore[no-any-return]
+
+
+def once_past(shell: Shell, refusals: tuple[str, ...], *words: str) -> subprocess.CompletedProcess[str]:
+    """A command that succeeds, as soon as the cluster has none of these reasons to refuse it."""
+
+    def attempt() -> subprocess.CompletedProcess[str] | None:
+        done = shell(*words, *PATIENT)
+        return None if done.returncode and any(text in done.stderr for text in refusals) else done
+
+    done: subprocess.CompletedProcess[str] = wait_until(attempt, f"{shlex.join(words)} is accepted")
+    assert done.returncode == 0, done.stderr
+    return done
+
+
+def change_members(shell: Shell, *words: str) -> subprocess.CompletedProcess[str]:
+    """A primary refuses that until the change before is committed, and until it has heard from the others."""
+    return once_past(shell, ("try again in a moment", "did not answer lately"), *words)
+
+
+def make_primary(shell: Shell, node: int) -> None:
+    """A node has only an election time-out to take over, and on a busy machine it may be elected unasked."""
+
+    def has_taken_over() -> bool:
+        return status(shell)["primary"] == node or shell("cluster", "transfer", str(node), *PATIENT).returncode == 0
+
+    wait_until(has_taken_over, f"node {node} is the primary")
+
+
+def node_list(shell: Shell, running: int) -> list[Any]:
+    """Once so many nodes have answered in one term, with a primary. Each has only a second for that."""
+
+    def complete() -> list[Any]:
+        rows = shell.json("node", "list")
+        up = [row for row in rows if row["role"] != "down"]
+        is_calm = len({row["term"] for row in up}) == 1 and all(row["lag"] is not None for row in up)
+        return rows if len(up) == running and is_calm else []
+
+    return wait_until(complete, f"{running} nodes answer")  # type: ignore[no-any-return]
 
 
 def role_of(record: dict[str, Any], node: int) -> str | None:
@@ -60,8 +103,10 @@ def role_of(record: dict[str, Any], node: int) -> str | None:
 
 @pytest.mark.quick
 def test_status_is_that_of_the_primary_whichever_node_is_asked(cluster: PrivateCluster) -> None:
-    primaries = {status(Shell(endpoint))["node"] for endpoint in cluster.endpoints}
-    assert primaries == {cluster.primary()}
+    wait_until(  # there may be an election between two of the answers
+        lambda: {status(Shell(endpoint))["node"] for endpoint in cluster.endpoints} == {cluster.primary()},
+        "all answers are those of the primary",
+    )
 
 
 @pytest.mark.quick
@@ -119,12 +164,12 @@ def test_a_backup_is_refused_by_the_cluster_and_good_for_going_on_alone(
         own_cluster.nodes[other].kill()
     shell.ok("cluster", "force-new", "--yes", "--config", str(node.folder / "daemon.toml"), "--data", str(node.data))
     node.start()
-    assert [it["body"] for it in Shell(node.listen).json("pull", "work", "--ack")] == ["kept"]
+    assert [it["body"] for it in Shell(node.listen).json("pull", "work", *PULL)] == ["kept"]
 
 
 @pytest.mark.quick
 def test_node_list_asks_every_node_itself(cluster: PrivateCluster, shell: Shell) -> None:
-    rows = shell.json("node", "list")
+    rows = node_list(shell, 3)
     assert [(row["node"], row["pid"]) for row in rows] == [(node, it.pid) for node, it in sorted(cluster.nodes.items())]
     assert sorted(row["role"] for row in rows) == ["primary", "replica", "replica"]
     assert {row["term"] for row in rows} == {status(shell)["term"]}
@@ -157,8 +202,9 @@ def test_a_snapshot_reports_a_node_that_is_down_and_is_made_on_the_others(
 
 @pytest.mark.quick
 def test_transfer_makes_another_node_the_primary(cluster: PrivateCluster, shell: Shell) -> None:
-    other = next(node for node in cluster.nodes if node != cluster.settle())
-    (moved,) = shell.json("cluster", "transfer", str(other))
+    primary = cluster.settle(lag_max=0)
+    other = next(node for node in cluster.nodes if node != primary)
+    (moved,) = shell.json("cluster", "transfer", str(other), *PATIENT)
     assert moved == {"node": other, "asked_to_stand": True, "primary": other}
     assert cluster.primary() == other
 
@@ -201,14 +247,14 @@ def test_after_a_crash_of_the_primary_everything_goes_on(own_cluster: PrivateClu
     shell = shell_of(own_cluster)
     shell.ok("queue", "create", "work")
     shell.ok("push", "work", "before")
-    pids = {row["node"]: row["pid"] for row in shell.json("node", "list")}
+    pids = {row["node"]: row["pid"] for row in node_list(shell, 3)}
     (crashed,) = shell.json("node", "crash", "--yes")
     assert crashed["role"] == "primary"
     assert crashed["pid"] == pids[crashed["node"]]
     assert own_cluster.nodes[crashed["node"]].wait() == -9
-    shell.ok("push", "work", "after")
-    assert [it["body"] for it in shell.json("pull", "work", "-n", "2", "--ack")] == ["before", "after"]
-    assert [row["node"] for row in shell.json("node", "list") if row["role"] == "down"] == [crashed["node"]]
+    shell.ok("push", "work", "after", *PATIENT)
+    assert [it["body"] for it in shell.json("pull", "work", "-n", "2", *PULL)] == ["before", "after"]
+    assert [row["node"] for row in node_list(shell, 2) if row["role"] == "down"] == [crashed["node"]]
 
 
 def test_a_replica_that_is_named_is_crashed(own_cluster: PrivateCluster) -> None:
@@ -252,7 +298,7 @@ def test_a_new_node_learns_first_and_then_votes(own_cluster: PrivateCluster) -> 
     words = ("--client", client, "--listen", listen, "--publish", publish, f"--public-key={key}")
     assert "not connected" not in shell("cluster", "add", "4", *words).stderr
     wait_until(lambda: role_of(status(shell), 4) == "replica", "the new node votes")
-    shell.ok("cluster", "remove", "4", "--yes")
+    change_members(shell, "cluster", "remove", "4", "--yes")
     wait_until(lambda: role_of(status(shell), 4) is None, "the node has left")
 
 
@@ -279,12 +325,10 @@ def test_a_daemon_that_was_alone_becomes_a_cluster_with_all_it_has(tmp_path: Pat
         PrivateDaemon(settings, tmp_path / "two", second[0]) as other,
     ):
         shell = Shell(daemon.endpoint)
-        shell.ok(*words)
+        change_members(shell, *words)
         wait_until(lambda: role_of(status(shell), 2) == "replica", "the new node votes")
-        if status(shell)["primary"] != 2:  # on a busy machine it may have been elected already
-            shell.ok("cluster", "transfer", "2")
-        wait_until(lambda: status(shell)["primary"] == 2, "the new node is the primary")
-        assert [it["body"] for it in Shell(other.endpoint).json("pull", "work", "--ack")] == ["kept"]
+        make_primary(shell, 2)
+        assert [it["body"] for it in Shell(other.endpoint).json("pull", "work", *PULL)] == ["kept"]
 
 
 def test_a_node_keeps_its_address_with_its_id_and_moves_only_alone(
@@ -322,7 +366,7 @@ def test_a_live_node_is_not_removed_while_another_one_is_dead(own_cluster: Priva
         assert refused.returncode == 2
         assert f"node {dead} did not answer lately" in refused.stderr
         assert f"bring node {dead} back, or remove the dead first" in refused.stderr
-    shell.ok("cluster", "remove", str(dead), "--yes")
+    change_members(shell, "cluster", "remove", str(dead), "--yes")
     wait_until(lambda: role_of(status(shell), dead) is None, "the dead one has left")
     shell.ok("queue", "create", "work")
 
@@ -362,8 +406,8 @@ def test_force_new_continues_with_one_node_after_the_majority_is_lost(own_cluste
     assert (done["node"], done["voters_before"]) == (left, [1, 2, 3])
     own_cluster.nodes[left].start()
     alone = Shell(own_cluster.nodes[left].listen)
-    alone.ok("push", "work", "two")
-    assert [it["body"] for it in alone.json("pull", "work", "-n", "2", "--ack")] == ["one", "two"]
+    alone.ok("push", "work", "two", *PATIENT)
+    assert [it["body"] for it in alone.json("pull", "work", "-n", "2", *PULL)] == ["one", "two"]
     assert [member["node"] for member in status(alone)["members"]] == [left]
 
 
@@ -428,7 +472,7 @@ def founded(folder: Path, ports: ReservedPorts) -> Iterator[dict[int, PrivateDae
 
 def test_all_nodes_are_replaced_with_the_help_of_the_first_daemon_toml(tmp_path: Path, ports: ReservedPorts) -> None:
     with founded(tmp_path, ports) as nodes:
-        Shell(nodes[1].listen).ok("queue", "create", "work")
+        Shell(nodes[1].listen).ok("queue", "create", "work", *PATIENT)
         Shell(nodes[1].listen).ok("push", "work", "kept")
         for old, new in ((2, 4), (3, 5), (1, 6)):
             words = ("--join", str(tmp_path / "node-1" / "daemon.toml"), "--host", f"{NETWORK}.{new}")
@@ -438,13 +482,12 @@ def test_all_nodes_are_replaced_with_the_help_of_the_first_daemon_toml(tmp_path:
             nodes[new] = daemon_in(Path(made["folder"]), {chosen: free})
             nodes[new].start()
             shell = Shell(" ".join(node.listen for node in nodes.values()))
-            shell.ok(*shlex.split(made["add"].replace(chosen, free))[1:])
+            change_members(shell, *shlex.split(made["add"].replace(chosen, free))[1:])
             wait_until(lambda shell=shell, new=new: role_of(status(shell), new) == "replica", "the new node votes")
-            shell.ok("cluster", "transfer", str(new))
-            wait_until(lambda shell=shell, new=new: status(shell)["primary"] == new, "the new node is the primary")
-            shell.ok("cluster", "remove", str(old), "--yes")
+            make_primary(shell, new)
+            change_members(shell, "cluster", "remove", str(old), "--yes")
             nodes.pop(old).close()
-        assert [it["body"] for it in Shell(nodes[4].listen).json("pull", "work", "--ack")] == ["kept"]
+        assert [it["body"] for it in Shell(nodes[4].listen).json("pull", "work", *PULL)] == ["kept"]
         late = Shell(nodes[4].listen)("init", str(tmp_path / "late"), *words)
         assert "it has the nodes 4, 5, 6, and none of them is listed" in late.stderr
 
@@ -462,7 +505,7 @@ def test_a_new_node_learns_from_any_member_who_the_others_are(own_cluster: Priva
     absent = shell("cluster", "add", "4", *words)
     assert f"node 4 is not connected to the primary, node {primary}, yet" in absent.stderr
     removed = next(it for it in own_cluster.nodes if it not in (4, primary))
-    risky = shell("cluster", "remove", str(removed), "--yes")
+    risky = change_members(shell, "cluster", "remove", str(removed), "--yes")
     own_cluster.nodes[removed].stop()
     assert "spare\t0" in risky.stdout
     assert "one more loss stops it: only nodes" in risky.stderr
@@ -477,14 +520,15 @@ def test_what_init_writes_for_three_hosts_is_a_cluster_and_a_removed_node_is_cut
 ) -> None:
     with founded(tmp_path, ports) as nodes:
         shell = Shell(" ".join(node.listen for node in nodes.values()))
-        shell.ok("queue", "create", "work")  # waits until there is a primary
-        removed = next(node for node in nodes if node != status(shell)["primary"])
-        shell.ok("cluster", "remove", str(removed), "--yes")
+        shell.ok("queue", "create", "work", *PATIENT)  # waits until there is a primary
+        primary = status(shell)["primary"]
+        removed = next(node for node in nodes if node != primary)
+        change_members(shell, "cluster", "remove", str(removed), "--yes")
         assert_refused(nodes[removed].listen, removed)
         nodes[removed].kill()
         nodes[removed].start()  # its configuration, and that of the others, still lists it
         assert_refused(nodes[removed].listen, removed)
         shell.ok("push", "work", "one")
-        assert f"refused node {removed} at 127.0.0.1" in "".join(
-            node.log.read_text() for number, node in nodes.items() if number != removed
-        )
+        logs = [node.log for number, node in nodes.items() if number != removed]
+        line = f"refused node {removed} at 127.0.0.1"
+        wait_until(lambda: any(line in log.read_text() for log in logs), "the refusal is in a log")

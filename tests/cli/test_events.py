@@ -18,8 +18,8 @@ from penstock.cli.local.private_daemon import PrivateDaemon
 
 
 @pytest.mark.slow
-def test_events_are_printed_in_order(shell: Any, queue: str) -> None:
-    created = shell.json("events", "queue.created", "--after", "earliest", "--timeout", "1s")[-1]
+def test_events_are_printed_in_order(shell: Any, patient: Any, queue: str) -> None:
+    created = patient.json("events", "queue.created", "--after", "earliest", "--timeout", "1s")[-1]
     assert (created["type"], created["queue"]) == ("queue.created", queue)
     shell.ok("queue", "pause", queue)
     shell.ok("queue", "resume", queue)
@@ -29,8 +29,8 @@ def test_events_are_printed_in_order(shell: Any, queue: str) -> None:
     assert (line[0], line[2], line[3]) == (found[0]["cursor"], "queue.paused", queue)
 
 
-def test_nothing_within_the_timeout_is_6(shell: Any) -> None:
-    assert shell("events", "member.*", "--timeout", "300ms").returncode == 6
+def test_nothing_within_the_timeout_is_6(patient: Any) -> None:
+    assert patient("events", "member.*", "--timeout", "300ms").returncode == 6
 
 
 def test_a_pattern_that_nothing_is_like_is_usage(shell: Any) -> None:

@@ -20,8 +20,8 @@ LIMIT_S = 20.0
 
 
 @pytest.fixture
-def shell(here: Here) -> Here:
-    return here
+def shell(patient: Here) -> Here:
+    return patient
 
 
 @pytest.fixture
@@ -61,7 +61,7 @@ def test_what_is_too_large_or_too_much_is_refused_with_7(shell: Any, name: str) 
     shell.ok("queue", "create", name, "--max-message", "10", "--max-bytes", "20")
     assert refusal(shell("push", name, "x" * 11, "--json")) == (7, "TooLarge")
     shell.ok("push", name, "x" * 10)
-    assert refusal(shell("push", name, "x" * 10, "--json", "--timeout", "300ms")) == (7, "QueueFull")
+    assert refusal(shell("push", name, "x" * 10, "--json")) == (7, "QueueFull")
     assert shell.json("queue", "show", name)[0]["ready"] == 1
 
 

@@ -13,8 +13,9 @@ NOBODY = "tcp://127.0.0.1:1"
 
 
 def test_a_daemon_that_answers_is_healthy_and_ready(here: Here) -> None:
-    assert here.ok("health") == here.ok("health", "--ready") == "ok\n"
-    assert here.json("health", "--ready") == [{"ok": True, "problems": []}]
+    ready = ("health", "--ready", "--timeout", "30s")  # by default, a daemon has only a second
+    assert here.ok("health") == here.ok(*ready) == "ok\n"
+    assert here.json(*ready) == [{"ok": True, "problems": []}]
 
 
 @pytest.mark.parametrize("ready", [(), ("--ready",)])

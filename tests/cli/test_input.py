@@ -19,10 +19,10 @@ from penstock.client.types.job_ids import parse_array_id
 pytestmark = pytest.mark.slow  # quick tests cover its modules, too
 
 
-def test_a_byte_order_mark_is_no_part_of_a_message_a_job_or_a_row(shell: Any, queue: str) -> None:
+def test_a_byte_order_mark_is_no_part_of_a_message_a_job_or_a_row(shell: Any, patient: Any, queue: str) -> None:
     shell.ok("push", queue, "-", stdin="eins\r\nzwei €\r\n".encode("utf-8-sig"))
     shell.ok("push", queue, "-", stdin="drei €\r\n".encode("utf-16"))
-    assert shell.ok("pull", queue, "-n", "0", "--wait", "50ms", "--ack") == "eins\nzwei €\ndrei €\n"
+    assert patient.ok("pull", queue, "-n", "0", "--wait", "50ms", "--ack") == "eins\nzwei €\ndrei €\n"
     assert len(shell.json("job", "submit", queue, "-", stdin='{"a": 1}\r\n\r\n{"a": 2}'.encode("utf-16"))) == 2
     shell.ok("table", "create", f"{queue}-rows")
     row = '{"key": "a", "value": "€"}\r\n'
@@ -44,7 +44,7 @@ def test_arguments_that_cannot_be_sent_are_named_with_their_line(shell: Any, que
     assert shell.json("queue", "show", queue)[0]["next"] == 0
 
 
-def test_a_full_queue_takes_the_first_lines_and_no_later_ones(shell: Any, name: str) -> None:
+def test_a_full_queue_takes_the_first_lines_and_no_later_ones(shell: Any, patient: Any, name: str) -> None:
     shell.ok("queue", "create", name, "--max-messages", "7000")
     lines = [f"{number}\n" for number in range(20_000)]
     full = shell("push", name, "-", stdin="".join(lines))
@@ -52,10 +52,10 @@ def test_a_full_queue_takes_the_first_lines_and_no_later_ones(shell: Any, name: 
     assert "lines 1 to 7000 are stored: go on with `tail -n +7001`" in full.stderr
     shell.ok("queue", "configure", name, "--max-messages", "none")
     shell.ok("push", name, "-", stdin="".join(lines[7000:]))
-    assert shell.ok("pull", name, "-n", "0", "--wait", "50ms") == "".join(lines)
+    assert patient.ok("pull", name, "-n", "0", "--wait", "50ms") == "".join(lines)
 
 
-def test_a_repetition_with_the_same_id_adds_the_lines_that_are_missing(shell: Any, name: str) -> None:
+def test_a_repetition_with_the_same_id_adds_the_lines_that_are_missing(shell: Any, patient: Any, name: str) -> None:
     shell.ok("queue", "create", name, "--max-messages", "6001")
     lines = [f"{number}\n" for number in range(12_000)]
     for room in ("6001", "8000", "none"):
@@ -66,7 +66,7 @@ def test_a_repetition_with_the_same_id_adds_the_lines_that_are_missing(shell: An
     assert "4000 messages published; 8000 had been published before" in done.stderr
     (again,) = shell.json("push", name, "-", "--once", "monday", stdin="".join(lines))
     assert (again["pushed"], again["pushed_before"]) == (12_000, 12_000)
-    assert shell.ok("pull", name, "-n", "0", "--wait", "50ms") == "".join(lines)
+    assert patient.ok("pull", name, "-n", "0", "--wait", "50ms") == "".join(lines)
     other = shell("push", name, "-", "--once", "monday", stdin="".join(reversed(lines)))
     assert other.returncode == 2
     assert "are not those that were sent with the id 'monday' before" in other.stderr

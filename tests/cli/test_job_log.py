@@ -46,7 +46,9 @@ def test_show_prints_progress_and_the_end_of_the_log(
 
 
 @pytest.mark.slow
-def test_log_prints_all_or_the_latest_lines(shell: Any, client: Client, consumer: Consumer, queue: str) -> None:
+def test_log_prints_all_or_the_latest_lines(
+    shell: Any, patient: Any, client: Client, consumer: Consumer, queue: str
+) -> None:
     client.submit(queue, {})
     message = consumer.receive(10)
     assert message is not None
@@ -55,7 +57,7 @@ def test_log_prints_all_or_the_latest_lines(shell: Any, client: Client, consumer
     assert shell.ok("job", "log", f"{queue}/0") == "one\ntwo\n"
     assert shell.ok("job", "log", f"{queue}/0", "--lines", "1") == "two\n"
     assert shell.json("job", "log", f"{queue}/0") == [{"line": "one"}, {"line": "two"}]
-    assert shell("job", "log", f"{queue}/0", "--follow", "--timeout", "300ms").returncode == 6
+    assert patient("job", "log", f"{queue}/0", "--follow", "--timeout", "300ms").returncode == 6
     assert shell("job", "log", f"{queue}/7").returncode == 3
 
 

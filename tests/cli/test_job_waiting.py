@@ -101,9 +101,9 @@ def test_whoever_waits_without_a_pool_is_told_so_once(
     assert "no pool" not in done.stdout
 
 
-def test_with_json_stderr_has_only_the_error(here: Shell, queue: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_with_json_stderr_has_only_the_error(patient: Shell, queue: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(idle, "PATIENCE_S", 0.01)
-    done = here("job", "submit", queue, "1", "--wait", "--json", "--timeout", "0.5")
+    done = patient("job", "submit", queue, "1", "--wait", "--json", "--timeout", "0.5")
     assert (done.returncode, json.loads(done.stderr)["error"]["code"]) == (6, "Timeout")
 
 

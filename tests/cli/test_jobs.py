@@ -58,10 +58,10 @@ def test_a_call_that_fails_exits_1_with_its_traceback(shell: Any, worked: str) -
 
 
 @pytest.mark.slow
-def test_a_call_without_an_answer_in_time_exits_6_and_cancels_the_job(shell: Any, queue: str) -> None:
-    assert shell("job", "call", queue, "1", "--timeout", "300ms").returncode == 6
+def test_a_call_without_an_answer_in_time_exits_6_and_cancels_the_job(shell: Any, patient: Any, queue: str) -> None:
+    assert patient("job", "call", queue, "1", "--timeout", "300ms").returncode == 6
     assert shell.json("queue", "show", queue)[0]["ready"] == 0
-    assert shell("job", "call", queue, "2", "--timeout", "2s", "--keep").returncode == 6
+    assert patient("job", "call", queue, "2", "--timeout", "2s", "--keep").returncode == 6
     assert shell.json("queue", "show", queue)[0]["ready"] == 1
 
 
@@ -88,10 +88,10 @@ def test_draining_waits_and_prints_every_result_and_exits_1_if_one_failed(shell:
     assert "KeyError: no x" in bad["error"]
 
 
-def test_draining_exits_6_without_consumers_and_3_without_the_queue(shell: Any, queue: str) -> None:
+def test_draining_exits_6_without_consumers_and_3_without_the_queue(shell: Any, patient: Any, queue: str) -> None:
     assert shell.ok("job", "drain", queue) == ""
     shell.ok("job", "submit", queue, "1")
-    assert shell("job", "drain", queue, "--timeout", "300ms").returncode == 6
+    assert patient("job", "drain", queue, "--timeout", "300ms").returncode == 6
     assert shell("job", "drain", f"{queue}-nowhere").returncode == 3
 
 
@@ -130,22 +130,22 @@ def test_wait_prints_the_status_of_each_job_and_exits_1_if_one_failed(shell: Any
     assert shell("job", "wait", ids[0]).returncode == 0
 
 
-def test_a_job_without_consumers_is_queued_and_waiting_for_it_exits_6(shell: Any, queue: str) -> None:
+def test_a_job_without_consumers_is_queued_and_waiting_for_it_exits_6(shell: Any, patient: Any, queue: str) -> None:
     assert shell.json("job", "submit", queue, '{"x": 1}') == [{"id": f"{queue}/0"}]
     assert shell.json("job", "show", f"{queue}/0")[0]["status"] == "queued"
-    late = shell("job", "wait", f"{queue}/0", "--timeout", "200ms")
+    late = patient("job", "wait", f"{queue}/0", "--timeout", "200ms")
     assert late.returncode == 6
     assert f"no pool runs jobs of {queue}: start one with `penstock pool start" in late.stderr
     assert shell("job", "result", f"{queue}/0", "--wait", "50ms").returncode == 6
 
 
-def test_whoever_stops_waiting_learns_which_jobs_go_on(shell: Any, queue: str) -> None:
-    late = shell("job", "submit", queue, "1", "--wait", "--timeout", "200ms")
+def test_whoever_stops_waiting_learns_which_jobs_go_on(patient: Any, queue: str) -> None:
+    late = patient("job", "submit", queue, "1", "--wait", "--timeout", "200ms")
     assert (late.returncode, late.stdout) == (6, "")
     assert (
         f"job {queue}/0 did not end within 0.2 s\nhint: {queue}/0 goes on: `penstock job wait {queue}/0`" in late.stderr
     )
-    late = shell("job", "run", "--queue", queue, "--array", "1-3", "--wait", "--timeout", "200ms", "--json", "true")
+    late = patient("job", "run", "--queue", queue, "--array", "1-3", "--wait", "--timeout", "200ms", "--json", "true")
     hint = json.loads(late.stderr)["error"]["hint"]
     assert hint.startswith(f"{queue}/1-3 go on: `penstock job wait {queue}/1-3`; ")
     assert f"no pool runs jobs of {queue}: start one" in hint
@@ -261,9 +261,9 @@ def test_the_list_of_jobs_has_the_errors_of_dead_ones(shell: Any, worked: str) -
 
 
 @pytest.mark.slow
-def test_a_task_may_be_named_where_its_module_is_not_at_hand(shell: Any, queue: str) -> None:
+def test_a_task_may_be_named_where_its_module_is_not_at_hand(shell: Any, patient: Any, queue: str) -> None:
     shell.ok("job", "submit", queue, '{"x": 1}', "--task", "square")
-    shell("job", "call", queue, '{"x": 1}', "--task", "square", "--timeout", "1s", "--keep")
+    patient("job", "call", queue, '{"x": 1}', "--task", "square", "--timeout", "1s", "--keep")
     assert [shell.json("job", "show", f"{queue}/{n}")[0]["task"] for n in (0, 1)] == ["square", "square"]
 
 

@@ -26,10 +26,10 @@ def test_what_is_pushed_is_pulled(shell: Any, queue: str) -> None:
     assert shell("pull", queue, "--wait", "20ms").returncode == 6
 
 
-def test_every_line_of_stdin_is_a_message(shell: Any, queue: str) -> None:
+def test_every_line_of_stdin_is_a_message(shell: Any, patient: Any, queue: str) -> None:
     lines = [f"line {number}" for number in range(2500)]
     assert shell.json("push", queue, "-", stdin="\n".join(lines))[0]["pushed"] == 2500
-    assert shell.ok("pull", queue, "-n", "0", "--wait", "200ms", "--ack").splitlines() == lines
+    assert patient.ok("pull", queue, "-n", "0", "--wait", "200ms", "--ack").splitlines() == lines
     assert shell.json("queue", "show", queue)[0]["done"] == 2500
 
 
@@ -45,10 +45,10 @@ def test_without_ack_messages_are_given_back_unharmed(shell: Any, queue: str) ->
     assert shell.json("queue", "show", queue)[0]["ready"] == 1
 
 
-def test_a_pull_takes_no_more_than_it_was_asked_for(shell: Any, queue: str) -> None:
+def test_a_pull_takes_no_more_than_it_was_asked_for(shell: Any, patient: Any, queue: str) -> None:
     shell.ok("push", queue, "-", stdin="a\nb\nc\n")
     assert shell.ok("pull", queue, "-n", "2", "--ack") == "a\nb\n"
-    assert shell.ok("pull", queue, "-n", "2", "--ack", "--wait", "50ms") == "c\n"
+    assert patient.ok("pull", queue, "-n", "2", "--ack", "--wait", "50ms") == "c\n"
 
 
 def test_bytes_that_are_no_text_travel_unharmed(shell: Any, queue: str, tmp_path: Path) -> None:
@@ -64,7 +64,7 @@ def test_bytes_that_are_no_text_travel_unharmed(shell: Any, queue: str, tmp_path
 def test_a_full_queue_refuses_with_7(shell: Any, name: str) -> None:
     shell.ok("queue", "create", name, "--max-messages", "1")
     shell.ok("push", name, "one")
-    done = shell("push", name, "two", "--json", "--timeout", "300ms")
+    done = shell("push", name, "two", "--json")
     assert done.returncode == 7
     assert json.loads(done.stderr.splitlines()[-1])["error"]["code"] == "QueueFull"
 
@@ -80,7 +80,7 @@ def test_pulling_from_nowhere_is_3(shell: Any) -> None:
 @pytest.mark.slow
 def test_a_reader_that_leaves_ends_the_pull_quietly(shell: Any, queue: str) -> None:
     shell.ok("push", queue, "-", stdin="".join(f"{'x' * 100} {number}\n" for number in range(20_000)))
-    command = f"{sys.executable} -m penstock.cli pull {queue} -n 0 --wait 100ms | head -n 1"
+    command = f"{sys.executable} -m penstock.cli pull {queue} -n 0 --wait 30s | head -n 1"
     environment = os.environ | {"PENSTOCK_ENDPOINT": shell.endpoint}
     done = subprocess.run(
         ["sh", "-c", command], capture_output=True, text=True, timeout=60, env=environment, check=False
@@ -116,7 +116,7 @@ def test_a_pull_whose_daemon_dies_does_not_say_that_no_message_came() -> None:
             client.create_queue("q")
             process = subprocess.Popen([sys.executable, "-m", "penstock.cli", *words], stderr=subprocess.PIPE)
             wait_until(lambda: client.status()["parked"], "the pull waits")
-        daemon.kill()
+            daemon.kill()  # at once: closing the client may take as long as the pull waits
         _, err = process.communicate(timeout=30)
     assert process.returncode == 5, err
     assert b"no daemon answers" in err

@@ -4,6 +4,7 @@ import json
 from typing import Any
 
 import pytest
+from kit.waiting import wait_until
 
 
 def error_of(done: Any) -> Any:
@@ -128,5 +129,7 @@ def test_every_group_of_a_topic_sees_every_message(shell: Any, name: str) -> Non
 
 
 def test_completion_knows_the_names_of_queues(shell: Any, queue: str) -> None:
-    done = shell(_PENSTOCK_COMPLETE="bash_complete", COMP_WORDS=f"penstock queue show {queue[:1]}", COMP_CWORD="3")
-    assert queue in {line.split(",")[1] for line in done.stdout.split()}
+    typed = {"_PENSTOCK_COMPLETE": "bash_complete", "COMP_WORDS": f"penstock queue show {queue[:1]}", "COMP_CWORD": "3"}
+    # It proposes nothing if the daemon takes more than half a second.
+    proposed = wait_until(lambda: shell(**typed).stdout.split(), "names are proposed")
+    assert queue in {line.split(",")[1] for line in proposed}

@@ -101,9 +101,9 @@ def test_an_array_with_a_failed_job_exits_1_and_counts_the_failures(shell: Any, 
     assert json.loads(done.stderr)["error"]["code"] == "JobFailed"
 
 
-def test_an_array_that_does_not_end_in_time_is_6(shell: Any, queue: str) -> None:
+def test_an_array_that_does_not_end_in_time_is_6(shell: Any, patient: Any, queue: str) -> None:
     id = shell.ok("job", "submit", queue, "{}", "--array", "1-3").strip()
-    assert shell("job", "wait", id, "--timeout", "300ms").returncode == 6
+    assert patient("job", "wait", id, "--timeout", "300ms").returncode == 6
 
 
 def test_a_job_runs_after_its_parents(broker: Broker, timed: Any) -> None:

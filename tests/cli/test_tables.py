@@ -31,13 +31,13 @@ def test_rows_are_written_read_and_deleted(here: Here, name: str) -> None:
     here.ok("table", "delete", name, "--yes")
 
 
-def test_a_watch_prints_the_rows_and_that_they_are_all(here: Here, name: str) -> None:
+def test_a_watch_prints_the_rows_and_that_they_are_all(here: Here, patient: Here, name: str) -> None:
     here.ok("table", "create", name)
     here.ok("table", "put", name, "a", "1")
     for where in ([], ["--local"]):
         changes = here.json("table", "watch", name, "-n", "2", *where)
         assert [(row["kind"], row["key"], row["value"]) for row in changes] == [("put", "a", 1), ("current", "", None)]
-    assert here("table", "watch", name, "-n", "3", "--timeout", "50ms").returncode == 6
+    assert patient("table", "watch", name, "-n", "3", "--timeout", "50ms").returncode == 6
 
 
 def test_a_table_is_exported_and_imported(here: Here, name: str) -> None:

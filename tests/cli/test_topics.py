@@ -51,13 +51,13 @@ def test_queues_and_topics_show_the_options_that_they_have(shell: Any, topic: st
     assert {"max_messages", "overflow", "rate", "max_leased", "unique_ms", "result_ttl_ms"} <= of_queue - both
 
 
-def test_a_group_is_created_shown_moved_and_deleted(shell: Any, topic: str) -> None:
+def test_a_group_is_created_shown_moved_and_deleted(shell: Any, patient: Any, topic: str) -> None:
     (made,) = shell.json("group", "create", topic, "g", "--start", "offset", "--at", "1")
     assert (made["floor"], made["lag"]) == (1, 2)
     assert shell.ok("pull", topic, "--group", "g", "-n", "2", "--ack") == "b\nc\n"
     assert shell.json("group", "show", topic, "g")[0]["lag"] == 0
     assert shell.json("group", "seek", topic, "g", "--start", "earliest")[0]["lag"] == 3
-    assert shell.ok("pull", topic, "--group", "g", "-n", "9", "--wait", "50ms", "--ack") == "a\nb\nc\n"
+    assert patient.ok("pull", topic, "--group", "g", "-n", "9", "--wait", "50ms", "--ack") == "a\nb\nc\n"
     assert shell.json("group", "seek", topic, "g", "--start", "time", "--at", "1h")[0]["floor"] == 0
     assert shell.json("group", "seek", topic, "g", "--start", "time", "--at", "2100-01-01")[0]["floor"] == 3
     line = shell.ok("group", "list", topic).split("\t")

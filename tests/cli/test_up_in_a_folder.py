@@ -92,7 +92,7 @@ def test_up_from_its_first_start_to_the_second_ctrl_c(up: Start, tmp_path: Path)
     first.send_signal(signal.SIGINT)
     assert first.wait(LIMIT_S) == 0
     assert time.monotonic() - begun_s < 8  # without the second signal, the job has 10 s
-    assert not any(each.is_running() for each in family)
+    wait_until(lambda: not any(each.is_running() for each in family), "nothing is left")
     with PrivateDaemon(folder=tmp_path) as daemon, penstock.connect(daemon.endpoint) as client:
         (found,) = client.jobs("slow")
         assert (found.id, found.info.status) == (job.id, "queued")

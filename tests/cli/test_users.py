@@ -94,7 +94,7 @@ def test_health_needs_a_login_only_to_tell_whether_the_node_is_ready(
     assert stranger.ok("health", "--endpoint", daemon.endpoint) == "ok\n"
     refused = stranger("health", "--ready", "--endpoint", daemon.endpoint)
     assert (refused.returncode, "takes encrypted connections only" in refused.stdout) == (1, True)
-    assert admin.ok("health", "--ready") == "ok\n"
+    assert admin.ok("health", "--ready", "--timeout", "30s") == "ok\n"
 
 
 def test_a_job_of_one_person_runs_in_the_pool_of_another(

@@ -7,6 +7,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 from itertools import pairwise
 from pathlib import Path
@@ -28,6 +29,14 @@ def take(consumer: penstock.Consumer) -> Message:
     message = consumer.receive(timeout=LIMIT_S)
     assert message is not None
     return message
+
+
+@contextmanager
+def impatient(client: Client, retry_for_ms: int) -> Iterator[None]:
+    """Only where it is meant to give up: a busy machine needs longer than that to connect."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(client._connection.session, "_retry_for_ms", retry_for_ms)
+        yield
 
 
 @pytest.fixture
@@ -205,9 +214,9 @@ def test_a_wait_that_its_client_began_anew_elsewhere_is_not_ended_by_the_old_one
     with RawClient(broker.endpoints[0]) as old, RawClient(broker.endpoints[0]) as new:
         session = old.hello()["session"]
         old.do("create", kind="queue", name="q", options={})
-        old.say_later("pull", -1, {"queue": "q", "messages": 1, "wait_ms": 100})
         client = broker.connect()
-        wait_until(lambda: client.status()["parked"] == 1, "it waits")
+        old.say_later("pull", -1, {"queue": "q", "messages": 1, "wait_ms": 100})
+        old.say("ping", -2, {})  # the pull has arrived; on a busy machine its time may be over already
         new.hello(session)
         new.say_later("pull", -1, {"queue": "q", "messages": 1, "wait_ms": 20_000})
         assert new.silent(0.3)
@@ -274,10 +283,10 @@ def test_leases_and_attempts_survive_a_crash(broker: Broker, client: Client) -> 
 
 
 def test_clients_reach_no_node_while_none_runs(broker: Broker) -> None:
-    client = broker.connect(retry_for="200ms")
+    client = broker.connect()
     broker.crash()
     assert broker.primary is None
-    with pytest.raises(penstock.Timeout):
+    with impatient(client, 200), pytest.raises(penstock.Timeout):
         client.status()
     with pytest.raises(penstock.InvalidArgument, match="there is no primary"):
         broker.crash()
@@ -309,13 +318,13 @@ def test_of_three_nodes_another_one_serves_after_each_crash(three: Broker) -> No
 
 
 def test_without_a_majority_writes_are_refused_and_local_reads_answered(three: Broker) -> None:
-    client = three.connect(retry_for="300ms")
+    client = three.connect()
     client.create_queue("q")
     three.crash()
     assert three.primary is not None
     three.crash()
     assert three.primary is None
-    with pytest.raises(penstock.NoQuorum):
+    with impatient(client, 300), pytest.raises(penstock.NoQuorum):
         client.create_queue("r")
     assert client.describe("q", consistency="local").name == "q"
     three.restart()
