@@ -19,7 +19,7 @@ from . import drill
 from .__main__ import cli
 from .run import ROLES, USERS
 from .service import data_service
-from .worker import READS, WORKERS, create
+from .worker import READS, WORKERS, WRITES, create
 
 pytestmark = pytest.mark.slow  # quick tests cover its modules, too
 
@@ -34,6 +34,9 @@ def local() -> Iterator[Local]:
         create(local.admin)
         create(local.admin)  # which changes nothing
         local.run("workforce", "data_service", "workforce", "--window", str(WINDOW_S), "--most", str(MOST))
+        # Processes start one after the other here, which may take longer than a request waits.
+        workers = local.admin.table(WORKERS)
+        wait_until(lambda: {READS, WRITES} <= {row.value for row in workers.scan()}, "a master and a worker")
         yield local
 
 
@@ -140,12 +143,14 @@ def test_crashed_workers_are_replaced(asks: dict[str, Ask], write: Ask, read: An
         found: list[dict[str, Any]] = asks["rita"]("GET", "/workers")["workers"]
         return found
 
-    def complete() -> bool:
-        return sorted(each["role"] for each in workers()) == ["master", "worker"]
+    def complete() -> dict[str, int] | None:
+        """The pids of both, once the reads of earlier tests ask for no third one."""
+        found = asks["rita"]("GET", "/workers")
+        pids = {each["role"]: each["pid"] for each in found["workers"]}
+        return pids if found["wanted"] == found["live"] == len(pids) == 2 else None
 
     for role in ("master", "worker"):
-        wait_until(complete, "a master and a worker")
-        before = {each["role"]: each["pid"] for each in workers()}
+        before = wait_until(complete, "a master and a worker")
         assert asks["otto"]("POST", f"/crash/{role}")["pid"] == before[role]
         assert before[role] not in [each["pid"] for each in workers()]
         write("UPDATE riders SET trips = trips + 1")

@@ -84,7 +84,7 @@ def test_names_of_all_kinds(broker: Broker, monkeypatch: pytest.MonkeyPatch, tmp
     ],
 )
 def test_strangers_can_only_read(broker: Broker, monkeypatch: pytest.MonkeyPatch, sql: str, says: str) -> None:
-    monkeypatch.setattr("data_service.database.STATEMENT_S", 0.05)
+    monkeypatch.setattr("data_service.database.STATEMENT_S", 0.05 if says == "takes longer" else 60)
     database = Database(broker.connect().create_table("rows").watch())
     with pytest.raises(Refused, match=says):
         database.read(sql)

@@ -25,6 +25,12 @@ NAMES = ("ana", "bob", "cleo", "dan")
 Customer = Callable[..., Any]
 
 
+@pytest.fixture(autouse=True)
+def no_note_about_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
+    """On a busy machine, it would stand before the output that a test compares."""
+    monkeypatch.setattr("shared.shells.SLOW_S", 3600)
+
+
 @pytest.fixture(scope="module")
 def local(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Local]:
     """A shop whose kitchen begins at once, but does not work yet. It was closed for a night, after Dan had come."""

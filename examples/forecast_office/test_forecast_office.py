@@ -29,6 +29,12 @@ Say = Callable[[str, str], str]  # a user types a command; returns what the shel
 PASSWORD = "four random words"
 
 
+@pytest.fixture(autouse=True)
+def no_note_about_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
+    """On a busy machine, it would stand before the output that a test compares."""
+    monkeypatch.setattr("shared.shells.SLOW_S", 3600)
+
+
 @pytest.fixture(scope="module")
 def office(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Office]:
     """It was closed for a night: its first day has left a queue with a job, and Max has gone."""

@@ -195,10 +195,13 @@ def test_a_producer_that_was_stopped_sends_nothing(producer: Producer, topic: st
 
 @pytest.mark.slow
 def test_a_broker_that_is_gone_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("penstock.connect", partial(penstock.connect, retry_for="0.5s"))
     with PrivateDaemon() as daemon:
         producer, consumer = Producer(daemon.endpoint, "news"), Consumer(daemon.endpoint, "news")
         daemon.kill()
+        # Only now: on a busy machine, even a daemon that runs may need longer to answer.
+        monkeypatch.setattr("penstock.connect", partial(penstock.connect, retry_for="0.5s"))
+        for each in (producer, consumer):
+            monkeypatch.setattr(each._client._connection.session, "_retry_for_ms", 500)
         assert producer.can_send() is False
         assert producer.send("news", "hello") is False
         assert str(producer.error).startswith(f"no broker answers at {daemon.endpoint}")

@@ -4,6 +4,8 @@ import logging
 import shutil
 import socket
 from collections.abc import Iterator
+from contextlib import redirect_stderr
+from io import StringIO
 from pathlib import Path
 from threading import Thread
 from typing import Any
@@ -13,9 +15,9 @@ import pytest
 import uvicorn
 from click.testing import CliRunner
 from fastapi.testclient import TestClient
+from kit.waiting import wait_until
 
 import penstock
-from penstock.cli.local.private_cluster import wait_until
 from shared.errors import told
 from shared.local import Local, Unguarded, User, check_port
 from shared.options import up_options
@@ -163,31 +165,24 @@ def test_no_error_speaks_of_the_broker(kind: type[penstock.PenstockError]) -> No
 
 
 def test_people_at_a_shell_read_nothing_of_the_client(
-    caplog: pytest.LogCaptureFixture, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("shared.shells.SLOW_S", 0)
-    log, seen = logging.getLogger("penstock.client"), ""
-    with silent_client(), patience("The shop does not answer yet."):
+    log = logging.getLogger("penstock.client")
+    # Not capsys: it loses what another thread writes while it is read.
+    with redirect_stderr(StringIO()) as seen, silent_client(), patience("The shop does not answer yet."):
         log.warning("no daemon at tcp://127.0.0.1:7470")
-        while "The shop does not answer yet." not in seen:
-            seen += capsys.readouterr().err
+        wait_until(lambda: "The shop does not answer yet." in seen.getvalue(), "the note")
     log.warning("others read it")
     assert [record.message for record in caplog.records] == ["others read it"]
 
 
-def test_who_waits_for_a_slow_start_is_told(
-    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_who_waits_for_a_slow_start_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("shared.shells.SLOW_S", 0)
-    seen = []
-
-    def start(_: Unguarded) -> None:
-        while not seen:
-            seen.extend(capsys.readouterr().err.splitlines())
-
-    monkeypatch.setattr(Unguarded, "start", start)
-    with Unguarded():
-        assert seen == ["Starting. On a busy machine that takes a while ..."]
+    seen = StringIO()
+    monkeypatch.setattr(Unguarded, "start", lambda _: wait_until(seen.getvalue, "the note"))
+    with redirect_stderr(seen), Unguarded():
+        assert seen.getvalue() == "Starting. On a busy machine that takes a while ...\n"
 
 
 @pytest.mark.slow

@@ -95,7 +95,7 @@ def test_a_failure_is_raised_as_it_was_and_the_other_calls_are_cancelled(endpoin
         time.sleep(seconds)
 
     with pytest.raises(Lost, match="in the woods") as caught:
-        parallel(work, [600, 0, 600])
+        parallel(work, [600, 600, 0])  # after a failure, joblib would submit no more
     assert isinstance(caught.value.__cause__, penstock.JobFailed)
     with pytest.raises(multiprocessing.TimeoutError):
         parallel(work, [600], timeout=0.1)

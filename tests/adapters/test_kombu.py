@@ -7,8 +7,11 @@ from __future__ import annotations
 
 import importlib.util
 import sys
+import time
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -29,6 +32,24 @@ common = importlib.util.module_from_spec(_spec)
 _spec.loader.exec_module(common)
 
 NOBODY = "penstock://localhost:9"  # nobody listens there
+PATIENCE = 60  # times as long as kombu waits
+
+
+@pytest.fixture(autouse=True)
+def patient(monkeypatch: pytest.MonkeyPatch) -> None:
+    """kombu gives a message 1 s to come, which is too little for a busy machine. Where it expects none, that stays."""
+    drain = kombu.Connection.drain_events
+
+    @contextmanager
+    def raises(kind: type[Exception], **options: Any) -> Iterator[Any]:
+        with monkeypatch.context() as patch:
+            patch.setattr(kombu.Connection, "drain_events", drain)
+            with pytest.raises(kind, **options) as caught:
+                yield caught
+
+    monkeypatch.setattr(kombu.Connection, "drain_events", lambda self, timeout: drain(self, timeout=PATIENCE * timeout))
+    monkeypatch.setattr(common, "pytest", SimpleNamespace(raises=raises))
+    monkeypatch.setattr(common, "monotonic", lambda: time.monotonic() / PATIENCE)
 
 
 @pytest.fixture(scope="module")

@@ -90,8 +90,8 @@ def test_jobs_outlive_snakemake_and_each_runs_once(endpoint: str, client: pensto
     with snakemake(endpoint, tmp_path, "part1.txt", "part2.txt") as killed:
         wait_until(lambda: lines(ran) == ["1", "2"], "both jobs to run")
         killed.kill()
-    (tmp_path / "gate1").touch()
     running = client.jobs("commands", status="running")
+    (tmp_path / "gate1").touch()
     wait_until(lambda: sorted(job.status() for job in running) == ["done", "running"], "one of them to end")
     with snakemake(
         endpoint, tmp_path, "part1.txt", "part2.txt", "part3.txt", "bad.txt", "--keep-going", "--rerun-incomplete"

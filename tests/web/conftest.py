@@ -26,6 +26,12 @@ PASSWORD = "four random words"
 HOSTS = frozenset((HOST,))
 
 
+@pytest.fixture(autouse=True)
+def patient_health_checks(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A node on a busy machine is ready, too."""
+    monkeypatch.setattr("penstock.web.health.READY_S", 60)
+
+
 @pytest.fixture(scope="module")
 def broker() -> Iterator[Broker]:
     with Broker() as broker:

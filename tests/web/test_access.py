@@ -82,7 +82,8 @@ def test_a_process_without_a_broker_is_healthy_but_not_ready(monkeypatch: pytest
         assert "tcp://127.0.0.1:1" in answer.json()["problems"][0]
 
 
-def test_a_running_process_follows_the_cluster_to_new_nodes(lab: Lab) -> None:
+def test_a_running_process_follows_the_cluster_to_new_nodes(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("penstock.client.connection.plain_socket.ANSWER_S", 60)  # a closed port refuses at once
     gone = Address.parse(lab.address)._replace(nodes={"tcp://127.0.0.1:1": new_keys().public})
     with TestClient(new_app(Settings((), str(gone), hosts=HOSTS))) as web:
         assert web.get("/readyz").json()["problems"] == ["no node answers at tcp://127.0.0.1:1"]

@@ -89,7 +89,7 @@ def test_keys_that_are_nearly_right_open_nothing_and_delay_nobody_else(lab: Lab)
         first_s, others_s, fresh = [], [], iter(right[1:])
         while not all(each.done() for each in guesses):
             others_s.append(seconds_for(right[0]))
-            if len(others_s) % 10 == 0 and (token := next(fresh, None)):
+            if len(others_s) % 10 == 1 and (token := next(fresh, None)):
                 first_s.append(seconds_for(token))
             time.sleep(0.02)  # he also does something else
         for each in guesses:

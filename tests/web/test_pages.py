@@ -5,8 +5,8 @@ from __future__ import annotations
 import csv
 import json
 import re
-import time
 from datetime import datetime
+from functools import partialmethod
 from html import unescape
 from urllib.parse import unquote
 from zoneinfo import ZoneInfo
@@ -23,6 +23,7 @@ from penstock.peers.operations import OPERATIONS
 from penstock.testing import Broker
 from penstock.web.app import new_app
 from penstock.web.console.templates import linked
+from penstock.web.console.works import Work
 from penstock.web.settings import Settings
 
 from .conftest import HOSTS, KEY, PASSWORD, Lab
@@ -303,7 +304,10 @@ def test_a_square_stands_for_several_of_very_many_jobs(
     assert 'viewBox="0 0 25 1"' in text
 
 
-def test_the_dead_jobs_of_an_array_are_retried_and_others_cancelled(web: TestClient, client: penstock.Client) -> None:
+def test_the_dead_jobs_of_an_array_are_retried_and_others_cancelled(
+    web: TestClient, client: penstock.Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Work, "briefly", partialmethod(Work.briefly, 60))  # else it may go on after the answer
     client.create_queue("again", max_failures=1)
     client.submit_many("again", [{}] * 9)
     die(client, "again", 3, "dark")
@@ -461,12 +465,14 @@ def test_who_may_only_look_can_look_everywhere(browser: TestClient, lab: Lab) ->
 # -- times in forms ----------------------------------------------------------------------------------------------------
 
 
-def test_a_time_in_a_form_is_read_in_the_zone_that_the_form_names(web: TestClient, client: penstock.Client) -> None:
+def test_a_time_in_a_form_is_read_in_the_zone_that_the_form_names(
+    web: TestClient, broker: Broker, client: penstock.Client
+) -> None:
     client.create_topic("news")
     with client.producer("news") as producer:
         producer.send(b"one").wait()
     client.create_group("news", "readers")
-    now = time.time()
+    now = broker.now.timestamp()
 
     def lag_from(text: str, **zone: str) -> int:
         """How many messages the group gets that was moved there; -1: the console has refused the time."""

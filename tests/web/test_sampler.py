@@ -25,7 +25,9 @@ class Broker:
         return number
 
 
-def test_what_several_pages_want_to_know_is_asked_once() -> None:
+def test_what_several_pages_want_to_know_is_asked_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sampler, "FRESH_S", 60)
+
     async def look() -> None:
         broker, pages = Broker(), Sampler(Any, Turns())
         assert await asyncio.gather(*(pages.shared("pools", broker.ask) for _ in range(5))) == [1] * 5

@@ -150,6 +150,7 @@ def test_one_host_can_have_a_limited_number_of_keys_checked_at_a_time(monkeypatc
     ana = token_of("ana")
     broker = Broker(ana)
     monkeypatch.setattr(callers, "NEW_MAX", 3)
+    monkeypatch.setattr(callers, "TURN_S", 60)  # nobody leaves the line meanwhile
 
     async def work(some: Callers) -> None:
         some._line = attempts.Line(callers.NEW_MAX)
@@ -290,11 +291,12 @@ def test_a_used_connection_stays_open_until_there_are_too_many(url: str, monkeyp
     place = ("127.0.0.1", urlsplit(url).port)
     ask = b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n"
     monkeypatch.setattr(connections, "IDLE_MAX", 2)
-    monkeypatch.setattr(connections, "HEADERS_S", 0.05)
     some = [socket.create_connection(place, timeout=20) for _ in range(2)]
-    for each in some:
-        each.sendall(ask)
-        assert answer_of(each).startswith(b"HTTP/1.1 200 ")
+    for headers_s in (60, 0.05):  # the time for the first request runs from the moment of connecting
+        monkeypatch.setattr(connections, "HEADERS_S", headers_s)
+        for each in some:
+            each.sendall(ask)
+            assert answer_of(each).startswith(b"HTTP/1.1 200 ")
     with socket.create_connection(
         place, timeout=20
     ) as slow:  # one that is closed after HEADERS_S, as the others are not
@@ -353,7 +355,10 @@ def test_the_log_says_once_that_a_proxy_is_not_known(caplog: pytest.LogCaptureFi
 
 
 @pytest.mark.slow
-def test_wrong_passwords_count_whatever_the_client_says_of_its_address(browser: TestClient) -> None:
+def test_wrong_passwords_count_whatever_the_client_says_of_its_address(
+    browser: TestClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(attempts, "time", SimpleNamespace(monotonic=lambda: 1000.0))  # the pause of 1 s does not end
     statuses = [
         browser.get(
             "/v1/whoami", auth=("ana", "a wrong password"), headers={"X-Forwarded-For": f"1.1.1.{n}"}
