@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 import os
 import signal
@@ -13,6 +14,7 @@ from typing import Self
 
 from kit.waiting import wait_until
 
+import penstock
 from faults.history import check
 from faults.worker import WORK
 from faults.workers import LIMIT_S, Workers, end, make_queues, progress
@@ -127,7 +129,8 @@ class Cluster(PrivateCluster):
 
         def agreed() -> bool:
             infos = [info for node in NODES if (info := self.info(node)) is not None]
-            return len(infos) == len(NODES) and len({(info.primary, info.term) for info in infos}) == 1
+            views = {(info.primary, info.term) for info in infos}
+            return len(infos) == len(NODES) and len(views) == 1 and infos[0].primary is not None
 
         wait_until(agreed, "all nodes follow one primary")
         return self.primary()
@@ -179,6 +182,22 @@ class Cluster(PrivateCluster):
         self.frozen.discard(node)
         os.kill(self.nodes[node].pid, signal.SIGCONT)
 
+    def lead(self, node: int) -> None:
+        """Make this node the primary. A transfer is given up after an election time-out, so it may take several."""
+
+        def leads() -> bool:
+            if self.whole() == node:
+                return True
+            # The nodes may have elected it since.
+            with (
+                penstock.connect(self.endpoint, retry_for=LIMIT_S) as client,
+                contextlib.suppress(penstock.InvalidArgument),
+            ):
+                client.cluster_transfer(node)
+            return False
+
+        wait_until(leads, f"node {node} is the primary")
+
     def note(self, what: str) -> None:
         self.harms.append((time.monotonic_ns() / 1e6, what))
 
@@ -212,8 +231,10 @@ def no_violations(workers: Workers[Cluster], what: str) -> None:
     """No violation so far. `pytest -s` shows the figures."""
     progress(workers, STEP)
     now_ms = time.monotonic_ns() / 1e6
-    events = [event for event in workers.history() if event.at_ms < now_ms]  # the files are read one after the other
-    violations = check(events, drained=False)
+    with workers.resting():  # else the history grows while it is judged, and each verdict takes longer than the last
+        # The files are read one after the other.
+        events = [event for event in workers.history() if event.at_ms < now_ms]
+        violations = check(events, drained=False)
     assert not violations, violations[:20]
     confirmed_ms = [event.at_ms for event in events if event.kind == "accepted" and event.queue == WORK]
     gaps = gaps_s(confirmed_ms, [at_ms for at_ms, _ in workers.daemon.harms])

@@ -12,6 +12,7 @@ from kit.waiting import wait_until
 
 import penstock
 from faults.namespaces import Namespaces
+from faults.steady import look
 
 pytestmark = pytest.mark.slow
 
@@ -36,12 +37,13 @@ def publish(producer: penstock.Producer, size_mb: int) -> None:
 
 def test_a_node_that_is_cut_off_does_not_fill_the_memory_of_the_primary_and_comes_back(short: Path) -> None:
     with Namespaces(short) as networks, networks.cluster() as cluster:
-        primary = cluster.primary()
-        lost = cluster.replicas(primary)[0]
         with penstock.connect(cluster.endpoint) as client:
             client.create_queue("work")
             with client.producer("work") as producer:
                 publish(producer, 60)  # until its caches are full
+                primary = cluster.primary()
+                lost, other = cluster.replicas(primary)
+                slow_commits = {node: look(cluster.client(node)).slow_commits for node in (primary, other)}
                 before = own_bytes(cluster.nodes[primary].pid)
                 networks.plug(lost, "down")
                 publish(producer, SIZE_MB)
@@ -49,7 +51,9 @@ def test_a_node_that_is_cut_off_does_not_fill_the_memory_of_the_primary_and_come
                 print(f"{SIZE_MB} MB were published: the primary has grown by {growth >> 20} MiB")  # noqa: T201
                 networks.plug(lost, "up")
                 applied = client.cluster().applied
-        assert cluster.primary() == primary
+        # Without the third node, a disk that stands still for one of the two rightly causes an election.
+        excused = any(look(cluster.client(node)).slow_commits > count for node, count in slow_commits.items())
+        assert cluster.primary() == primary or excused
         began_s = time.monotonic()
         wait_until(
             lambda: cluster.sees(lost, lambda info: info.applied >= applied), "the lost node has everything", 300

@@ -7,7 +7,6 @@ import re
 import subprocess
 import sys
 from collections.abc import Callable
-from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -162,7 +161,7 @@ def test_rule_24_an_entry_that_one_of_three_finds_damaged_at_its_start_is_fetche
         cluster.alike()
         damage(cluster, VICTIM)
         until_mended(cluster, index)
-        lead(cluster, VICTIM)
+        cluster.lead(VICTIM)
         assert drain(cluster) == BODIES
         assert cluster.primary() == VICTIM
 
@@ -174,13 +173,13 @@ def test_rule_24_an_entry_that_one_of_three_finds_damaged_later_is_never_served_
         index = publish(cluster)
         trim(cluster)
         damage(cluster, VICTIM)
-        lead(cluster, VICTIM)
+        cluster.lead(VICTIM)
         assert drain(cluster) == BODIES, "the others have it"
         assert cluster.ended(VICTIM) == 1
         assert f"log entry {index} is corrupt" in cluster.nodes[VICTIM].log.read_text()
         cluster.start(VICTIM)
         until_mended(cluster, index)
-        lead(cluster, VICTIM)
+        cluster.lead(VICTIM)
         assert replay(cluster, VICTIM) == BODIES
 
 
@@ -240,17 +239,3 @@ def replay(cluster: Cluster, node: int) -> list[bytes]:
     wait_until(lambda: node in cluster.alive, "it runs")
     with penstock.connect(cluster.client(node), read_only=True) as reader:
         return [message.body for message in reader.peek("t", group=f"again-{node}", limit=10)]
-
-
-def lead(cluster: Cluster, node: int) -> None:
-    """Make this node the primary."""
-
-    def leads() -> bool:
-        if cluster.whole() == node:
-            return True
-        # The nodes may have elected it since.
-        with penstock.connect(cluster.endpoint, retry_for=60) as client, suppress(penstock.InvalidArgument):
-            client.cluster_transfer(node)
-        return False
-
-    wait_until(leads, f"node {node} is the primary")

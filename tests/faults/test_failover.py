@@ -83,8 +83,8 @@ def test_a_frozen_primary_is_replaced_and_says_nothing_as_primary_when_it_wakes_
             assert refused <= {"NotPrimary", "NoQuorum"}, refused
             answer = reader.receive()
             assert answer.status in ("NotPrimary", "NoQuorum") or answer.body["role"] != "primary", answer
-        wait_until(
-            lambda old=old, new=new: cluster.sees(old, lambda info: info.primary == new), "the old primary follows"
+        wait_until(  # not only `new`: there may have been another election since
+            lambda old=old: cluster.sees(old, lambda info: info.primary not in (None, old)), "the old primary follows"
         )
     no_violations(near_workers, "primary frozen")
 

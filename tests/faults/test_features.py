@@ -656,6 +656,7 @@ def a_schedule_goes_on_or_stays_paused(client: Client) -> Telling:
     client.create_queue("ticks")
     client.schedules.add("rests", "ticks", 1, every="1s")
     client.schedules.pause("rests")
+    client.purge("ticks")  # with a slow disk it has fired before the pause
     before = client.schedules.get("rests")
     client.schedules.add("ticks", "ticks", 2, every="1s", missed="all", priority=3)
     yield

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 import zmq
+from kit.waiting import wait_until
 
 import penstock
 from penstock.cli.local.private_cluster import PrivateCluster
@@ -46,8 +47,7 @@ def test_rule_19_forged_messages_neither_stop_a_node_nor_depose_the_primary() ->
     ):
         client.create_queue("work")
         primary = cluster.settle()
-        info = cluster.info(primary)
-        assert info is not None
+        info = wait_until(lambda: cluster.info(primary), "the primary answers")
         disk = overheard(context, cluster._founders[primary][2])
         for to, (_, listen, _) in cluster._founders.items():
             for sender in (*(node for node in cluster._founders if node != to), 9):
@@ -62,8 +62,7 @@ def test_rule_19_forged_messages_neither_stop_a_node_nor_depose_the_primary() ->
         with client.producer("work") as producer:
             producer.send(b"one").wait()
         assert all(daemon.running for daemon in cluster.nodes.values())
-        after = cluster.info(cluster.settle())
-        assert after is not None
+        after = wait_until(lambda: cluster.info(cluster.settle()), "the primary answers")
         assert after.term < info.term + 10
 
 

@@ -144,7 +144,7 @@ def test_a_full_disk_is_refused_before_it_is_an_error_and_goes_on_after_a_purge(
 def test_a_daemon_runs_on_when_others_fill_its_disk_at_once_and_take_all_that_becomes_free(
     short: Path, disk: Path
 ) -> None:
-    with daemon_at(short, data=disk / "data") as daemon, penstock.connect(daemon.endpoint, retry_for=1) as client:
+    with daemon_at(short, data=disk / "data") as daemon, penstock.connect(daemon.endpoint) as client:
         client.create_queue("q")
         with client.producer("q") as producer, ThreadPoolExecutor(1) as threads:
             publishing = threads.submit(fill, producer)
@@ -220,7 +220,8 @@ def test_a_daemon_starts_on_a_disk_that_others_have_filled_and_a_purge_makes_roo
 
 def follower(cluster: PrivateCluster) -> int:
     """A replica, which will be the one with little room."""
-    return next(node for node in cluster.nodes if node != cluster.settle(lag_max=0))
+    primary = cluster.settle(lag_max=0)
+    return next(node for node in cluster.nodes if node != primary)
 
 
 def room_of(cluster: PrivateCluster, node: int) -> int | None:

@@ -190,7 +190,7 @@ def test_a_primary_that_was_deposed_with_more_under_way_than_it_takes_still_answ
             raw.say_later("append", sequence, {"queue": "crowd", "count": 1}, payload)
         assert raw.receive().status == "NoQuorum"
         assert other.say("hello", 0, HELLO).status == "NoQuorum"
-        assert cluster.sees(old, lambda info: info.role != "primary")
+        wait_until(lambda: cluster.sees(old, lambda info: info.role != "primary"), "it says that it was deposed")
         for node in frozen:
             cluster.thaw(node)
     cluster.whole()

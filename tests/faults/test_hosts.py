@@ -76,6 +76,9 @@ def test_a_cluster_by_host_names_works_as_the_docs_say(hosts: Hosts, system: str
         login = f"penstock login {last.ok('penstock address')} --user admin --password-stdin"
         last.ok(login, (founder.data / "admin.login").read_text())
         last.ok("penstock queue create work")
-        status = json.loads(last.ok("penstock --json cluster status"))
-        assert [member["connected"] for member in status["members"]] == [True] * 3
+
+        def connected() -> list[bool]:
+            return [member["connected"] for member in json.loads(last.ok("penstock --json cluster status"))["members"]]
+
+        wait_until(lambda: connected() == [True] * 3, "all nodes are connected")
         assert all("listens on tcp://0.0.0.0:" in log.read_text() for log in logs)

@@ -37,11 +37,15 @@ IdentityFile {home}/key
 UserKnownHostsFile {home}/known_hosts
 """
 JOBS = 60
+WAVE = 20  # the connection breaks once in each; the next one begins only when there is a new connection
 SUBMIT = f"""
 import penstock
 with penstock.connect() as client:
-    jobs = [client.submit("waves", {{"x": x}}) for x in range({JOBS})]
-    print(sum(job.result(timeout=60) for job in jobs))
+    total = 0
+    for first in range(0, {JOBS}, {WAVE}):
+        jobs = [client.submit("waves", {{"x": x}}) for x in range(first, first + {WAVE})]
+        total += sum(job.result(timeout=60) for job in jobs)
+    print(total)
 """
 
 
@@ -110,7 +114,7 @@ def test_jobs_from_home_run_once_though_the_connection_breaks(login_node: LoginN
             with client.consumer("waves", prefetch=1) as consumer:
                 while sum(ran.values()) < JOBS and (message := consumer.receive(30)) is not None:
                     ran[message.arguments["x"]] += 1
-                    if len(ran) % 20 == 5:
+                    if len(ran) % WAVE == 5:
                         broken.append(len(login_node.logins()))
                         for pid in login_node.logins():
                             os.kill(pid, signal.SIGKILL)

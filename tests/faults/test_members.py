@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import shutil
 import time
 from collections.abc import Iterator
@@ -151,8 +152,14 @@ def test_who_was_away_while_a_node_joined_gives_it_the_vote_that_it_needs(plain_
     cluster.nodes[away].kill()
     cluster.join(4)
     with penstock.connect(cluster.endpoints, retry_for=60) as client:
-        client.cluster_transfer(4)
-        wait_until(lambda: cluster.primary() == 4, "the new node is the primary")
+
+        def leads() -> bool:
+            """A transfer is given up after an election time-out, so it may take several."""
+            with contextlib.suppress(penstock.InvalidArgument):  # it is the primary already
+                client.cluster_transfer(4)
+            return cluster.primary() == 4
+
+        wait_until(leads, "the new node is the primary")
     with penstock.connect(cluster.nodes[4].endpoint, retry_for=2) as client:
         client.cluster()
         cluster.nodes[third].kill()

@@ -125,7 +125,7 @@ def test_rule_7_a_node_with_an_older_copy_of_its_data_stops(all_restart: bool) -
         data.with_name("copy").rename(data)
         if all_restart:
             cluster.nodes[keeper].kill()
-            cluster.nodes[keeper].launch()
+            cluster.nodes[keeper].start()  # first: the other two wait for it only a moment, and are a majority
         cluster.nodes[late].launch()
         cluster.nodes[restored].launch()
         assert cluster.nodes[restored].wait() == 1
@@ -140,7 +140,8 @@ def test_a_node_that_restarts_while_another_one_is_down_is_not_held_up_for_long(
     with PrivateCluster(3) as cluster:
         with penstock.connect(cluster.endpoints, retry_for=60) as client:
             client.create_queue("kept")
-        first, second = (node for node in cluster.nodes if node != cluster.settle(lag_max=0))
+        primary = cluster.settle(lag_max=0)
+        first, second = (node for node in cluster.nodes if node != primary)
         cluster.nodes[first].kill()
         cluster.nodes[second].kill()
         cluster.nodes[second].start()
@@ -150,7 +151,8 @@ def test_a_node_that_restarts_while_another_one_is_down_is_not_held_up_for_long(
 
 def test_rule_7_a_node_with_the_data_of_another_one_stops() -> None:
     with PrivateCluster(3) as cluster:
-        other, mixed_up = (node for node in cluster.nodes if node != cluster.settle())
+        primary = cluster.settle()
+        other, mixed_up = (node for node in cluster.nodes if node != primary)
         cluster.nodes[mixed_up].stop()
         cluster.nodes[other].stop()
         shutil.rmtree(cluster.nodes[mixed_up].data)

@@ -66,10 +66,10 @@ def test_a_primary_whose_commits_take_longer_than_an_election_is_replaced(
 ) -> None:
     old = cluster.primary()
     cluster.slow(old, 4 * ELECTION_MS)
-    new = cluster.primary(other_than=old)
+    cluster.primary(other_than=old)
     progress(workers, STEP)
     cluster.slow(old, 0)
-    wait_until(lambda: cluster.sees(old, lambda info: info.primary == new), "the old primary follows")
+    wait_until(lambda: cluster.sees(old, lambda info: info.primary not in (None, old)), "the old primary follows")
     with penstock.connect(cluster.client(old), read_only=True, retry_for=LIMIT_S) as client:
         assert client.status()["counters"]["commit_max_ms"] >= 4 * ELECTION_MS
     wait_for_log(cluster.nodes[old].log, "slow disk: a commit took")

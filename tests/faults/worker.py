@@ -24,6 +24,7 @@ from penstock.peers import values
 
 WORK, JOBS, LOG = "work", "jobs", "log"  # a queue, a queue of jobs, a topic
 POLL_S = 0.3
+REST = "rest"  # while this file is among the histories, nobody makes new work
 LATE_MS = 10_000  # a delivery may have been on its way, or waited here, for so long before it was received
 REFUSED = (StorageFull, penstock.QueueFull)
 
@@ -60,6 +61,12 @@ class Worker:
     def _on_stop(self, number: int, frame: object) -> None:
         self.stopping = True
 
+    def makes_more(self) -> bool:
+        """Whether to make more work. Waits while the test wants a rest."""
+        while Path(self.setup.folder, REST).exists() and not self.stopping:
+            time.sleep(0.02)
+        return not self.stopping
+
     def connect(self) -> Client:
         return penstock.connect(self.setup.endpoint, retry_for=self.setup.retry_for_s, name=self.setup.name)
 
@@ -92,7 +99,7 @@ def publish(worker: Worker) -> None:
 def _produce(worker: Worker, queue: str) -> None:
     random = worker.random
     with worker.connect() as client, client.producer(queue) as producer:
-        while not worker.stopping:
+        while worker.makes_more():
             ids = worker.fresh_ids(random.choice((1, 1, 1, 5, 20, 50)))
             worker.recorder.note("sent", queue, ids)
             bodies = [worker.body(id) for id in ids]
@@ -208,7 +215,7 @@ def submit(worker: Worker) -> None:
     """Jobs, alone and in batches; then their results, asked for in one way or another."""
     random = worker.random
     with worker.connect() as client:
-        while not worker.stopping:
+        while worker.makes_more():
             ids = worker.fresh_ids(random.choice((1, 1, 10, 30)))
             worker.recorder.note("sent", JOBS, ids)
             jobs = client.submit_many(JOBS, ids)

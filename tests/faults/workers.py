@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import signal
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 from random import Random
 from types import TracebackType
@@ -15,7 +17,7 @@ from kit.waiting import wait_until
 
 import penstock
 from faults.history import Event, Figures, Recorder, check, figures, for_groups, read
-from faults.worker import JOBS, LOG, WORK, Setup
+from faults.worker import JOBS, LOG, REST, WORK, Setup
 from penstock.cli.local.private_daemon import PrivateDaemon
 
 ROUNDS = int(os.environ.get("PENSTOCK_ROUNDS", "2"))
@@ -118,6 +120,15 @@ class Workers(Generic[Daemon]):
         worker = self._workers.pop(name)
         worker.kill()
         worker.wait()
+
+    @contextlib.contextmanager
+    def resting(self) -> Iterator[None]:
+        """Meanwhile nobody makes new work. Consumers go on, and so keep their leases."""
+        (self.folder / REST).touch()
+        try:
+            yield
+        finally:
+            (self.folder / REST).unlink()
 
     def size(self) -> int:
         """How much all have written down so far, in bytes."""

@@ -55,9 +55,10 @@ class Result:
     peak_bytes: int
 
 
-def fuzz(frames: int, seed: int, name: str) -> Result:
+def fuzz(frames: int, seed: int, name: str, stall_s: float = 0.0) -> Result:
     """Attack the daemon of one of the `WORLDS`. Raises Fault with the latest requests if it dies, owes a reply, tells
-    too much, needs too much memory, or harms the honest client."""
+    too much, needs too much memory, or harms the honest client. `stall_s`: how long a busy machine may hold up that
+    client, beyond the limit of the world."""
     context = multiprocessing.get_context("spawn")
     here, there = context.Pipe()
     with WORLDS[name]() as world:
@@ -77,7 +78,7 @@ def fuzz(frames: int, seed: int, name: str) -> Result:
             verdict = here.recv()
             if verdict.wrong:
                 raise Fault(f"the honest client: {verdict.wrong}")
-            if verdict.connect_s > world.connect_max_s:
+            if verdict.connect_s > world.connect_max_s + stall_s:
                 raise Fault(f"the honest client needed {verdict.connect_s:.2f} s to connect")
             if max(peak) - before_bytes > world.peak_max_bytes:
                 raise Fault(f"the daemon needed {(max(peak) - before_bytes) / 1e6:.0f} MB for its attackers")

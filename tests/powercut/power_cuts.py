@@ -12,7 +12,7 @@ from random import Random
 
 from faults.cluster import NODES, Cluster
 from faults.workers import TESTS, daemon_at
-from kit.waiting import wait_until
+from kit.waiting import wait_for_log, wait_until
 
 import penstock
 from penstock.broker.node.checkpoint_policy import KEPT_ENTRIES
@@ -141,7 +141,7 @@ def record_three(folder: Path, seed: int, rounds: int) -> Recording:
         client.snapshot_node()
         cluster.start(late)
         cluster.alike()
-        assert "snapshot" in cluster.nodes[late].log.read_text()
+        wait_for_log(cluster.nodes[late].log, "snapshot")
         _leave_an_entry(cluster, history, client)
         history.work(client, rounds // 2)
         cluster.alike()

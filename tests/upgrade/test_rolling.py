@@ -89,7 +89,7 @@ def test_a_cluster_is_upgraded_node_by_node_under_load(
         cluster.replace(second, PENSTOCK)
         last = next(node for node in NODES if node not in (first, second))
         use_new_features(cluster, first, last)
-        assert cluster.protocols() == {protocol_of(old)}
+        assert wait_until(cluster.protocols, "a node answers") == {protocol_of(old)}
         cluster.replace(last, PENSTOCK)
         wait_until(lambda: cluster.protocols() == {PROTOCOL}, "all nodes speak the new protocol")
         if protocol_of(old) == PROTOCOL:  # then the way back stays open
@@ -138,9 +138,9 @@ def use_new_features(cluster: MixedCluster, new: int, old: int) -> None:
     """What a new primary takes, an old one can deliver."""
     with penstock.connect(cluster.endpoint) as client:
         client.create_queue("sized")
-        lead(cluster, new)
+        cluster.lead(new)
         jobs = [client.submit("sized", {"n": n}, task="grow", cores=n, time_limit="1h") for n in range(70)]
-        lead(cluster, old)
+        cluster.lead(old)
         with client.consumer("sized", tasks=["grow"], room=penstock.Room(cores=70)) as consumer:
             done = 0
             while done < len(jobs):
@@ -148,14 +148,6 @@ def use_new_features(cluster: MixedCluster, new: int, old: int) -> None:
                 consumer.complete_many(messages, [values.unpack(message.body) for message in messages]).wait()
                 done += len(messages)
         assert [job.result(timeout=10) for job in jobs] == [{"n": n} for n in range(70)]
-
-
-def lead(cluster: MixedCluster, node: int) -> None:
-    """Have this node become primary."""
-    with penstock.connect(cluster.endpoint) as client:
-        if cluster.primary() != node:
-            client.cluster_transfer(node)
-    wait_until(lambda: cluster.primary() == node, f"node {node} is primary")
 
 
 def last_entry(store: Store) -> int:
