@@ -38,16 +38,18 @@ class ReservedPorts:
     def reserve(self, endpoint: str) -> None:
         """Reserve this address. Raises AlreadyExists if another process listens there."""
         try:
-            self._reserve(int(endpoint.rpartition(":")[2]))
+            self._reserve(int(endpoint.rpartition(":")[2]), is_ours=True)
         except OSError as fault:
             raise AlreadyExists(f"another program listens at {endpoint}", "stop it") from fault
 
-    def _reserve(self, port: int) -> str:
-        """0: the system chooses one that is free."""
+    def _reserve(self, port: int, is_ours: bool = False) -> str:
+        """0: the system chooses one that is free. `is_ours`: connections of an earlier run may linger there. Any other
+        port is bound without SO_REUSEADDR, which would let it be reserved twice."""
         holder = socket.socket()
         self._sockets.append(holder)
-        holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, is_ours)
         holder.bind(("127.0.0.1", port))
+        holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, True)
         return f"tcp://127.0.0.1:{holder.getsockname()[1]}"
 
     def close(self) -> None:

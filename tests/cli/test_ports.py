@@ -1,11 +1,13 @@
 """Ports that stay ours while nobody listens there."""
 
+import random
 import socket
 
 import pytest
 import zmq
 
 from penstock.cli.local.ports import ReservedPorts
+from penstock.peers.errors import LimitReached
 
 
 def listen(endpoint: str) -> None:
@@ -37,3 +39,15 @@ def test_held_ports_are_different_ones() -> None:
     ports = ReservedPorts()
     assert len({ports.endpoint() for _ in range(100)}) == 100
     ports.close()
+
+
+def test_a_lasting_port_is_given_once_and_can_be_listened_on(monkeypatch: pytest.MonkeyPatch) -> None:
+    ports, others = ReservedPorts(), ReservedPorts()
+    endpoint = ports.lasting_endpoint()
+    monkeypatch.setattr(random, "sample", lambda *_: [int(endpoint.rpartition(":")[2])])
+    for again in (ports, others):
+        with pytest.raises(LimitReached):
+            again.lasting_endpoint()
+    listen(endpoint)
+    ports.close()
+    others.close()
