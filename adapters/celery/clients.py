@@ -11,7 +11,8 @@ import re
 import select
 import socket
 import threading
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 from kombu.utils.url import parse_url
@@ -84,6 +85,15 @@ def client_of(target: Target, others: Iterable[Target] = (), patience_s: float |
             endpoints = [*dict.fromkeys(each.endpoint for each in (target, *others))]
             _clients[key] = connect(endpoints if target.host else None, target.user, token=target.token)
         return _clients[key]
+
+
+def client_of_any(targets: Sequence[Target]) -> Client:
+    """The same for the first of these nodes at which somebody listens, or for which there is a client already."""
+    *first, last = sorted(targets, key=lambda each: each._replace(path="") not in _clients)
+    for target in first:
+        with suppress(OSError):
+            return client_of(target, targets)
+    return client_of(last, targets)
 
 
 def producer_of(client: Client, queue: str) -> Producer:

@@ -25,7 +25,7 @@ from ...client import Client, Table
 from ...peers.errors import Conflict, PenstockError, PermissionDenied
 from ...peers.job_status import JobStatus
 from ...peers.limits import CHANGES_MAX, ROWS_MAX, VALUE_MAX
-from .clients import Target, all_sent, client_of
+from .clients import Target, all_sent, client_of_any
 
 RESULTS, CHORDS = "celery.results", "celery.chords"  # tables
 INTERVAL_S: Final = 0.5  # between calls of `on_interval` while the application waits for a result
@@ -61,7 +61,7 @@ class ResultBackend(BaseKeyValueStoreBackend, SyncBackendMixin):
 
     @property
     def _client(self) -> Client:
-        return client_of(self._targets[0], self._targets[1:])
+        return client_of_any(self._targets)
 
     def _table(self, name: str, **options: Any) -> Table:
         client, name = self._client, self._targets[0].name(name)

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import select
+from contextlib import closing
 
 import pytest
 
 pytest.importorskip("kombu", reason="`make check` installs kombu")
 
-from penstock.adapters.celery.clients import Target, client_of
+from penstock.adapters.celery.clients import Target, client_of, client_of_any, close_clients
+from penstock.cli.local.ports import ReservedPorts
+from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.peers.errors import InvalidArgument
 
 
@@ -30,3 +33,14 @@ def test_eventlet_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delattr(select, "poll")  # as `celery worker -P eventlet` does
     with pytest.raises(InvalidArgument, match=r"eventlet.*-P gevent"):
         client_of(Target("localhost"))
+
+
+def test_results_are_reached_while_the_first_node_of_their_url_is_down() -> None:
+    with closing(ReservedPorts()) as ports, PrivateDaemon() as daemon:
+        targets = [Target.parse(each.replace("tcp:", "penstock:")) for each in (ports.endpoint(), daemon.endpoint)]
+        try:
+            client = client_of_any(targets)
+            assert client.status()["pid"] == daemon.pid
+            assert client_of_any(targets) is client
+        finally:
+            close_clients()
