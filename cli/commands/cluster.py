@@ -246,7 +246,7 @@ def crash(options: Options, number: int | None, yes: bool) -> None:
     member = _member(info, info.primary if number is None else number)
     role = _role(info, member)
     confirm(f"Crash node {member.node}, the {role} at {member.endpoint}?", yes)
-    with _at(options, member).connect(read_only=True) as client:
+    with _at(options, member, options.patience).connect(read_only=True) as client:
         if not _is_same(client.cluster(), info):
             raise Closed(
                 f"another broker answers at {member.endpoint}, as seen from here",

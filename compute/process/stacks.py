@@ -12,7 +12,7 @@ from pathlib import Path
 
 from .startup import STACK_SIGNAL
 
-WAIT_S = 0.2  # a process writes its stack within a millisecond, unless the machine is overloaded
+WAIT_S = 1.0  # a process writes its stack within a millisecond, unless the machine is overloaded
 _STACK = re.compile(r"(?:Current thread|Stack) .*\n((?:  .*\n?)+)")
 _FATAL = re.compile(r"^Fatal Python error: (.+)$", re.MULTILINE)
 _SIGNALS = {  # by what Python calls them, without capitals and hyphens, which differ between its versions

@@ -80,7 +80,7 @@ def kill_in_turn(local: Local, programs: Mapping[str, Program], handed: list[str
 def check(local: Local, jobs: int, handed: list[str]) -> int:
     """Returns how many jobs are in the queue."""
     table, ids = QUEUE.replace("/", "."), QUEUE.replace("/", ".") + ".ids"
-    wait_until(lambda: local.admin.describe(ids).leased == 0, "a killed service still has a job")
+    wait_until(lambda: local.admin.describe(ids).leased == 0, "a killed service still has a job", PATIENCE_S)
     waiting = [entry.body.decode() for entry in local.admin.peek(ids, 1000)]
     records = [row.key.removeprefix(WAITING) for row in local.admin.table(table).scan(WAITING)]
     assert sorted(waiting) == sorted(records), f"queue {waiting} and records {records} differ"

@@ -187,7 +187,7 @@ class Local(Unguarded):
     def _admin_token(self) -> str:
         """The key of a node, whose owner may do everything."""
         folder = self.cluster.folder / "node-1"
-        wait_until(lambda: node_token(folder / "data", folder / "curve.key_secret"), "the broker has no users")
+        wait_until(lambda: node_token(folder / "data", folder / "curve.key_secret"), "the broker has no users", START_S)
         return str(node_token(folder / "data", folder / "curve.key_secret"))
 
     @property

@@ -131,7 +131,7 @@ def test_an_allocation_in_pbs_from_its_submission_to_its_end(tmp_path: Path, mon
             agent.run_agent(client, [daemon.endpoint], ALLOCATORS, 5.0, True, threading.Event())
             return [*records.get("sim").allocations]
 
-        settings = {"tasks": "doubles", "time_ms": 600_000, "cpus": 1, "idle_ms": 500, "folder": str(tmp_path)}
+        settings = {"tasks": "doubles", "time_ms": 600_000, "cpus": 1, "idle_ms": 2_000, "folder": str(tmp_path)}
         client.create_queue("q")
         client.submit("q", {"number": 3})
         records.add("sim", Allocator(manager="pbs", queues=("q",), options=("-q", "nowhere"), **settings))

@@ -44,7 +44,7 @@ def test_the_guide_leads_to_nodes_on_demand(desk: Desk) -> None:
 
 
 def test_an_allocation_may_be_one_mpi_world_over_its_nodes(desk: Desk) -> None:
-    size = "--layout world --nodes 2 --cpus 1 --time 10m --idle 1s"
+    size = "--layout world --nodes 2 --cpus 1 --time 10m --idle 3s"
     desk.type(f"penstock alloc add wide --queue waves --tasks waves {size}")
     with desk.running(desk.agent()) as log:
         job = "penstock job submit waves '{\"height\": 3.5}' --task solve --wait"
