@@ -10,6 +10,7 @@ EXTRAS := $(VENV)/.extras
 SOURCES := $(VENV)/sources
 SNAKEMAKE := $(VENV)/snakemake
 JOBS   ?= 2
+COMMA  := ,
 
 # Some containers set this variable. Every process that a test starts would then compile all modules again, for 0.3 s.
 unexport PYTHONDONTWRITEBYTECODE
@@ -18,7 +19,7 @@ unexport PYTHONDONTWRITEBYTECODE
 # is started once; by default, the tests of a file are dealt out to all processes, each with a daemon of its own.
 PYTEST = $(BIN)/pytest -q -n $(JOBS) --dist worksteal
 
-.PHONY: demo test check contract types lint imports bench ratio peers console allocations pictures sim mutants mistakes fuzz properties soak clone cutoff powercuts docs release clean
+.PHONY: demo test check contract types lint imports bench ratio peers console sizes allocations pictures sim mutants mistakes fuzz properties soak clone cutoff powercuts docs release clean
 
 demo: $(PACKAGE)
 	@$(BIN)/penstock demo forecast
@@ -75,6 +76,11 @@ peers: $(READY)
 QUEUES ?= 10000
 console: $(READY)
 	@PYTHONPATH=benchmarks $(BIN)/python -P -m open_pages --queues $(QUEUES)
+
+# A million jobs, 20 GB, 1,000 clients and the like, each with its pages and a new node: make sizes [CASES=dead] [SCALE=0.1].
+SCALE ?= 1
+sizes: $(READY)
+	@PYTHONPATH=benchmarks $(BIN)/python -P -m sizes $(subst $(COMMA), ,$(CASES)) --scale $(SCALE)
 
 # The agent of `penstock alloc` works off a million jobs on a simulated cluster: how long do its decisions take?
 allocations: $(READY)

@@ -51,7 +51,7 @@ async def measure(queues: int, jobs: int, seconds: float) -> Figures:
     with PrivateDaemon() as daemon:
         async with penstock.connect_async(daemon.endpoint, name="load") as client:
             await _fill(client, queues, jobs)
-            with _web(daemon.endpoint) as (url, key, web_pid):
+            with web(daemon.endpoint) as (url, key, web_pid):
                 processes = psutil.Process(daemon.pid), psutil.Process(web_pid)
                 headers = {"Authorization": f"Bearer {key}"}
                 async with httpx2.AsyncClient(base_url=url, headers=headers, timeout=START_S) as browser:
@@ -79,7 +79,7 @@ async def _fill(client: penstock.AsyncClient, queues: int, jobs: int) -> None:
 
 
 @contextmanager
-def _web(endpoint: str) -> Iterator[tuple[str, str, int]]:
+def web(endpoint: str) -> Iterator[tuple[str, str, int]]:
     """(url, key, pid) of a web process."""
     with tempfile.TemporaryFile("w+") as log:
         process = spawn(["web", "--json", "--endpoint", endpoint, "--listen", "127.0.0.1:0"], log)

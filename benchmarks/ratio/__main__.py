@@ -70,7 +70,7 @@ def _measure(names: list[str], before: Revision, now: Revision, rounds: int, flo
             click.echo(f"{name}: round {number + 1} of {rounds}", err=True)
             speeds = []
             for side in (before, now, now, before):
-                row = side.bench(name, case.arguments)
+                row = side.bench(name, case)
                 speeds.append(case.speed(row))
                 figures[side].append(float(row[case.figure]))
             pairs.append(Pair((speeds[0], speeds[3]), (speeds[1], speeds[2])))

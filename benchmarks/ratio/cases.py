@@ -13,11 +13,13 @@ class CannotMeasure(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Case:
-    """`figure`: a key of the row that `penstock bench` prints. `lower`: a lower figure is better."""
+    """`figure`: a key of the row that `penstock bench` prints. `lower`: a lower figure is better. `program`: a file
+    of this folder that prints the row in its place."""
 
     arguments: tuple[str, ...]
     figure: str = "rate"
     lower: bool = False
+    program: str = ""
 
     def speed(self, row: Mapping[str, Any]) -> float:
         """The figure, inverted if lower is better: a ratio of speeds above 1 is always an improvement."""
@@ -36,6 +38,7 @@ CASES: dict[str, Case] = {
     "plain_jobs": Case(("--messages", "100000")),
     "batch_jobs": Case(("--messages", "200000")),
     "calls": Case(("--seconds", "3"), "p50_ms", lower=True),
+    "ids": Case((), program="ids.py"),
 }
 DEFAULT = ("publish", "publish_batches", "consume", "pipeline", "latency", "senders")
 

@@ -10,11 +10,10 @@ import subprocess
 import sys
 import tarfile
 import venv
-from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from .cases import CannotMeasure
+from .cases import CannotMeasure, Case
 
 STOP_S = 30.0  # a benchmark that gets SIGTERM first ends its daemon and its clients
 RUN_S = 300.0
@@ -57,9 +56,11 @@ class Revision:
         if not Path(tried.stdout.strip()).is_relative_to(self._folder / "links"):
             raise CannotMeasure(f"{self.name} would run the code in {tried.stdout.strip()}: unset PYTHONPATH")
 
-    def bench(self, case: str, arguments: Sequence[str]) -> dict[str, Any]:
-        """The row that its `penstock bench` prints for this case. Raises CannotMeasure."""
-        command = [self._python, "-m", "penstock.cli", "--json", "bench", "--cases", case, *arguments]
+    def bench(self, name: str, case: Case) -> dict[str, Any]:
+        """The row that it prints for this case. Raises CannotMeasure."""
+        command = [self._python, "-m", "penstock.cli", "--json", "bench", "--cases", name, *case.arguments]
+        if case.program:
+            command = [self._python, "-P", str(Path(__file__).with_name(case.program))]
         quiet = {name: value for name, value in os.environ.items() if not name.startswith(("PENSTOCK_", "PYTHONPATH"))}
         with subprocess.Popen(
             command, cwd=self._folder, env=quiet, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
@@ -70,7 +71,7 @@ class Revision:
                 _end(process)
                 raise
         if process.returncode or not out.strip():
-            raise CannotMeasure(f"{self.name} could not measure {case!r}: {errors.strip() or 'it printed nothing'}")
+            raise CannotMeasure(f"{self.name} could not measure {name!r}: {errors.strip() or 'it printed nothing'}")
         row: dict[str, Any] = json.loads(out.splitlines()[-1])
         return row
 

@@ -1,0 +1,36 @@
+"""The command of `make sizes`."""
+
+from __future__ import annotations
+
+import click
+
+from penstock.peers.transport.open_files import raise_file_limit
+
+from .growth import JOBS, growth
+from .loads import LOADS
+from .trial import trial
+
+GROWTH = "growth"
+CASES = (*LOADS, GROWTH)
+
+
+@click.command()
+@click.argument("cases", nargs=-1, type=click.Choice(CASES))
+@click.option("--scale", default=1.0, type=click.FloatRange(0, min_open=True), help="A part of the full sizes.")
+def main(cases: tuple[str, ...], scale: float) -> None:
+    """Try large sizes; all of them need 45 GB of disk."""
+    raise_file_limit()
+    for name in cases or CASES:
+        if name == GROWTH:
+            jobs = max(200, round(scale * JOBS))
+            click.echo(f"{GROWTH}: seconds of processor time with {jobs // 10:,} jobs, with {jobs:,}, and the ratio")
+            for command, few_s, many_s in growth(jobs):
+                click.echo(f"  {command:<45}{few_s:6.2f}{many_s:7.2f}{many_s / few_s:6.1f}")
+        else:
+            count = max(2, round(scale * LOADS[name].count))
+            figures = " ".join(f"{key}={round(value, 2)}" for key, value in trial(LOADS[name], count).items())
+            click.echo(f"{name}, {count:,} {LOADS[name].unit}: {figures}")
+
+
+if __name__ == "__main__":
+    main(prog_name="make sizes")

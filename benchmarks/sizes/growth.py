@@ -1,0 +1,59 @@
+"""How the time of commands grows with a study: all that take an array or a filter."""
+
+from __future__ import annotations
+
+import resource
+import subprocess
+from collections.abc import Iterator
+from typing import Final
+
+import penstock
+from penstock.cli.bench.scale_cases import cpu_s
+from penstock.cli.local.private_daemon import PrivateDaemon
+from penstock.cli.local.processes import PENSTOCK
+
+from .loads import end_jobs, expect
+
+JOBS: Final = 200_000  # of the larger study
+FAILED_EACH: Final = 20
+# In this order, since the later ones change the jobs. Exit code 1: some of the jobs have failed.
+COMMANDS: Final = {
+    "job wait done/0-{last}": 1,
+    "job result done/0-{last}": 1,
+    "job result done/0-{last} --csv -": 0,
+    "job list done --limit {jobs}": 0,
+    "job list done --status dead --limit {jobs}": 0,
+    "job list queued --text nothing": 0,
+    "job retry done/0-{half}": 0,
+    "job retry done --text disk": 0,
+    "job forget done/0-{half}": 0,
+    "job forget done --until 0s": 0,
+    "job cancel queued/0-{half}": 0,
+    "job cancel queued --all": 0,
+}
+
+
+def growth(jobs: int) -> Iterator[tuple[str, float, float]]:
+    """Each command, and the processor time of it and of the daemon with a tenth of so many jobs and with all."""
+    yield from zip(COMMANDS, times_s(jobs // 10), times_s(jobs), strict=True)
+
+
+def times_s(jobs: int) -> list[float]:
+    took_s = []
+    with PrivateDaemon() as daemon:
+        with penstock.connect(daemon.endpoint) as client:
+            end_jobs(client, "done", jobs, FAILED_EACH)
+            client.submit_many("queued", ({"n": number} for number in range(jobs)), create=True)
+            client.snapshot_node()  # everything is read from disk, in both studies
+        for line, exit_code in COMMANDS.items():
+            words = line.format(jobs=jobs, last=jobs - 1, half=jobs // 2).split()
+            before_s = cpu_s(daemon.pid) + _children_s()
+            done = subprocess.run([*PENSTOCK, *words, "--endpoint", daemon.endpoint], capture_output=True, check=False)
+            expect(f"{line} says {done.stderr[-300:]!r}, exit code", done.returncode, exit_code)
+            took_s.append(cpu_s(daemon.pid) + _children_s() - before_s)
+    return took_s
+
+
+def _children_s() -> float:
+    used = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return used.ru_utime + used.ru_stime
