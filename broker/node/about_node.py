@@ -42,7 +42,9 @@ class AboutNode:
             self.checkpoint_policy.ask(CheckpointRequest(route, sequence, context.now_ms, used_bytes, floor))
             return
         if op == "ping":
-            body: dict[str, Any] = {"now_ms": context.wall_ms, "revision": self.connections.revision}
+            body: dict[str, Any] = {
+                "now_ms": context.wall_ms, "revision": self.connections.revision, "applied": context.state.applied,
+            }  # fmt: skip
             if context.state.access.realm:  # clients find no new node without its key
                 body |= self.connections.nodes()
         elif op == "status":

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import os
 from collections import Counter
-from collections.abc import Container, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from itertools import islice
 from tempfile import TemporaryFile
 from typing import IO, Any, Final, NamedTuple
@@ -24,7 +24,7 @@ from ..connection.steps import AllOf, Deadline, Steps, within
 from ..session.request import Request
 from ..types.info import ACKED
 from ..types.job_ids import Span
-from .completions import OUTCOMES_MAX, REQUESTS_MAX, WAIT_MS, check_spans_exist, statuses
+from .completions import OUTCOMES_MAX, REQUESTS_MAX, WAIT_MS, check_spans_exist, present_cursor, statuses
 from .idle import Patience, explained
 from .outcomes import JobOutcome
 
@@ -177,8 +177,7 @@ class ArrayWait(_Awaited):
 
     def _more(self) -> Steps[None]:
         if self._stream is None:  # what ends from now on is in the stream
-            applied = int((yield Request("status", {})).body["applied"])
-            self._stream = _Stream(self._queue, self._spans, applied, has_bodies=False)
+            self._stream = _Stream(self._queue, self._spans, (yield from present_cursor()), has_bodies=False)
         if not self._is_counted:
             ranges = yield from self._count()
             self.counts = Counter()
@@ -204,6 +203,7 @@ class ArrayReading(_Awaited):
         super().__init__(queue, spans, deadline)
         self._missing: set[int] | None = None  # None: nobody has looked whether the jobs exist
         self._stream = _Stream(queue, spans, cursor, has_bodies=True)
+        self._is_due = False  # at the latest count, an outcome that is missing was there
 
     @property
     def over(self) -> bool:
@@ -219,7 +219,11 @@ class ArrayReading(_Awaited):
             self._missing = {offset for first, count in self._spans for offset in range(first, first + count)}
         outcomes, has_more = yield from self._stream.read(self._wait_ms())
         found = [outcome for outcome in outcomes if outcome.offset in self._missing]
-        if not found and not has_more:
+        if found:
+            self._is_due = False
+        elif not has_more:
+            if self._is_due:  # so it lies before the cursor
+                self._stream.cursor = 0
             found = yield from self._ended_without(self._missing)
         yield from self._note(bool(found) or has_more)
         self._missing.difference_update([outcome.offset for outcome in found])
@@ -229,7 +233,7 @@ class ArrayReading(_Awaited):
         """At first, nobody knows whether there is anything to wait for."""
         return self._deadline.wait_ms(WAIT_MS) if self._is_idle else 0
 
-    def _ended_without(self, missing: Container[int]) -> Steps[list[JobOutcome]]:
+    def _ended_without(self, missing: set[int]) -> Steps[list[JobOutcome]]:
         """Those of the missing jobs that have ended without an outcome."""
         ranges = yield from self._count()
         found = [
@@ -239,6 +243,7 @@ class ArrayReading(_Awaited):
             for offset in range(each.first, each.first + each.count)
             if offset in missing
         ]
+        self._is_due = len(missing) > self._left + len(found)
         if not found and self._left:
             self._check_time()
         return found

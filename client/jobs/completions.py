@@ -13,7 +13,7 @@ from collections.abc import Iterable, Sequence
 from typing import Generic, TypeVar
 
 from ...peers import wire
-from ...peers.errors import NotFound, Timeout
+from ...peers.errors import NotFound, PermissionDenied, Timeout
 from ...peers.job_status import UNFINISHED, JobStatus
 from ...peers.limits import STATUSES_MAX
 from ...peers.units import Duration
@@ -112,7 +112,7 @@ class Completions(Generic[J]):
         new, stream = self._new[queue], self._streams.get(queue)
         if stream is None:
             # Where jobs were submitted elsewhere, their outcomes may be anywhere: begin at the present end.
-            cursor = min(job.cursor for job in new) or int((yield Request("status", {})).body["applied"])
+            cursor = min(job.cursor for job in new) or (yield from present_cursor())
             stream = OutcomeStream(queue, cursor)
         ended: list[J] = []
         for info in (yield from statuses(queue, {job.offset: None for job in new if job.cursor < stream.cursor})):
@@ -137,6 +137,15 @@ class Completions(Generic[J]):
         elif self._patience.over:
             yield from self._patience.look(queue, max(waiting))
         return ended
+
+
+def present_cursor() -> Steps[int]:
+    """The outcomes of jobs that end from now on come after it."""
+    body = (yield Request("ping", {})).body
+    try:  # a node of an earlier release tells it only those who may see its status; others begin at the start
+        return int((body if "applied" in body else (yield Request("status", {})).body)["applied"])
+    except PermissionDenied:
+        return 0
 
 
 def ended_without_outcome(queue: str, waiting: Iterable[int]) -> Steps[list[JobOutcome]]:

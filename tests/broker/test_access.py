@@ -214,7 +214,7 @@ def test_a_manager_pushes_and_pulls_everywhere_and_others_nowhere(office: Office
 def test_everybody_may_ask_who_they_are_and_change_their_password(office: Office) -> None:
     """5"""
     other = office["olga"]
-    assert other.do("ping").ok.keys() == {"now_ms", "revision", "nodes", "keys", "members_index"}
+    assert other.do("ping").ok.keys() == {"now_ms", "revision", "applied", "nodes", "keys", "members_index"}
     assert other.do("whoami").ok == {
         "user": "olga", "realm": REALM, "kind": "login", "roles": ("other",), "grants": (), "scope": None,
         "expires_ms": START_MS + 12 * HOUR_MS, "passwords": True,
