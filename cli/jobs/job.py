@@ -21,7 +21,7 @@ from .call import call, drain
 from .idle import told_if_idle
 from .ids import id_argument, id_or_queue, ids_argument
 from .results import COLUMNS as OUTCOME_COLUMNS
-from .results import row_of, wait_for
+from .results import note_retries, row_of, wait_for
 from .run import run
 from .search import dead_of_queue, ids_or_queue, list_jobs, searched_queue, times_of
 from .show import show_job, show_log
@@ -30,6 +30,10 @@ from .table import save_table
 
 if TYPE_CHECKING:
     from ...client import JobArray
+
+latest_option = click.option(
+    "--latest", is_flag=True, help="Take the latest retry in the place of a dead job that was retried."
+)
 
 
 @click.group(cls=CommandGroup)
@@ -62,6 +66,7 @@ def show(options: Options, id: str) -> None:
             show_job(jobs[0], options)
         else:
             output.one({"id": jobs.id, "jobs": len(jobs), "statuses": jobs.statuses()}, options.json)
+            note_retries(jobs, options)
 
 
 @job.command()
@@ -82,15 +87,16 @@ def log(options: Options, id: str, follow: bool, lines: int | None) -> None:
 
 @job.command()
 @ids_argument
+@latest_option
 @click.pass_obj
-def wait(options: Options, ids: tuple[str, ...]) -> int:
+def wait(options: Options, ids: tuple[str, ...], latest: bool) -> int:
     """Wait until jobs have ended.
 
     Columns: id, status, error; for an id of several jobs, status counts them. Exit code 1 if a job was not successful,
     6 if --timeout ends first.
     """
     with options.connect() as client:
-        arrays = [client.job_array(id) for id in ids]
+        arrays = [client.job_array(id).latest() if latest else client.job_array(id) for id in ids]
         for array in arrays:
             array.statuses()  # fails if the jobs do not exist: a typo in an id could stand for billions of them
         wait_for(client, arrays, " ".join(ids), options)
@@ -100,6 +106,8 @@ def wait(options: Options, ids: tuple[str, ...]) -> int:
             code = code if done else FAILED
             row.pop("result", None)  # `job result` prints it
             output.rows([row], OUTCOME_COLUMNS, options.json)
+            if not done:
+                note_retries(array, options)
     return code
 
 
@@ -109,7 +117,7 @@ job.add_command(drain)
 @job.command()
 @id_argument
 @click.option("--wait", default="0", type=duration, help="Wait this long for the job to end.  [default: do not wait]")
-@click.option("--latest", is_flag=True, help="Take the latest retry in the place of a dead job that was retried.")
+@latest_option
 @click.option("--csv", metavar="FILE", help="Save a table of the jobs for a spreadsheet; - for stdout.")
 @click.pass_obj
 def result(options: Options, id: str, wait: float, latest: bool, csv: str | None) -> int:
@@ -132,6 +140,7 @@ def result(options: Options, id: str, wait: float, latest: bool, csv: str | None
             if wait:
                 jobs.wait(timeout=wait)
             return save_table(client, jobs, csv)
+        note_retries(jobs, options)
         try:
             with told_if_idle(client, lambda: jobs[-1:], options):
                 if len(jobs) == 1:

@@ -15,6 +15,7 @@ from .waiting import shown
 
 if TYPE_CHECKING:
     from ...client import Client, Job, JobArray, JobOutcome
+    from ...client.connection.steps import Steps
     from ...client.jobs.array_reading import ArrayWait
 
 COLUMNS = ("id", "status", "error")
@@ -47,6 +48,22 @@ def row_of(outcome: JobOutcome) -> tuple[dict[str, Any], bool]:
             raise error
         case _:
             return {"id": outcome.id, "status": outcome.status, "error": error.message}, False
+
+
+def note_retried(count: int) -> None:
+    """A study that was mended must not pass for one that has failed."""
+    some = "1 dead job was" if count == 1 else f"{count:,} dead jobs were"
+    output.note(f"{some} submitted again: with --latest, `job wait` and `job result` take the retries")
+
+
+def note_retries(jobs: JobArray, options: Options) -> None:
+    """The same, if some of these jobs were retried. With --json, stderr has only errors."""
+    if not options.json and (retries := jobs._run(_retries_of(jobs))):
+        note_retried(len(retries))
+
+
+def _retries_of(jobs: JobArray) -> Steps[dict[int, int]]:
+    return (yield from jobs._retries((yield from jobs._dead())))
 
 
 def wait_for(client: Client, arrays: Sequence[JobArray], name: str, options: Options) -> None:

@@ -163,9 +163,16 @@ def _rows_of_all(client: Client, oldest: bool, limit: int, wanted: dict[str, Any
         output.note(f"there are {len(used)} queues; these are the jobs of the {QUEUES_MAX} with the most work")
         used = nlargest(QUEUES_MAX, used, key=lambda each: (each.published - each.settled, each.published))
 
+    left_out: list[str] = []
+
     def rows_of(queue: str) -> Iterator[JobRow]:
-        with suppress(NotFound, PermissionDenied):  # it was deleted just now, or only its figures may be seen
-            yield from _rows(client, queue, oldest, limit, wanted, PAGE)
+        try:
+            with suppress(NotFound):  # it was deleted just now
+                yield from _rows(client, queue, oldest, limit, wanted, PAGE)
+        except PermissionDenied as denied:  # only its figures may be seen
+            if not left_out:
+                output.note(f"some jobs are left out: {denied}")
+            left_out.append(queue)
 
     return merge(*(rows_of(each.name) for each in used), key=lambda row: row.submitted_at or 0.0, reverse=not oldest)
 

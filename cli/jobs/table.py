@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import sys
+from collections import Counter
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from ...peers.errors import InvalidArgument
+from ...peers.errors import InvalidArgument, NotFound
+from ...peers.job_status import RETRIED, JobStatus
 from ...peers.texts.spreadsheet import Spreadsheet
 from ..common import output
 from ..common.exit_codes import OK
+from .results import note_retried
 
 if TYPE_CHECKING:
     from ...client import Client, JobArray
@@ -18,19 +21,25 @@ STDOUT = "-"
 
 
 def save_table(client: Client, jobs: JobArray, place: str) -> int:
-    """Write the table to this file. Nothing is written before all rows are there. Raises InvalidArgument."""
+    """Write the table to this file. Nothing is written before all rows are there. Raises InvalidArgument,
+    NotFound."""
     from ...client.jobs.job_table import columns_of  # a slow import
 
     path = Path(place).absolute()
     if place != STDOUT and (path.is_dir() or not path.parent.is_dir()):  # now, and not when all has been read
         why = "is a folder" if path.is_dir() else f"cannot be written: there is no folder {path.parent}"
         raise InvalidArgument(f"{place} {why}", "name a file, such as study.csv")
-    table, count = jobs._table(), 0
+    table, counts = jobs._table(), Counter[str]()
     with Spreadsheet() as sheet:
         while not table.over:
             for row in client._run(table.more()):
                 sheet.add(dict(columns_of(output.jsonable(row))))
-                count += 1
+                counts[RETRIED if row.get("retried_as") else row["status"]] += 1
+        if counts.keys() == {JobStatus.EXPIRED} and place != STDOUT and path.exists():
+            hint = "a queue keeps them for its --result-ttl; name another file to save the table all the same"
+            raise NotFound(f"the results of all these jobs have expired, so {place} stays as it is", hint)
+        if counts[RETRIED]:
+            note_retried(counts[RETRIED])
         if place == STDOUT:
             sys.stdout.writelines(sheet.lines())
             return OK
@@ -40,5 +49,6 @@ def save_table(client: Client, jobs: JobArray, place: str) -> int:
                 file.writelines(sheet.lines())
         except OSError as fault:
             raise InvalidArgument(f"{place} cannot be written: {fault.strerror}", "name another file") from fault
-    output.note(f"{place} has a row for each of {count:,} jobs")
+    statuses = ", ".join(f"{count:,} {status}" for status, count in counts.most_common())
+    output.note(f"{place} has a row for each of {counts.total():,} jobs: {statuses}")
     return OK

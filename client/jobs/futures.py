@@ -173,7 +173,7 @@ class FutureReader:
                     self.withdraw_all(running=True)
                 first = self._admit()
                 if stream is None and first is not None:
-                    stream = OutcomeStream(self.queue, first)
+                    stream = OutcomeStream(self.queue, first - 1)  # a job may end in the entry that brings it
                 if stream is not None and self._waiting:
                     self._settle(stream)
             except (Timeout, NoQuorum, SessionExpired) as fault:

@@ -134,12 +134,15 @@ class BaseJobArray(Sequence[J]):
 
     def _in_order(self, timeout: Duration | None) -> InOrder:
         """Reads the outcomes in order."""
-        is_repeated = len(self._spans) > 1 and sum(count for _, count in _distinct(self._spans)) < len(self)
-        return InOrder(self._reading(timeout), self._all_offsets(), is_repeated)
+        return InOrder(self._reading(timeout), self._all_offsets(), self._is_repeated())
+
+    def _is_repeated(self) -> bool:
+        """Whether a job is there twice."""
+        return len(self._spans) > 1 and sum(count for _, count in _distinct(self._spans)) < len(self)
 
     def _table(self) -> JobTable:
         """Reads a row for each job."""
-        return JobTable(self.queue, self._spans)
+        return JobTable(self.queue, self._spans, self._is_repeated())
 
     def _wait(self, timeout: Duration | None) -> Steps[dict[str, int]]:
         counts = yield from self._until_ended(timeout)

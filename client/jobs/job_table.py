@@ -19,10 +19,11 @@ FIRST_COLUMNS: Final = ("id", "status", "error", "seconds", "host")
 
 
 class JobTable:
-    """Gives the rows in the order of the array, some at a time. Jobs that have not ended have one, too."""
+    """Gives the rows in the order of the array, some at a time. Jobs that have not ended have one, too.
+    `is_repeated`: a job may be there twice."""
 
-    def __init__(self, queue: str, spans: list[Span]) -> None:
-        self._queue, self._spans = queue, spans
+    def __init__(self, queue: str, spans: list[Span], is_repeated: bool) -> None:
+        self._queue, self._spans, self._is_repeated = queue, spans, is_repeated
         self._parts = deque(
             (start, min(ITEMS_MAX, first + count - start))
             for first, count in spans
@@ -37,14 +38,14 @@ class JobTable:
         return not self._parts
 
     def more(self) -> Steps[list[dict[str, Any]]]:
-        """The next rows: `id`, `status`, `error`, `seconds`, `host`, `arguments`, `result`. Raises NotFound if one of
-        the jobs never existed."""
+        """The next rows: `id`, `status`, `error`, `seconds`, `host`, `retried_as`, `arguments`, `result`. Raises
+        NotFound if one of the jobs never existed."""
         if self._reading is None:
             kept = [(first, count) for first, count, _, is_kept in (yield from ranges_of(self._queue, self._spans))
                     if is_kept]  # fmt: skip
             self._ended = {offset for first, count in kept for offset in range(first, first + count)}
             offsets = (offset for first, count in kept for offset in range(first, first + count))
-            self._reading = InOrder(ArrayReading(self._queue, kept, Deadline(None)), offsets, is_repeated=False)
+            self._reading = InOrder(ArrayReading(self._queue, kept, Deadline(None)), offsets, self._is_repeated)
         first, count = self._parts.popleft()
         known = yield from self._known(first, first + count)
         rows = []
@@ -75,7 +76,7 @@ def _row(id: str, job: JobRow | None, outcome: JobOutcome | None) -> dict[str, A
     took_s = None if begun is None or job.ended_at is None else round(job.ended_at - begun, 3)
     return {
         "id": id, "status": job.status, "error": None if job.status == JobStatus.DONE else job.reason,
-        "seconds": took_s, "host": host_of(job.owner),
+        "seconds": took_s, "host": host_of(job.owner), "retried_as": job.retried_as,
         "arguments": job.arguments, "result": None if outcome is None else outcome.value,
     }  # fmt: skip
 
@@ -89,6 +90,8 @@ def host_of(owner: str | None) -> str | None:
 def columns_of(row: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
     """The same row with a column for each argument, and for each part of the result."""
     yield from ((name, row.get(name)) for name in FIRST_COLUMNS)
+    if row.get("retried_as"):
+        yield "retried_as", row["retried_as"]
     for name in ("arguments", "result"):
         value = row.get(name)
         if not isinstance(value, Mapping):
@@ -96,4 +99,11 @@ def columns_of(row: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
             continue
         for key, each in value.items():
             column = str(key)
-            yield (f"{name}.{column}" if name == "result" or column in (*FIRST_COLUMNS, "result") else column), each
+            yield (
+                (
+                    f"{name}.{column}"
+                    if name == "result" or column in (*FIRST_COLUMNS, "retried_as", "result")
+                    else column
+                ),
+                each,
+            )

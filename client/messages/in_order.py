@@ -46,7 +46,7 @@ class InOrder:
 
     def __init__(self, producer: BatchSender, once: str | None, timeout: Duration | None = None) -> None:
         self.spans: list[Span] = []
-        self.cursor = 0  # the first log entry that has a part; the jobs in it end later
+        self.cursor = 0  # the jobs of all parts end after this log entry
         self.count = self._repeated = 0
         self._producer = producer
         self._once = None if once is None else PARTS_ONCE.pack(once, "once")
@@ -60,7 +60,8 @@ class InOrder:
 
     def add(self, offset: int, count: int, log_index: int = 0) -> None:
         """These messages are stored."""
-        self.cursor = min(self.cursor, log_index) if self.spans else log_index
+        before = max(0, log_index - 1)  # a job may end in its own entry: if its parent has failed, or its queue is full
+        self.cursor = min(self.cursor, before) if self.spans else before
         if self.spans and sum(self.spans[-1]) == offset:
             self.spans[-1] = (self.spans[-1][0], self.spans[-1][1] + count)
         else:

@@ -6,6 +6,7 @@ import socket
 import threading
 import time
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -195,6 +196,19 @@ def test_a_dead_job_is_retried_as_a_new_one(shell: Any, worked: str) -> None:
     shell("job", "wait", f"{worked}/1")
     assert f"job {worked}/0 failed" in shell("job", "result", f"{worked}/0").stderr
     assert f"job {worked}/1 failed" in shell("job", "result", f"{worked}/0", "--latest").stderr
+    assert "--latest" in shell("job", "wait", f"{worked}/0").stderr
+    assert shell("job", "wait", f"{worked}/0", "--latest").stdout.startswith(f"{worked}/1\tdead")
+    table = shell("job", "result", f"{worked}/0", "--csv", "-")
+    assert ("retried_as" in table.stdout, f"{worked}/1" in table.stdout, "--latest" in table.stderr) == (True,) * 3
+
+
+def test_a_table_is_not_replaced_by_one_of_jobs_that_have_expired(shell: Any, worked: str, tmp_path: Path) -> None:
+    shell("job", "submit", worked, '{"y": 7}', "--wait")
+    save = ("job", "result", f"{worked}/0", "--csv", str(tmp_path / "table.csv"))
+    assert "a row for each of 1 jobs: 1 dead" in shell(*save).stderr
+    before = (tmp_path / "table.csv").read_text()
+    shell.ok("job", "forget", f"{worked}/0")
+    assert (shell(*save).returncode, (tmp_path / "table.csv").read_text()) == (3, before)
 
 
 @pytest.mark.parametrize(("jobs", "retries"), [("0", ["3", "4"]), ("0-2", ["3-4", "5-6"])])

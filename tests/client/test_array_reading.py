@@ -134,3 +134,28 @@ def test_arrays_can_be_read_from_a_node_of_an_earlier_release(broker: Broker, mo
     assert client.job_array("q/1-3").results(LIMIT_S) == [10, 20, 30]
     assert jobs.wait(LIMIT_S) == {"done": 6}
     assert client.job_array("q/1-3").statuses() == {"done": 3}
+
+
+def test_jobs_that_end_as_they_are_submitted_are_read(client: penstock.Client, queue: str) -> None:
+    parent = client.submit(queue, 0)
+    parent.cancel()
+    children = client.submit_many(queue, range(2), after=parent)
+    assert [outcome.status for outcome in children.outcomes(LIMIT_S)] == ["cancelled"] * 2
+    child = client.submit(queue, 3, after=parent)
+    assert [job.id for job in client.as_completed([child], LIMIT_S)] == [child.id]
+
+
+def test_outcomes_before_the_cursor_are_found(
+    client: penstock.Client, jobs: penstock.JobArray, monkeypatch: Any
+) -> None:
+    """As if the jobs had been submitted again, and were the same by their ids."""
+    monkeypatch.setattr(array_reading, "WAIT_MS", 1)
+    jobs._cursor = client.status()["applied"]
+    assert [outcome.value for outcome in jobs.iter_outcomes(LIMIT_S)] == [0, 10, 20, 30, 40, 50]
+
+
+def test_the_table_of_an_array_may_name_a_job_twice(client: penstock.Client, jobs: penstock.JobArray) -> None:
+    table, rows = client.job_array(f"{jobs.queue}/1-2,1")._table(), []
+    while not table.over:
+        rows += client._run(table.more())
+    assert [row["result"] for row in rows] == [10, 20, 10]

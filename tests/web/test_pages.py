@@ -262,6 +262,8 @@ def test_the_table_of_an_array_is_saved(web: TestClient, study: penstock.Client)
         ("study.a/88", "done", "88"),
     ]
     assert (rows[1]["seed"], rows[1]["error"]) == ("87", "ValueError: seed 87 is dark")
+    assert 'href="/jobs/study.a/16-17/table.csv?latest=1" download' in page(web, "/jobs/study.a/16-17")
+    assert "\r\nstudy.a/300,done," in web.get("/jobs/study.a/16-17/table.csv?latest=1").text
 
 
 @pytest.mark.parametrize(

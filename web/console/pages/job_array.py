@@ -66,6 +66,7 @@ async def job_array(view: View, queue: str, parts: str) -> dict[str, Any]:
         "has_durations": has_durations,
         "counts": counts,
         "dead": counts[JobStatus.DEAD],
+        "retried": counts[RETRIED],
         "unfinished": sum(counts[status] for status in UNFINISHED),
         "failed": failed,
         "last": last,
@@ -133,7 +134,8 @@ async def save(request: Request) -> Response:
     are known."""
     view = await view_of(request)
     id = f"{request.path_params['queue']}/{request.path_params['parts']}"
-    table = view.client.job_array(id)._table()
+    jobs = view.client.job_array(id)
+    table = (await jobs.latest() if view.arg("latest") else jobs)._table()
     with ExitStack() as stack:
         sheet = stack.enter_context(Spreadsheet())
         while not table.over:
