@@ -246,7 +246,7 @@ def _denied(state: State, caller: Caller, op: str, queue: NamedQueue) -> Permiss
     if queue.own in caller.on(name):
         message = f"this is not {caller.name}'s own, and {message}"
     if hint := scope_hint(caller, right, name):
-        return PermissionDenied(message, hint)
+        return PermissionDenied(message, f"{hint} to create it first" if verb == "create" else hint)
     user = state.access.users.get(caller.user)
     own = [role for role in user.roles if role not in ROLES] if user is not None else []
     to = f"one of the roles of {caller.name}: {', '.join(own)}" if own else f"a role, and give that to {caller.name}"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
 from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -62,11 +63,23 @@ def list_records(
     """
     with options.connect() as client:
         records = client.audit(user=name, ops=ops or None, since=since, limit=limit, key=key)
+        if name is not None or key is not None:
+            records = _noting_none(records)
         if options.json:
             for record in records:
                 output.print_line(record.line)
         else:
             output.rows(map(_row, records), COLUMNS, as_json=False)
+
+
+def _noting_none(records: Iterable[AuditRecord]) -> Iterator[AuditRecord]:
+    """After a leak, a mistyped name must not pass for a key that has done nothing."""
+    is_empty = True
+    for record in records:
+        is_empty = False
+        yield record
+    if is_empty:
+        output.note("no record fits: check the name, by `penstock user list` or `penstock token list`")
 
 
 def _row(record: AuditRecord) -> dict[str, Any]:

@@ -18,7 +18,7 @@ from ..common import output
 from ..common.exit_codes import NO_PRIMARY, OK, Refused
 from ..common.options import CommandGroup, Options, confirm
 from ..common.told import told
-from .daemon import config_option, configured, data_option, warn_of_risk
+from .daemon import config_option, data_option, of_existing_data, warn_of_risk
 
 if TYPE_CHECKING:
     from ...client import Client
@@ -201,7 +201,7 @@ def force_new(options: Options, config: str | None, data: str | None, yes: bool)
     """
     from ...broker.offline.force_new_cluster import force_new as force  # lmdb: not for --help
 
-    _, found = configured(config, data, ())
+    _, found = of_existing_data(config, data)
     confirm(f"Continue with only {found.node.data}? Changes that only other nodes have are lost.", yes)
     done = force(found)
     output.one({"node": done.node, "term": done.term, "entry": done.entry, "voters_before": done.members}, options.json)

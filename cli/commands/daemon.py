@@ -258,6 +258,17 @@ def configured(
     return source, config_file.override(settings, data, listen, advertise)
 
 
+def of_existing_data(config: str | None, data: str | None) -> tuple[str | None, Config]:
+    """The same for a command that works on the data of a node. Its daemon mostly runs in the folder of its daemon.toml:
+    so a relative `data` that is not here is looked for there."""
+    source, settings = configured(config, data, ())
+    if source is not None and data is None and not Path(settings.node.data).exists():
+        beside = Path(source).parent / settings.node.data
+        if beside.exists():
+            settings = config_file.override(settings, str(beside))
+    return source, settings
+
+
 def data_folder(settings: Config) -> Path:
     """The data folder of a daemon that has been started. Raises NotFound."""
     folder = Path(settings.node.data)

@@ -12,7 +12,7 @@ from ..common import output
 from ..common.exit_codes import FAILED, OK, SIGNALLED
 from ..common.options import Command, Options, confirm
 from ..local.processes import PENSTOCK
-from .daemon import config_option, configured, data_option
+from .daemon import config_option, data_option, of_existing_data
 
 CHECK_COLUMNS = ("table", "entry", "holds", "queue", "first", "count", "why")
 
@@ -38,7 +38,7 @@ def check(options: Options, config: str | None, data: str | None, set_aside: boo
     """
     from ...broker.offline.check import check_folder  # lmdb: not for --help
 
-    _, settings = configured(config, data, ())
+    _, settings = of_existing_data(config, data)
     if set_aside:
         confirm(f"Remove the damaged data from {settings.node.data}? It is lost.", yes)
         return _set_aside(options, settings)
@@ -97,7 +97,7 @@ def backup(options: Options, folder: Path, config: str | None, data: str | None)
     """
     from ...broker.offline.backup import back_up  # lmdb: not for --help
 
-    _, settings = configured(config, data, ())
+    _, settings = of_existing_data(config, data)
     made = back_up(Path(settings.node.data), folder)
     row = {"folder": str(folder), "bytes": made.bytes, "entries": made.entries, "rows": made.rows}
     output.one({**row, "damaged": len(made.damaged)}, options.json)

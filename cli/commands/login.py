@@ -16,7 +16,7 @@ from ..common.options import Command, CommandGroup, Options
 from ..common.other_words import earlier
 from ..common.passwords import ask_password, stdin_option
 from ..common.stdin import next_line
-from .daemon import config_option, configured, data_folder, data_option
+from .daemon import config_option, data_folder, data_option, of_existing_data
 
 if TYPE_CHECKING:
     from ...client.contexts import Contexts
@@ -200,7 +200,7 @@ def address(options: Options, config: str | None, data: str | None) -> None:
     from ...client.login import published_address, resolve  # slow imports
     from ...peers.users.addresses import ADDRESS_FILE
 
-    _, settings = configured(config, data, ())
+    _, settings = of_existing_data(config, data)
     file = Path(settings.node.data) / ADDRESS_FILE
     if file.exists():
         text = file.read_text(encoding="utf-8").strip()

@@ -25,7 +25,7 @@ from ..common import output
 from ..common.exit_codes import Refused
 from ..common.options import Command, Options
 from ..files.rows import is_plain, row_fields
-from .daemon import config_option, configured, data_option
+from .daemon import config_option, data_option, of_existing_data
 
 FIRST_LINE: Final = b'{"penstock"'
 LAST_LINE: Final = re.compile(rb'\{\s*"end"\s*:\s*(\d+)\s*\}\s*\Z')
@@ -59,7 +59,7 @@ def export(options: Options, folder: Path | None, out: Path | None, config: str 
     """
     from ...broker.offline.export import read_all  # lmdb: not for --help
 
-    _, settings = configured(config, data, ())
+    _, settings = of_existing_data(config, data)
     lines = (
         output.json_text(as_json(record))
         for record in read_all(folder or Path(settings.node.data), settings.storage.map_size_bytes)

@@ -17,7 +17,7 @@ from ..common.options import CommandGroup, Options, confirm, duration
 from ..common.other_words import earlier
 from ..common.passwords import ask_password, change_own, needs_present, stdin_option
 from ..local.node_folder import node_token
-from .daemon import config_option, configured, data_folder, data_option
+from .daemon import config_option, data_folder, data_option, of_existing_data
 
 if TYPE_CHECKING:
     from ...client.types.users import RoleInfo, TokenInfo, UserInfo
@@ -167,7 +167,7 @@ def _as_node(options: Options, config: str | None, data: str | None) -> Any:
     from ...broker.config import key_path
     from ...client import connect
 
-    source, settings = configured(config, data, ())
+    source, settings = of_existing_data(config, data)
     folder = data_folder(settings)
     token = node_token(folder, key_path(settings, source))
     if token is None:
@@ -226,7 +226,13 @@ def delete_user(options: Options, name: str, heir: str | None, yes: bool) -> Non
         client.users.get(name)
         own = Belongings.of(client, name)
         if heir is not None:
+            had = {each.name for each in client.users.tokens(heir)}
             tokens = hand_over(client, own, name, heir)
+            if again := sorted(had & tokens.keys()):
+                output.note(
+                    f"{heir} had tokens named {', '.join(again)} already, perhaps of an earlier handover. They stay "
+                    f"valid beside the new ones: penstock token list {heir}"
+                )
             output.one(
                 {"from": name, "to": heir, "schedules": own.names().get("schedules", []), "tokens": tokens},
                 options.json,
@@ -234,6 +240,8 @@ def delete_user(options: Options, name: str, heir: str | None, yes: bool) -> Non
             own = own._replace(schedules=())
         if not yes and (lines := [*own.lines()]):
             output.note("\n  ".join([f"With {name} end:", *lines]))
+            if heir is None:
+                output.note(f"To keep them: penstock user delete {name} --hand-over-to USER")
         if heir is not None and not yes and not sys.stdin.isatty():
             output.note(
                 f"{name} is still there. When nothing needs the old tokens any more: penstock user delete {name}"
@@ -365,7 +373,7 @@ def add_token(
         text = client.users.add_token(name, scope or None, ttl, owner)
     if config is not None or data is not None:
         # This machine may reach the node at an address that leads nowhere from others, such as 0.0.0.0.
-        published = (data_folder(configured(config, data, ())[1]) / ADDRESS_FILE).read_text()
+        published = (data_folder(of_existing_data(config, data)[1]) / ADDRESS_FILE).read_text()
         text = str(Token.parse(text)._replace(address=Address.parse(published)))
     if options.json:
         output.print_json({"name": name, "token": text})

@@ -6,6 +6,7 @@ may stand before or after the command: `penstock --json status` is `penstock sta
 
 from __future__ import annotations
 
+import os
 import re
 import sys
 from collections.abc import Callable, Iterator, Sequence
@@ -30,6 +31,10 @@ if TYPE_CHECKING:
     from ...client import Client
 
 DEFAULT_ENDPOINT: Final = "tcp://127.0.0.1:7470"
+MOVED = (
+    "is it running, and can this machine reach it? If the cluster has moved, `penstock address` prints its new address "
+    "there: "
+)
 PATIENCE_S: Final = 5.0  # default of --timeout if no daemon answers: somebody waits at the terminal
 NAME: Final = re.compile(r"(?<![\w.-])([a-z]\w*)( is | are | and |)")  # a parameter of the Python client in an error
 
@@ -223,15 +228,14 @@ def _other_logins(endpoints: Sequence[str]) -> str:
 
 
 def _moved(endpoints: Sequence[str]) -> str:
-    """What to do if the nodes of a login do not answer; or ""."""
+    """What to do if the nodes of a login or token do not answer; or ""."""
     from ...client import contexts  # a slow import
 
+    if os.environ.get("PENSTOCK_TOKEN") or os.environ.get("PENSTOCK_TOKEN_FILE"):
+        return MOVED + "put it into PENSTOCK_ENDPOINT, beside the token"
     if not any(token.address.nodes.keys() & {*endpoints} for token in contexts.load().tokens.values()):
         return ""
-    return (
-        "is it running, and can this machine reach it? If the cluster has moved, `penstock address` prints its new "
-        "address there: penstock login ADDRESS"
-    )
+    return MOVED + "penstock login ADDRESS"
 
 
 class Command(click.Command):

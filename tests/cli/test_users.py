@@ -493,3 +493,29 @@ def test_an_event_loop_goes_on_while_a_password_becomes_a_key(admin: Person) -> 
         return turns
 
     assert asyncio.run(add()) > 10
+
+
+def test_who_may_only_push_waits_for_his_jobs_and_reads_them_in_all_ways(
+    client: penstock.Client, admin: Person, tmp_path: Path
+) -> None:
+    client.create_queue("own")
+    token, ci = client.users.add_token("own", ["push:own"]), Person("", tmp_path)
+    with penstock.connect(token=token) as pusher, client.consumer("own", prefetch=0) as consumer:
+        ids = pusher.submit_many("own", range(3)).id
+        with pytest.raises(penstock.Timeout):
+            pusher.job_array(ids).wait(0)
+        for _ in range(3):
+            consumer.receive(30).complete("fine").wait()
+        assert pusher.job_array(ids).wait(30) == {"done": 3}
+        assert pusher.job_array(ids).results(30) == ["fine"] * 3
+        assert [job.result() for job in pusher.as_completed([pusher.job("own/1")], 30)] == ["fine"]
+    for words in (("wait", "own/0"), ("wait", ids), ("result", ids), ("result", ids, "--csv", "-"), ("show", "own/0")):
+        done = ci("job", *words, PENSTOCK_TOKEN=token)
+        assert done.returncode == 0, (words, done.stderr)
+    assert "no record fits" in admin("audit", "list", "--key", "onw").stderr
+
+
+def test_the_data_of_a_node_are_found_beside_its_configuration(daemon: PrivateDaemon, tmp_path: Path) -> None:
+    (tmp_path / "of-this-node").symlink_to(daemon.data)
+    (tmp_path / "daemon.toml").write_text('[node]\ndata = "./of-this-node"\n')
+    assert Shell("").ok("address", "--config", str(tmp_path / "daemon.toml")).startswith("penstock1:")
