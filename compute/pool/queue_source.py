@@ -11,6 +11,7 @@ from collections import deque
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from math import ceil, inf
+from typing import Any
 
 from ...client import AckReceipt, Client, Consumer, Message
 from ...client.messages.message import places_of
@@ -44,6 +45,7 @@ class QueueSource:
         self._any_cancelled = False
         self._wake: Callable[[], None] | None = None
         self._watch: CancelWatch | None = None
+        self._latest: tuple[object, JobSpec] | None = None  # the queue and headers of a job, and what they say
 
     @property
     def result_max(self) -> int:
@@ -74,12 +76,10 @@ class QueueSource:
         self._room, self._until_s = room, until_s
 
     def spec_of(self, message: Message) -> JobSpec:
-        headers = message.all_headers
-        if not headers:
-            return JobSpec(message.queue)
-        limit_ms = client_header(headers, TIME_LIMIT)
-        limit_s = None if limit_ms is None else limit_ms / 1000
-        return JobSpec(message.queue, client_header(headers, TASK), limit_s, needs_of(headers))
+        found = message.queue, message.all_headers
+        if self._latest is None or found != self._latest[0]:  # neighbours are mostly alike, and each job comes here
+            self._latest = found, _spec(*found)
+        return self._latest[1]
 
     def metadata_of(self, messages: Sequence[Message]) -> BatchMetadata:
         return BatchMetadata(messages[0].queue, *places_of(messages))
@@ -170,3 +170,11 @@ class QueueSource:
     def _consumer(self) -> Consumer:
         assert self._opened is not None, "no job was leased yet"
         return self._opened
+
+
+def _spec(queue: str, headers: Mapping[str, Any] | None) -> JobSpec:
+    if not headers:
+        return JobSpec(queue)
+    limit_ms = client_header(headers, TIME_LIMIT)
+    limit_s = None if limit_ms is None else limit_ms / 1000
+    return JobSpec(queue, client_header(headers, TASK), limit_s, needs_of(headers))
