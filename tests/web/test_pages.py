@@ -16,6 +16,7 @@ from kit.waiting import wait_until
 from starlette.testclient import TestClient
 
 import penstock
+from penstock.broker.rows.row_store import READ_WORK
 from penstock.client.connection.operations import report_pool
 from penstock.client.types.info import PoolInfo, WorkerInfo
 from penstock.peers import values, wire
@@ -210,7 +211,7 @@ def test_the_errors_of_very_many_jobs_are_counted_in_part(
     client.submit_many("deep", [{}] * 60)
     die(client, "deep", 60, "too deep: {}")
     monkeypatch.setattr("penstock.client.jobs.summaries.ERROR_REQUESTS", 1)
-    monkeypatch.setattr("penstock.broker.requests.job_search.SEARCH_WORK", 40)
+    monkeypatch.setattr("penstock.broker.requests.job_search.SEARCH_WORK", 10 * READ_WORK)
     assert "too deep: … 10 These are the errors of the 10 jobs that died first. There are more." in words(
         page(web, "/queues/deep")
     )
