@@ -411,7 +411,7 @@ class Nemesis:
 
     def _tell(self, host: Host, members: set[int]) -> None:
         """A member that was away while the others changed may know none of them: it gets a daemon.toml of today."""
-        if host.machine is not None and not members <= {*host.config.peers}:
+        if host.machine is not None and not self.world.is_calm and not members <= {*host.config.peers}:
             host.config.peers = {node: address_of(node) for node in {*members, host.node}}
             self.world.crash(host, "to take its new configuration", restart_ms=50)
 

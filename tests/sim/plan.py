@@ -232,6 +232,7 @@ def _events(world: World, sentence: str) -> list[str]:
 def _stay_calm(world: World) -> None:
     """Nothing is wrong any more: nobody may disturb the primary, a removed node least of all (rule 5)."""
     terms = max(host.term for host in world.primaries()) if world.primaries() else 0
+    world.is_calm = True
     world.run_until(world.now_ms + CALM_MS)
     primaries = world.primaries()
     if [host.term for host in primaries] != [terms]:

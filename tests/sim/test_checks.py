@@ -12,6 +12,7 @@ from sim.checks import Broken, Checks
 from sim.features.tasks import PULLS_FOR_TASKS
 from sim.host import Host
 from sim.ledger import Delivery, Ledger
+from sim.nemesis import Nemesis
 
 TERM = 7
 LEASE, ENDS_MS = 331, 17_000
@@ -85,3 +86,12 @@ def test_jobs_from_before_protocol_2_keep_only_their_task() -> None:
     assert list(PULLS_FOR_TASKS.judge(ledger)) == [
         "mill/1 (customer1.1||8, attempt 1, lease 5, to smithy1) was given to one who cannot do it"
     ]
+
+
+@pytest.mark.parametrize("is_calm", [False, True])
+def test_operators_restart_no_node_for_a_late_member_while_the_primary_has_to_stay(is_calm: bool) -> None:
+    restarted = []
+    world = SimpleNamespace(is_calm=is_calm, crash=lambda host, why, restart_ms: restarted.append(host.node))
+    host = SimpleNamespace(node=1, machine=object(), config=SimpleNamespace(peers={1: "", 3: ""}))
+    Nemesis._tell(SimpleNamespace(world=world), host, {1, 3, 4})
+    assert restarted == ([] if is_calm else [1])

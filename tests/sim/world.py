@@ -51,6 +51,7 @@ class World(Timeline):
         self.limits = Limits(session_timeout_ms=3000)
         self.pace_ms = 100  # of each client
         self.is_ending = False  # clients finish what there is, and begin nothing new
+        self.is_calm = False  # operators restart nobody: the primary has to stay
         self.crash_chance = 0.0  # at each boundary of a turn
         self.tear_chance = 0.0  # that a crash in a write leaves a part of it
         self.restart_ms = 1000
