@@ -148,4 +148,4 @@ def test_an_allocation_in_pbs_from_its_submission_to_its_end(tmp_path: Path, mon
         turn()
         done = next(each for each in turn() if each.reason != REFUSED)
         assert (done.state, done.reason) in ((ENDED, IDLE), (ENDED, "unknown"))
-        assert "there was no job for 0.5 s" in str(records.output("sim", done.tag))
+        assert "there was no job for 2 s" in str(records.output("sim", done.tag))
