@@ -24,6 +24,8 @@ def handle_fairly(
     """Have requests handled, until they are enough for one turn. Returns the others: those of who has had the least of
     this turn come first, and those of one connection stay in order. `handle` returns False for a request that has to
     wait."""
+    if received and not received[1:2]:  # one request: nobody to share the turn with
+        return [] if handle(*received[0]) else [*received]
     left: list[Message] = []
     used: dict[Payer, int] = {}
     state, before, is_shared = context.state, context.state.work, False
@@ -35,7 +37,7 @@ def handle_fairly(
             continue
         if not handle(route, frames):
             left.append(message)
-        if state.work != before:  # few requests cost so much that they count
+        if state.work != before:
             payer = payer_of(route)
             used[payer] = used.get(payer, 0) + state.work - before
             before = state.work

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from itertools import islice
+from typing import final
 
 from ...peers.queue_options import TOPIC, Options
 from ..rows.row_store import RowStore
@@ -20,6 +21,7 @@ from .queue_row import GroupRow, QueueRow, queue_of, stored_row
 from .wall_clock import WallClock
 
 
+@final
 class IdleQueue:
     """What is known of a queue that is on disk only. It has no leases, no pending messages and nothing to delete.
     `may_have_children`: an unfinished job of it may wait for others, or run with their results."""
@@ -60,11 +62,13 @@ class Queues(Mapping[str, Queue]):
 
     def __getitem__(self, name: str) -> Queue:
         found = self.named[name]
-        return self._load(found) if isinstance(found, IdleQueue) else found
+        return self._load(found) if type(found) is IdleQueue else found
 
     def get(self, name: str) -> Queue | None:  # type: ignore[override]  # that of Mapping takes twice as long
-        found = self.named.get(name)
-        return self._load(found) if isinstance(found, IdleQueue) else found
+        if name not in self.named:
+            return None
+        found = self.named[name]
+        return self._load(found) if type(found) is IdleQueue else found
 
     def __contains__(self, name: object) -> bool:
         return name in self.named

@@ -107,15 +107,20 @@ def append(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
 def _batch(state: State, args: Args, some: list[bytes], headers: Headers, size: int = -1) -> cmd.AppendMessages:
     """The command that publishes these messages, whichever request brings them. `args`: as those of an `append`;
     `size`: by default that of the bodies. Raises InvalidArgument, TooLarge."""
-    queue, properties = state.queues.get(args["queue"]), None
+    name, count = args["queue"], args["count"]
+    queue, properties = state.queues.get(name), None
     if len(args) > 2:
-        properties = properties_of(args, len(some))
+        properties = properties_of(args, count)
         if args.get("jobs"):
             _check_takes_jobs(queue)
-    _check_size(queue, some)
+    if queue is not None and (largest := queue.options.max_message) is not None and max(map(len, some)) > largest:
+        raise TooLarge(
+            f"a body has {max(map(len, some))} bytes, {queue.name} takes at most {largest}",
+            "send smaller ones, or raise max_message of the queue",
+        )
     size = sum(map(len, some)) if size < 0 else size
-    keys, kinds = _keys_and_kinds(state, queue, headers)
-    return cmd.AppendMessages(args["queue"], len(some), size, headers is None, properties, keys, kinds)
+    keys, kinds = (None, None) if headers is None else _keys_and_kinds(state, queue, headers)
+    return cmd.AppendMessages(name, count, size, headers is None, properties, keys, kinds)
 
 
 def _check_takes_jobs(queue: Queue | None) -> None:
@@ -126,15 +131,6 @@ def _check_takes_jobs(queue: Queue | None) -> None:
 def _call(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
     command, raw = append(args, payload, bounds)
     return Proposal(cmd.Call(tuple(command)), raw)
-
-
-def _check_size(queue: Queue | None, some: list[bytes]) -> None:
-    """Raises TooLarge if a body is larger than the options of its queue allow."""
-    if queue is not None and (largest := queue.options.max_message) is not None and max(map(len, some)) > largest:
-        raise TooLarge(
-            f"a body has {max(map(len, some))} bytes, {queue.name} takes at most {largest}",
-            "send smaller ones, or raise max_message of the queue",
-        )
 
 
 def _keys_and_kinds(state: State, queue: Queue | None, headers: Headers) -> tuple[cmd.Keys, JobKinds]:
@@ -299,7 +295,7 @@ def _complete(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
     at, size = results, len(raw) if not outputs else sum(map(len, some[:results]))
     for name, count in outputs:
         end = at + count
-        batch = _batch(bounds.state, {"queue": name}, some[at:end], headers and headers[at:end])
+        batch = _batch(bounds.state, {"queue": name, "count": count}, some[at:end], headers and headers[at:end])
         sized.append((name, count, batch.size, batch.keys, batch.kinds))
         at = end
     return Proposal(cmd.Complete(args["lease"], args["ranges"], tuple(sized), at, size, headers is None), raw)

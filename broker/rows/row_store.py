@@ -31,7 +31,7 @@ END: Final = b"\xff" * 9  # comes behind all keys of an owner: numbers have 8 by
 QUEUE_ROWS: Final = 3  # the row of a queue or table changes with its other rows, and takes as long as so many of them
 READ_MIN: Final = 8  # rows that a search reads at first; then it reads more and more at a time
 READ_MAX: Final = 1_000
-# See `State.work`. A row costs the same wherever it lies, so answers do not depend on when the last checkpoint was.
+# See `Meter`. A row costs the same wherever it lies, so answers do not depend on when the last checkpoint was.
 READ_WORK: Final = 2
 WRITE_WORK: Final = 12  # of a small row, with its share of the next checkpoint
 
@@ -128,7 +128,7 @@ class Rows(Generic[Value]):
     # -- reading ------------------------------------------------------------------------------------------------------
 
     def get(self, key: bytes) -> Value | None:
-        self._store.work += READ_WORK
+        self._store.meter.work += READ_WORK
         found = self.recent.get(key)
         if found is not None or key in self._gone:
             return found
@@ -161,7 +161,7 @@ class Rows(Generic[Value]):
         for at, raw in self._store.read(table, prefix + start, prefix + end, is_reverse, limit):
             key = at[len(prefix) :]
             if key not in self._gone:
-                self._store.work += READ_WORK
+                self._store.meter.work += READ_WORK
                 yield key, self._kind.unpack(raw)
 
     def _scan_recent(self, start: bytes, end: bytes, is_reverse: bool) -> Iterator[tuple[bytes, Value]]:
@@ -169,7 +169,7 @@ class Rows(Generic[Value]):
         found = keys[bisect_left(keys, start) : bisect_left(keys, end)]
         for key in reversed(found) if is_reverse else found:
             if (row := self.recent.get(key)) is not None:
-                self._store.work += READ_WORK
+                self._store.meter.work += READ_WORK
                 yield key, row
 
     def _sorted_keys(self) -> list[bytes]:
@@ -209,7 +209,7 @@ class Rows(Generic[Value]):
 
     def put(self, key: bytes, row: Value, before: Value | None = None) -> None:
         """Write a row. `before`: what `get` says of this key."""
-        self._store.work += WRITE_WORK * self._weight
+        self._store.meter.work += WRITE_WORK * self._weight
         if key not in self.recent:
             if key not in self._gone:
                 if not self.recent:  # else the store knows of this owner, and each publish comes here
@@ -223,7 +223,7 @@ class Rows(Generic[Value]):
 
     def remove(self, key: bytes, before: Value) -> None:
         """Remove a row. `before`: what `get` says of this key."""
-        self._store.work += READ_WORK  # most rows go before they were ever written
+        self._store.meter.work += READ_WORK  # most rows go before they were ever written
         if self.recent.pop(key, None) is None:
             self._store.note(self, self._weight)
             self._gone[key] = self._kind.due_ms(before)
@@ -283,7 +283,7 @@ class Ranges(Rows[Range]):
 
     def over(self, offset: int) -> Range | None:
         """The range that holds `offset`."""
-        self._store.work += READ_WORK
+        self._store.meter.work += READ_WORK
         key = number(offset)
         found = self.recent.get(key)
         if found is not None:
@@ -325,13 +325,23 @@ class Saved(Protocol):
         """Hand them over. They count as written from now on."""
 
 
+class Meter:
+    """`work`: what the requests of this turn have cost, about 2 us each. Rows count by themselves. Whatever else may
+    take longer than a millisecond adds to it, by the number of things that it looks at, not by what it finds. There is
+    no clock here, and a simulated run must repeat."""
+
+    def __init__(self) -> None:
+        self.work = 0
+
+
 class RowStore:
     """All rows over the last checkpoint, which lies on `disk`. `count`: about how many rows the next one writes and
-    deletes. `work`: see `State.work`."""
+    deletes."""
 
-    def __init__(self, disk: CheckpointReader) -> None:
+    def __init__(self, disk: CheckpointReader, meter: Meter | None = None) -> None:
         self.disk = disk
-        self.count = self.work = 0
+        self.meter = meter or Meter()
+        self.count = 0
         self._changed: dict[Saved, None] = {}  # a set that keeps its order
         self._written: Changes = defaultdict(dict)
         self._caches: dict[str, RowCache] = {}

@@ -32,7 +32,7 @@ from ..queues.queues import Queues
 from ..queues.submitters import UNKNOWN, Submitter, user_of
 from ..queues.wall_clock import WallClock
 from ..rows.cells import BOUND, HOLD, TABLE, PersistentMap, read_cells
-from ..rows.row_store import CheckpointReader, RowStore
+from ..rows.row_store import CheckpointReader, Meter, RowStore
 from ..tables.changes import RowChanges
 from ..tables.table import ONCE, SWEPT_MAX, Row, Table
 from .access import AccessTable
@@ -75,11 +75,12 @@ def _bound_cell(lease_id: int, table_id: int, key: str) -> bytes:
     return BOUND + lease_id.to_bytes(8, "big") + table_id.to_bytes(4, "big") + key.encode()
 
 
-class State:
+class State(Meter):
     """The state, and the changes to it that several commands share."""
 
     def __init__(self, disk: CheckpointReader) -> None:
-        self.rows = RowStore(disk)
+        super().__init__()
+        self.rows = RowStore(disk, self)
         self.applied = 0  # the index of the last entry that was applied
         self.stamp_ms = 0  # the log time of the last entry
         self.clock = WallClock()
@@ -126,17 +127,6 @@ class State:
         self.queues_with_ended_jobs: dict[str, None] = {}
         self.rows_to_tell: dict[tuple[str, str], None] = {}  # (table, key) of rows that have changed
         self.timers: list[Timer] = []
-
-    @property
-    def work(self) -> int:
-        """What the requests of this turn have cost, about 2 us each. Rows count by themselves. Whatever else may take
-        longer than a millisecond adds to it, by the number of things that it looks at, not by what it finds. There is
-        no clock here, and a simulated run must repeat."""
-        return self.rows.work
-
-    @work.setter
-    def work(self, work: int) -> None:
-        self.rows.work = work
 
     # -- queues and groups -------------------------------------------------------------------------------------------
 
