@@ -9,6 +9,7 @@ from penstock.peers.entry import Entry
 from penstock.peers.raft.messages import TimeoutNow
 from penstock.peers.wire import pack_payload
 from sim.checks import Broken, Checks
+from sim.features import moments
 from sim.features.tasks import PULLS_FOR_TASKS
 from sim.host import Host
 from sim.ledger import Delivery, Ledger
@@ -95,3 +96,15 @@ def test_operators_restart_no_node_for_a_late_member_while_the_primary_has_to_st
     host = SimpleNamespace(node=1, machine=object(), config=SimpleNamespace(peers={1: "", 3: ""}))
     Nemesis._tell(SimpleNamespace(world=world), host, {1, 3, 4})
     assert restarted == ([] if is_calm else [1])
+
+
+@pytest.mark.parametrize(("due_ms", "faults"), [(0, 0), (30, 1)])
+def test_a_due_time_of_0_means_at_once_whatever_the_clock_shows(due_ms: int, faults: int, monkeypatch) -> None:
+    monkeypatch.setattr(moments, "one_at_a_time", lambda ledger, queue: ())
+    ledger = SimpleNamespace(
+        done=lambda op, queue: [SimpleNamespace(index=1, ids=["a"], args={"due_ms": due_ms})],
+        deliveries=[SimpleNamespace(queue=moments.LETTERS, attempt=1, id="a", lease=1)],
+        entries=[SimpleNamespace(stamp_ms=7_000)],
+        wall_ahead_ms=lambda index: -90_000,
+    )
+    assert len([*moments.judge(ledger)]) == faults

@@ -26,8 +26,9 @@ class Reader(LeaseConsumer):
 
 def judge(ledger: Ledger) -> Iterator[str]:
     yield from one_at_a_time(ledger, LETTERS)
+    # 0 means at once, also for a clock that was set to before 1970.
     due_ms = {id: asked.args["due_ms"] for asked in ledger.done("append", queue=LETTERS)
-              if _wall_ms(ledger, asked.index) < asked.args["due_ms"] for id in asked.ids}  # fmt: skip
+              if max(0, _wall_ms(ledger, asked.index)) < asked.args["due_ms"] for id in asked.ids}  # fmt: skip
     for delivery in ledger.deliveries:
         if delivery.queue == LETTERS and delivery.attempt == 1 and delivery.id in due_ms:
             wall_ms = _wall_ms(ledger, delivery.lease)
