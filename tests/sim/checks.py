@@ -308,6 +308,9 @@ class Checks:
             if host.disk.hard.term == message.term and host.disk.last < message.match:
                 what = f"node {host.node} answers {message.match}, its disk ends at {host.disk.last} (rule 1)"
                 raise Broken("answer before fsync", what)
+            if (primary := self.primaries.get(message.term, (to,))[0]) != to:
+                what = f"node {host.node} answers {to}, and term {message.term} belongs to {primary} (rule 5)"
+                raise Broken("answer to a former primary", what)
             host.promised = max(host.promised, (message.term, message.match))
         elif kind is FetchEntries:
             self._fetch(host, message)

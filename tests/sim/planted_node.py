@@ -81,8 +81,8 @@ def _(right, handler, *args):
 
 
 @plant("a local read returns the state of a deposed primary", 9, f"{NODE}._turn_as_replica", feature="local reads")
-def _(right, node, received, shows):
-    right(node, received, shows or node.context.state.applied >= node.raft.log.commit)
+def _(right, node, received, may_answer):
+    right(node, received, may_answer or node.context.state.applied >= node.raft.log.commit)
 
 
 @plant("a local read returns the state of an old checkpoint", 9, f"{NODE}.reset", feature="local reads")
@@ -108,12 +108,12 @@ def _(right, node, *args):
 
 
 @plant("a replica expires leases by itself", 10, f"{NODE}._turn_as_replica")
-def _(right, node, received, shows):
+def _(right, node, received, may_answer):
     state = node.context.state
     for command in list(node.housekeeping.due(node.context.now_ms, FOREVER)):
         if isinstance(command, ExpireLease):
             state.end_lease(state.leases[command.lease])
-    right(node, received, shows)
+    right(node, received, may_answer)
 
 
 @plant(

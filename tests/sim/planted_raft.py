@@ -122,10 +122,10 @@ def _(right, raft):
 
 
 @plant("a primary begins its term without an empty entry", 4, f"{PRIMARY}.propose")
-def _(right, raft, stamp_ms, session, sequence, command, payload, request_crc=0, act=None):
+def _(right, raft, stamp_ms, session, sequence, command, payload, *more):
     if type(command) is Noop:
         return Entry(raft.log.commit, raft.term, stamp_ms, session, sequence, command, payload)
-    return right(raft, stamp_ms, session, sequence, command, payload, request_crc, act)
+    return right(raft, stamp_ms, session, sequence, command, payload, *more)
 
 
 @plant("the progress of a peer falls", 13, f"{PRIMARY}.handle_response")

@@ -1,6 +1,7 @@
 """A planted bug must be found. These take a few seeds each; `make mutants` looks for all of them."""
 
 import re
+from inspect import signature
 from pathlib import Path
 from typing import Any
 
@@ -38,9 +39,14 @@ def test_the_simulation_finds_a_planted_bug(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", BUGS)
-def test_the_functions_that_a_planted_bug_replaces_exist(name: str) -> None:
-    for function in BUGS[name].wrong:
-        function_of(function)
+def test_the_functions_that_a_planted_bug_replaces_exist_and_take_its_arguments(name: str) -> None:
+    """Flags are given by name."""
+    for function, wrong in BUGS[name].wrong.items():
+        parameters = signature(function_of(function)).parameters.values()
+        signature(wrong).bind("right", *(each for each in parameters if each.kind is each.POSITIONAL_OR_KEYWORD))
+        flags = {each.name for each in parameters if each.annotation == "bool"}
+        names = signature(wrong).parameters
+        assert flags <= names.keys() or any(each.kind is each.VAR_POSITIONAL for each in names.values())
 
 
 def test_the_page_about_the_simulation_shows_how_a_bug_is_planted() -> None:
