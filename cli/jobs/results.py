@@ -15,7 +15,6 @@ from .waiting import shown
 
 if TYPE_CHECKING:
     from ...client import Client, Job, JobArray, JobOutcome
-    from ...client.connection.steps import Steps
     from ...client.jobs.array_reading import ArrayWait
 
 COLUMNS = ("id", "status", "error")
@@ -58,12 +57,8 @@ def note_retried(count: int) -> None:
 
 def note_retries(jobs: JobArray, options: Options) -> None:
     """The same, if some of these jobs were retried. With --json, stderr has only errors."""
-    if not options.json and (retries := jobs._run(_retries_of(jobs))):
+    if not options.json and (retries := jobs._run(jobs._latest_retries())):
         note_retried(len(retries))
-
-
-def _retries_of(jobs: JobArray) -> Steps[dict[int, int]]:
-    return (yield from jobs._retries((yield from jobs._dead())))
 
 
 def wait_for(client: Client, arrays: Sequence[JobArray], name: str, options: Options) -> None:

@@ -203,7 +203,7 @@ class ArrayReading(_Awaited):
         super().__init__(queue, spans, deadline)
         self._missing: set[int] | None = None  # None: nobody has looked whether the jobs exist
         self._stream = _Stream(queue, spans, cursor, has_bodies=True)
-        self._is_due = False  # at the latest count, an outcome that is missing was there
+        self._is_kept = False  # at the latest count, an outcome that is missing was there
 
     @property
     def over(self) -> bool:
@@ -220,9 +220,9 @@ class ArrayReading(_Awaited):
         outcomes, has_more = yield from self._stream.read(self._wait_ms())
         found = [outcome for outcome in outcomes if outcome.offset in self._missing]
         if found:
-            self._is_due = False
+            self._is_kept = False
         elif not has_more:
-            if self._is_due:  # so it lies before the cursor
+            if self._is_kept:  # so it lies before the cursor
                 self._stream.cursor = 0
             found = yield from self._ended_without(self._missing)
         yield from self._note(bool(found) or has_more)
@@ -243,7 +243,7 @@ class ArrayReading(_Awaited):
             for offset in range(each.first, each.first + each.count)
             if offset in missing
         ]
-        self._is_due = len(missing) > self._left + len(found)
+        self._is_kept = len(missing) > self._left + len(found)
         if not found and self._left:
             self._check_time()
         return found

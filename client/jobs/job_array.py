@@ -197,9 +197,13 @@ class BaseJobArray(Sequence[J]):
         return type(self)(self._connection, self.queue, (yield from operations.retry_jobs(self.queue, spans, fresh)))
 
     def _latest(self) -> Steps[Self]:
-        retries = yield from self._retries((yield from self._dead()))
+        retries = yield from self._latest_retries()
         offsets = [retries.get(place, offset) for place, offset in enumerate(self._all_offsets())]
         return type(self)(self._connection, self.queue, spans_of(offsets), self._cursor)
+
+    def _latest_retries(self) -> Steps[dict[int, int]]:
+        """As `_retries`, of all dead jobs."""
+        return (yield from self._retries((yield from self._dead())))
 
     def _dead(self) -> Steps[dict[int, int]]:
         """By place: the offset of each dead job, retried or not. Raises NotFound."""

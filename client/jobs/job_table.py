@@ -99,11 +99,5 @@ def columns_of(row: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
             continue
         for key, each in value.items():
             column = str(key)
-            yield (
-                (
-                    f"{name}.{column}"
-                    if name == "result" or column in (*FIRST_COLUMNS, "retried_as", "result")
-                    else column
-                ),
-                each,
-            )
+            is_taken = column in (*FIRST_COLUMNS, "retried_as", "result")
+            yield (f"{name}.{column}" if name == "result" or is_taken else column), each
