@@ -122,15 +122,14 @@ def test_arrays_can_be_read_from_a_node_of_an_earlier_release(broker: Broker, mo
     client.create_queue("q")
     jobs = client.submit_many("q", range(6))
     end(client, "q", ORDER)
-    known = dict(operations.OPERATIONS)
-    for op in ("job_ranges", "outcomes"):
-        monkeypatch.delitem(operations.OPERATIONS, op)
+    known = operations.OPERATIONS["outcomes"]
     stream = operations._uncounted(
-        operations.SUBMITTER,
-        **{name: known["outcomes"].kinds[name] for name in ("queue", "after", "limit", "bytes", "wait_ms")},
+        operations.SUBMITTER, **{name: known.kinds[name] for name in ("queue", "after", "limit", "bytes", "wait_ms")}
     )
-    stream.defaults = {**known["outcomes"].defaults}
-    monkeypatch.setitem(operations.OPERATIONS, "outcomes", stream)
+    stream.defaults = {**known.defaults}
+    # A copy: an item that monkeypatch deletes comes back at the end of the table, whose order other tests see.
+    earlier = {op: it for op, it in operations.OPERATIONS.items() if op != "job_ranges"} | {"outcomes": stream}
+    monkeypatch.setattr("penstock.broker.node.request_handler.OPERATIONS", earlier)
     assert client.job_array("q/1-3").results(LIMIT_S) == [10, 20, 30]
     assert jobs.wait(LIMIT_S) == {"done": 6}
     assert client.job_array("q/1-3").statuses() == {"done": 3}
