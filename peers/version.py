@@ -22,3 +22,4 @@ class Protocol(NamedTuple):
 PROTOCOLS: Final = {1: Protocol("0.1.0", 8, 6), 2: Protocol("0.2.0", 9, 7), 3: Protocol("0.3.0", 10, 8)}
 PROTOCOL: Final = max(PROTOCOLS)
 RIGHTS_PROTOCOL: Final = 3  # from then on there is the right to read, and schedules follow the rights of their owners
+STEPS_PROTOCOL: Final = 3  # from then on intervals remember steps of the clock, and long work has shorter steps

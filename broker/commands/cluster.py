@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterator
 from ...peers import commands as cmd
 from ...peers.entry import Entry
 from ...peers.queue_options import QUEUE
-from ...peers.version import PROTOCOLS
+from ...peers.version import PROTOCOLS, STEPS_PROTOCOL
 from ..queues.queue import Queue
 from ..state.sessions import Body
 from ..state.state import State
@@ -61,7 +61,7 @@ def set_clock(state: State, entry: Entry, command: cmd.SetClock) -> Body:
     """Due times that are moments follow the wall clock; whoever waits for them looks again."""
     by_ms = command.offset_ms - state.clock.offset_ms
     state.clock.offset_ms = command.offset_ms
-    state.schedules.set_clock(by_ms, command.next_times)
+    state.schedules.set_clock(by_ms, command.next_times, state.protocol >= STEPS_PROTOCOL)
     for queue in state.queues.loaded.values():  # no other one has pending messages
         group = queue.groups.get("")
         if group is not None and group.pending.has_moments:

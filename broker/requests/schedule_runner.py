@@ -136,18 +136,17 @@ class ScheduleRunner:
         A cron line goes on with the first due time that has not run yet. But after a large step back the time that was
         taken back was wrong, and a schedule must not wait until it comes again: that may take a year.
 
-        The due times of an interval are set back with the clock, and may be the same as earlier ones. They are 1 ms
-        later from then on, since consumers tell the jobs of a schedule apart by them.
+        The due times of an interval move with the clock, and may meet earlier ones. Then they are 1 ms later from now
+        on, since consumers tell the jobs of a schedule apart by them.
         """
         next_times: list[tuple[str, int]] = []
         back_ms = self.state.clock.offset_ms - offset_ms
-        if back_ms > 0:
-            for schedule in self.state.schedules.by_name.values():
-                if schedule.timing.cron is None:
-                    next_times.append((schedule.name, schedule.next_ms - back_ms + 1))
-                    continue
-                if back_ms <= REPEAT_MS:
-                    continue
+        for schedule in self.state.schedules.by_name.values():
+            if schedule.timing.cron is None:
+                moved_ms = schedule.next_ms - back_ms
+                if (next_ms := _unused_ms(schedule, moved_ms)) != moved_ms:
+                    next_times.append((schedule.name, next_ms))
+            elif back_ms > REPEAT_MS:
                 with suppress(InvalidArgument):  # this node does not know the time zone: `due` will pause it
                     next_ms = self._next_ms(schedule.timing, now_ms + offset_ms)
                     if next_ms < schedule.next_ms:
@@ -157,6 +156,13 @@ class ScheduleRunner:
     def _next_ms(self, timing: Timing, after_ms: int) -> int:
         next_ms = self.calendar.next_ms(timing, after_ms)
         return NEVER_MS if next_ms is None else next_ms
+
+
+def _unused_ms(schedule: Schedule, from_ms: int) -> int:
+    """The first time from `from_ms` on at which an interval can go on without meeting a due time that it had."""
+    every_ms = schedule.timing.every_ms
+    used = {due_ms % every_ms for due_ms in schedule.due_times_left() if due_ms >= from_ms}
+    return next((at_ms for at_ms in range(from_ms, from_ms + every_ms) if at_ms % every_ms not in used), from_ms)
 
 
 def _definition(schedule: Schedule) -> Any:

@@ -12,6 +12,7 @@ from .access import AccessTable
 
 NEVER_MS = 2**53
 STOPPED_LISTED_MAX = 100  # in one answer
+STEPS_MAX = 50  # of the clock, after which an interval still knows its earlier due times
 STALE_MAX = 1_000  # entries of the heap that are no longer true, beyond as many as there are schedules
 
 
@@ -40,7 +41,7 @@ class Schedule:
     `missed` says what becomes of due times at which there was no primary: "once" makes one job for all of them, "all"
     one for each, and "skip" none. `overlap` False: no job is made while the last one has not ended. `arrears` counts
     the missed due times that were met one after the other since one was met in time. `reason`: why the daemon paused
-    the schedule.
+    the schedule. `left_ms`: of an interval, its last due times before the clock was set.
     """
 
     __slots__ = (
@@ -50,6 +51,7 @@ class Schedule:
         "fired",
         "job",
         "last",
+        "left_ms",
         "missed",
         "name",
         "next_ms",
@@ -78,12 +80,19 @@ class Schedule:
         self.fired = 0
         self.skipped = 0
         self.last: Run | None = None
+        self.left_ms: list[int] = []
         self.user = 0  # who added it: the jobs belong to this user, who needs the right to push
 
     @property
     def queue(self) -> str:
         """The name of the queue for its jobs."""
         return self.job.queue
+
+    def due_times_left(self) -> list[int]:
+        """`left_ms`, if the clock is set now. Each of them stands for all due times before it, `every_ms` apart."""
+        every_ms = self.timing.every_ms
+        latest = {due_ms % every_ms: due_ms for due_ms in sorted([*self.left_ms, self.next_ms - every_ms])}
+        return [*latest.values()][-STEPS_MAX:]
 
     def pack(self) -> list[Any]:
         """All fields, for a checkpoint and a digest."""
@@ -102,7 +111,7 @@ class Schedule:
             self.fired,
             self.skipped,
             self.last,
-            *([self.user] if self.user else ()),
+            *([self.user, self.left_ms] if self.left_ms else [self.user] if self.user else ()),
         ]
 
     @classmethod
@@ -115,8 +124,9 @@ class Schedule:
             append = append._replace(kinds=tuple(append.kinds))
         schedule = cls(name, append, Timing(*timing), missed, overlap, entry_index)
         schedule.created_ms, schedule.next_ms, schedule.paused, schedule.reason, *rest = rest
-        schedule.arrears, schedule.fired, schedule.skipped, last, *user = rest
-        schedule.user = user[0] if user else 0
+        schedule.arrears, schedule.fired, schedule.skipped, last, *later = rest
+        schedule.user = later[0] if later else 0
+        schedule.left_ms = [*later[1]] if later[1:] else []
         schedule.last = None if last is None else Run(*last)
         return schedule
 
@@ -168,10 +178,13 @@ class Schedules:
             heapify(self._due)
         heappush(self._due, (schedule.next_ms, schedule.name))
 
-    def set_clock(self, by_ms: int, next_times: Iterable[tuple[str, int]]) -> None:
-        """The wall clock was set forward by `by_ms`. `next_times`: new due times of cron lines, by name."""
+    def set_clock(self, by_ms: int, next_times: Iterable[tuple[str, int]], remembers: bool) -> None:
+        """The wall clock was set forward by `by_ms`. `next_times`: new due times, by name. `remembers`: all nodes know
+        `Schedule.left_ms`."""
         for schedule in self.by_name.values():
             if schedule.timing.cron is None:
+                if remembers:
+                    schedule.left_ms = schedule.due_times_left()
                 schedule.timing = schedule.timing._replace(first_ms=schedule.timing.first_ms + by_ms)
                 schedule.next_ms += by_ms
                 self.arm(schedule)

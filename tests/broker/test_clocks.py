@@ -210,6 +210,23 @@ def test_an_interval_does_not_follow_the_wall_clock() -> None:
         assert due_ms == client.do("ping").ok["now_ms"]
 
 
+@pytest.mark.parametrize("steps_ms", [(-4_300, -701), (-5_000, -4_999), (-6_500, 500), (-3_000, 1_999, -2_000, -1)])
+@pytest.mark.parametrize("restarts", [False, True])
+def test_two_jobs_of_an_interval_never_have_one_due_time(steps_ms: tuple[int, ...], restarts: bool) -> None:
+    world, client = made(YEAR_MS)
+    add_schedule(client, every_ms=SECOND_MS, missed="all")
+    world.advance(8 * SECOND_MS)
+    for by_ms in steps_ms:
+        set_clock(world, by_ms)
+        world.advance(2 * SECOND_MS)
+        if restarts:
+            world.disk.commit(world.node.close(world.now_ms).writes)
+            client = restart(world, 0)
+    world.advance(8 * SECOND_MS)
+    found = due_times(client)
+    assert len({*found}) == len(found) >= 15 + 2 * len(steps_ms)
+
+
 # -- a cluster ---------------------------------------------------------------------------------------------------------
 
 

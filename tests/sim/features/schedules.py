@@ -95,10 +95,12 @@ def judge(ledger: Ledger) -> Iterator[str]:
         elif isinstance(entry.command, FireSchedule) and entry.command.run_ms is not None:
             fired.setdefault((entry.command.name, entry.command.run_ms, entry.stamp_ms), entry.index)
     dues: dict[str, dict[int, int]] = {name: {} for name in first_ms}
-    later: dict[str, list[int]] = {name: [] for name in first_ms}  # the entries that set the clock back under it
+    later: dict[str, dict[int, int]] = {name: {} for name in first_ms}  # by how much, from which entry on
     for at, set_clock in ledger.clock_set:
-        for name, _ in set_clock.next_times:
-            later[name].append(at)
+        for name, next_ms in set_clock.next_times:
+            later[name][at] = by_ms = (next_ms - set_clock.offset_ms - first_ms[name]) % EVERY_MS
+            if not name.startswith("once") and by_ms > len(ledger.clock_set) ** 2:
+                yield f"{name} is {by_ms} ms late after {len(ledger.clock_set)} steps of the clock"
     was_set_back = any(later[name] for name in later if name.startswith("once"))  # then cron lines run again
     seen: dict[tuple[str, int], int] = {}
     for offset, some in ledger.given(TICKS).items():
@@ -112,7 +114,7 @@ def judge(ledger: Ledger) -> Iterator[str]:
         if not is_cron:  # an interval does not follow the wall clock, but each due time is another one
             if seen.setdefault((name, due_ms), offset) != offset:
                 yield f"{name} wrote {due_ms} into two jobs, {seen[name, due_ms]} and {offset}"
-            due_ms -= ahead_ms + sum(entry <= at for entry in later[name])
+            due_ms -= ahead_ms + max((by_ms for entry, by_ms in later[name].items() if entry <= at), default=0)
         other = dues[name].setdefault(due_ms, offset)
         if other != offset and not (is_cron and was_set_back):
             yield f"{name} made two jobs for {due_ms}, {other} and {offset}"
