@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
-import contextlib
-
 import zmq
 
 from .kernel_socket import KernelSocket
 
 SRCFD = int(zmq.SRCFD)
+
+
+def connection_of(frame: zmq.Frame) -> KernelSocket | None:
+    """The connection over which `frame` came. None: it has ended already."""
+    try:
+        return KernelSocket.of(frame.get(SRCFD))
+    except zmq.ZMQError:
+        return None
 
 
 class IncomingConnections:
@@ -19,18 +25,14 @@ class IncomingConnections:
 
     def note(self, frame: zmq.Frame, node: int) -> None:
         """Record that `frame` came over a connection of `node`. Few messages come this way: see transport.py."""
-        with contextlib.suppress(zmq.ZMQError):  # the connection is gone already
-            connection = KernelSocket.of(frame.get(SRCFD))
-            if connection is not None:
-                self._connections[connection.fd] = node, connection
+        if (connection := connection_of(frame)) is not None:
+            self._connections[connection.fd] = node, connection
 
     @staticmethod
     def end(frame: zmq.Frame) -> None:
         """End the connection over which `frame` came."""
-        with contextlib.suppress(zmq.ZMQError):  # it has ended already
-            connection = KernelSocket.of(frame.get(SRCFD))
-            if connection is not None:
-                connection.shut()
+        if (connection := connection_of(frame)) is not None:
+            connection.shut()
 
     def cut(self, node: int) -> None:
         """End all connections of a node."""

@@ -40,6 +40,7 @@ from .named_hosts import NamedHosts
 from .node_identity import NodeIdentities, Objection
 from .refusals import AUTH, FAILURES, PROTOCOL, Refusals
 from .sockets import Context, Socket, Sockets
+from .subscribers import Subscribers
 
 BROADCASTS_MAX = 1000  # waiting for one peer; further ones are dropped, and the peer fetches the entries
 QUEUE_MAX = 256  # the same for messages to one peer alone
@@ -121,6 +122,7 @@ class PeerTransport:
         self._ask_s = 0.0  # when silent peers are asked next
         self._left: list[int] = []  # peers that have removed this node: without keys they cannot end all connections
         self._incoming = IncomingConnections()
+        self._subscribers = Subscribers()
         self.refusals = Refusals(node, keys is not None)
         self._hosts = NamedHosts()
         self._authenticator: ZapAuthenticator | None = None
@@ -236,8 +238,10 @@ class PeerTransport:
 
     def publish(self, peer_messages: Iterable[PeerMessage]) -> None:
         """Send these to all peers. A peer that reads too slowly misses some."""
+        self._subscribers.end_slow()
         for message in peer_messages:
-            self._send(self._pub, self._frames(message))
+            self._send(self._pub, frames := self._frames(message))
+            self._subscribers.count(sum(map(len, frames)))
 
     def send(self, peer_messages: Iterable[tuple[int, AnyMessage]]) -> None:
         """Send each to one node. A message that cannot leave at once is dropped."""
@@ -383,8 +387,10 @@ class PeerTransport:
         if len(frame) > 1:
             self._incoming.end(frame)
             return
-        if frame.bytes.startswith(b"\x01") and (node := self._key_owner(frame)):
-            self._incoming.note(frame, node)
+        if frame.bytes.startswith(b"\x01"):
+            self._subscribers.note(frame)
+            if node := self._key_owner(frame):
+                self._incoming.note(frame, node)
 
     def _key_owner(self, frame: zmq.Frame) -> int | None:
         """The node whose key the connection of this frame uses; None: there are no keys. 0: the key is not accepted any

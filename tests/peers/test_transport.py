@@ -31,6 +31,7 @@ from penstock.peers.transport.listening import CannotListen
 from penstock.peers.transport.message_filter import MessageFilter
 from penstock.peers.transport.messages import IdentityMessage, SnapshotChunkAck, make_chunk
 from penstock.peers.transport.node_identity import IdentityConflict, NodeIdentities
+from penstock.peers.transport.subscribers import WAITING_BYTES
 from penstock.peers.transport.transport import BROADCASTS_MAX, PeerAddress, PeerTransport
 
 # A node in a process of its own: it prints its addresses, and answers each message with one of the next term.
@@ -405,6 +406,33 @@ def test_rule_18_a_peer_that_does_not_read_misses_broadcasts_and_stops_nobody(ma
     until(lambda: len(three.received) == count, three)
     until(lambda: has_published(one) and StaleTerm(9, 1) in slow.received, slow)
     assert len(slow.received) < count
+
+
+@pytest.mark.parametrize("is_local", [False, True], ids=["tcp", "ipc"])
+def test_rule_18_what_waits_for_a_frozen_peer_is_bounded_by_bytes(
+    make: Make, tmp_path: Path, caplog: pytest.LogCaptureFixture, is_local: bool
+) -> None:
+    """Far fewer messages than its queue takes, and long before any time-out."""
+    endpoints = (f"ipc://{tmp_path}/l", f"ipc://{tmp_path}/p") if is_local else (ANY, ANY)
+    one, healthy = make(1, endpoints=endpoints, election_ms=60_000), make(2, election_ms=60_000)
+    join(one, healthy)
+    with zmq.Context() as context, context.socket(zmq.SUB) as frozen:
+        frozen.rcvhwm, frozen.reconnect_ivl = 1, -1
+        frozen.subscribe(b"")
+        frozen.connect(one.transport.address.publish)
+        until(lambda: has_published(one, term=0) and frozen.poll(0), one, healthy)
+        one.turn()  # the subscription has come
+        published_bytes = 0
+        while "wait for the node at" not in caplog.text:
+            assert published_bytes < WAITING_BYTES + (32 << 20), "the kernel takes some of it"
+            one.transport.publish([append(bytes(1_000_000))])
+            published_bytes += 1_000_000
+            until(lambda: healthy.received, healthy)
+            healthy.received.clear()
+        assert published_bytes > WAITING_BYTES
+        one.transport.publish([append(b"the healthy one has missed nothing")])
+        until(lambda: healthy.received, healthy)
+    assert caplog.text.count("wait for the node at") == 1
 
 
 def test_a_subscriber_that_stalled_beyond_all_time_outs_is_alive(make: Make) -> None:
