@@ -14,14 +14,14 @@ Who tries many passwords has to wait for the answers (`guesses.py`).
 Admins still get in when the process has nearly no file descriptors left for others.
 
 Whoever connects has to say hello soon, and may not send much before. So strangers occupy little memory, and few file
-descriptors for long. libzmq also receives the requests of each connection ahead of the daemon's loop, however many they
-are. So the door compares what has come with what the loop has read.
+descriptors for long. The door also closes the connection that has sent most if too much waits (`backlog.py`).
 """
 
 from __future__ import annotations
 
 import itertools
 import logging
+import math
 import socket
 import threading
 import time
@@ -34,10 +34,11 @@ from zmq.utils.monitor import parse_monitor_message
 
 from ...peers.access import PASSWORD
 from ...peers.transport.curve import NO_ROOM
-from ...peers.transport.kernel_socket import NO_SOCKET, KernelSocket
+from ...peers.transport.kernel_socket import KernelSocket
 from ..node.limit_checks import RESERVED
 from ..node.turn_context import Counters
 from ..state.access import Caller
+from .backlog import Arrival, Backlog
 from .guesses import Guesses
 from .system import free_files
 from .user_load import UserLoad
@@ -49,9 +50,7 @@ UNBOUND = int(zmq.EVENT_CLOSED)  # nobody listens at an endpoint any more
 NOBLOCK = int(zmq.NOBLOCK)
 UNGREETED_MAX = 1_000  # connections without a hello; if there are more, the oldest is closed
 UNGREETED_BYTES = 64 << 10  # what a client may send before its hello was accepted
-REQUEST_BYTES = 300  # of memory that libzmq needs for each request, beside its content
 LOOK_MS = 2  # how often connections without a hello are looked at, for the first 20 of them
-BACKLOG_MS = 100  # how often the door looks how much the daemon's loop has not read yet
 KEY = b"Key"  # the name by which libzmq attaches the public key of a client to its messages
 NO_KEY = b""  # of a connection from a time without users
 ACCEPTED_KEY = b"200"
@@ -61,44 +60,6 @@ REFUSED_MAX = 100_000  # that wait for a line in the audit log
 REVOKED_S = 0.05  # from the end of a key to that of its connections: the reply to its last request may be on its way
 LOG_S = 10.0  # from one log line about a reason to the next
 logger = logging.getLogger("penstock.clients")
-
-
-class Arrival:
-    """A connection that libzmq has accepted. `number`: lower than that of its messages; `name`: that of its messages,
-    once one came; `greeted`: its hello was accepted; `read_bytes`, `read_count`: of its requests; `held_bytes`: of
-    those that the loop has read and holds back. The daemon's loop sets the last five."""
-
-    __slots__ = (
-        "greeted",
-        "held_bytes",
-        "name",
-        "number",
-        "read_bytes",
-        "read_count",
-        "seen",
-        "since_s",
-        "socket",
-        "weight",
-    )
-
-    def __init__(self, number: int = 0, socket: KernelSocket = NO_SOCKET) -> None:
-        self.number = number
-        self.socket = socket
-        self.since_s = time.monotonic()
-        self.name: bytes | None = None
-        self.greeted = False
-        self.read_bytes = self.read_count = self.held_bytes = 0
-        self.seen = 0, 0  # `read_bytes` and `read_count` when the backlog was looked at last
-        self.weight = 1.0  # bytes of memory for each byte that waits
-
-    def backlog_bytes(self) -> float:
-        """About how much memory the requests take that the node has not got yet. Those that the loop has read since the
-        last look tell how small the others are."""
-        seen, self.seen = self.seen, (self.read_bytes, self.read_count)
-        size, count = self.seen[0] - seen[0], self.seen[1] - seen[1]
-        if count:
-            self.weight = 1 + REQUEST_BYTES * count / max(size, 1)
-        return self.held_bytes + self.weight * max(0, self.socket.received_bytes() - self.read_bytes)
 
 
 class Door:
@@ -111,7 +72,6 @@ class Door:
     def __init__(self, context: zmq.Context[zmq.Socket[bytes]], counters: Counters) -> None:
         self.hello_timeout_s = 0.0
         self.backlog_bytes = 0
-        self._backlog_s = 0.0  # when the backlog is looked at again
         self.ended: deque[tuple[float, bytes]] = deque()
         self.fault: BaseException | None = None
         self.last_number = 0
@@ -131,6 +91,7 @@ class Door:
         self._counters = counters
         self._numbers = itertools.count(1)
         self._arrivals: dict[int, Arrival] = {}  # by file descriptor
+        self._backlog = Backlog(self._arrivals)
         self._ungreeted: dict[int, Arrival] = {}
         self._log_lines: dict[str, tuple[float, int]] = {}  # by reason: when the next line may come, how many did not
         self._lock = threading.Lock()  # of the log and the counters: the daemon's loop closes connections, too
@@ -152,6 +113,7 @@ class Door:
         if self._thread.ident is not None:
             self._thread.join()
         self._stopped.close()
+        self._backlog.close()
         self._zap.close(0)
         self._monitor.close(0)
 
@@ -196,7 +158,7 @@ class Door:
         for source in (self._zap, self._monitor, self._stopped):
             poller.register(source, zmq.POLLIN)
         try:
-            while self._stopped.fileno() not in dict(poller.poll(self._wait_ms())):
+            while self._stopped.fileno() not in (ready := self._wait(poller)):
                 before = next(self._numbers)
                 # A connection is reported before libzmq asks about it: read the questions first, answer them last.
                 questions = self._read(self._zap)
@@ -213,8 +175,8 @@ class Door:
                     self.close_connection(self.revoked.popleft()[1], "its key was revoked, or its client kicked")
                 if self._ungreeted:
                     self._look_at_ungreeted(before)
-                if time.monotonic() >= self._backlog_s:
-                    self._look_at_backlog(before)
+                if self._backlog.fileno() in ready and (largest := self._backlog.look(self.backlog_bytes, before)):
+                    self.close_connection(largest.socket, "it sent requests much faster than they can be handled")
         except BaseException as fault:  # the daemon's loop raises it: without the door no client could connect
             self.fault = fault
 
@@ -227,12 +189,13 @@ class Door:
             except zmq.Again:
                 return messages
 
-    def _wait_ms(self) -> int | None:
-        if self._ungreeted:  # whoever waits for an answer is one of these
-            return LOOK_MS * (1 + len(self._ungreeted) // 20)
-        if self.revoked:
-            return LOOK_MS
-        return BACKLOG_MS if self._arrivals else None
+    def _wait(self, poller: zmq.Poller) -> dict[object, int]:
+        """Until there is something to do. Returns what is readable."""
+        wait_ms = math.ceil((self._backlog.look_s - time.monotonic()) * 1000)
+        poller.register(self._backlog.fileno(), 0 if wait_ms > 0 else zmq.POLLIN)
+        if self._ungreeted or self.revoked:  # whoever waits for an answer is not greeted
+            wait_ms = LOOK_MS * (1 + len(self._ungreeted) // 20)
+        return dict(poller.poll(wait_ms if wait_ms > 0 else None))
 
     def _follow(self, message: list[bytes]) -> None:
         """A connection was accepted or has ended."""
@@ -242,8 +205,10 @@ class Door:
             found = KernelSocket.of(fd)
             if found is not None:
                 self._arrivals[fd] = self._ungreeted[fd] = Arrival(next(self._numbers), found)
+                self._backlog.watch(found)
         elif event["event"] == DISCONNECTED:
             self._ungreeted.pop(fd, None)
+            self._backlog.forget(fd)
             arrival = self._arrivals.pop(fd, None)
             if arrival is not None and arrival.name is not None:
                 self.ended.append((time.monotonic(), arrival.name))
@@ -324,16 +289,6 @@ class Door:
                 self._turn_away(fd, f"it sent more than {UNGREETED_BYTES >> 10} KiB before its hello was accepted")
             elif len(self._ungreeted) > UNGREETED_MAX:
                 self._turn_away(fd, f"more than {UNGREETED_MAX} connections had not said hello")
-
-    def _look_at_backlog(self, before: int) -> None:
-        """If too much waits for the daemon's loop, close the connection that has sent most of it."""
-        known = [arrival for arrival in self._arrivals.values() if arrival.number < before]
-        # This takes about 15 us for each connection, so with many of them it is done less often.
-        self._backlog_s = time.monotonic() + max(BACKLOG_MS, len(known)) / 1000
-        backlog = {arrival: arrival.backlog_bytes() for arrival in known}
-        if sum(backlog.values()) > self.backlog_bytes:
-            largest = max(backlog, key=lambda arrival: backlog[arrival])
-            self.close_connection(largest.socket, "it sent requests much faster than they can be handled")
 
     def _turn_away(self, fd: int, reason: str) -> None:
         self.close_connection(self._ungreeted.pop(fd).socket, reason)

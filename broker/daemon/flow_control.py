@@ -22,7 +22,8 @@ from dataclasses import dataclass, field
 
 from ..node.outbox import Frames, Message
 from ..node.turn_context import Counters
-from .door import Arrival, Door
+from .backlog import Arrival
+from .door import Door
 from .user_load import AVERAGED_S, UserLoad
 
 HELD_MAX_BYTES = 128 << 20  # requests of one connection

@@ -20,8 +20,9 @@ from kit.waiting import wait_for_log, wait_until
 
 import penstock
 from penstock.broker.config import Limits
+from penstock.broker.daemon.backlog import REQUEST_BYTES, Arrival
 from penstock.broker.daemon.client_socket import HEARTBEAT_MS, ClientSocket
-from penstock.broker.daemon.door import REQUEST_BYTES, UNGREETED_BYTES, Arrival, Door
+from penstock.broker.daemon.door import UNGREETED_BYTES, Door
 from penstock.broker.node.turn_context import Counters
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.peers import wire

@@ -24,8 +24,9 @@ from kit.waiting import wait_for_log, wait_until
 import penstock
 from penstock.broker.config import Limits
 from penstock.broker.daemon import flow_control
+from penstock.broker.daemon.backlog import Arrival
 from penstock.broker.daemon.client_socket import ClientSocket
-from penstock.broker.daemon.door import Arrival, Door
+from penstock.broker.daemon.door import Door
 from penstock.broker.daemon.flow_control import Connection, FlowControl
 from penstock.broker.daemon.system import OWN_FILES
 from penstock.broker.daemon.user_load import AVERAGED_S, Pace, UserLoad

@@ -13,7 +13,8 @@ from kit.world import Client, World
 
 import penstock
 from penstock.broker.daemon import flow_control
-from penstock.broker.daemon.door import Arrival, Door
+from penstock.broker.daemon.backlog import Arrival
+from penstock.broker.daemon.door import Door
 from penstock.broker.daemon.flow_control import Connection, FlowControl
 from penstock.broker.node.turn_context import SHARE_MAX, WORK_MAX, Counters
 from penstock.broker.requests.job_outcomes import SCAN_MAX
