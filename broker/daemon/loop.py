@@ -4,7 +4,7 @@ The daemon has one thread. `Daemon.run` repeats a turn:
 
 1. `ClientSocket.receive` waits for requests of clients; `PeerIo.receive` reads messages of other nodes.
 2. `Node.turn` works on all of them in memory and returns a `Turn`.
-3. `_write_and_send` carries it out: it broadcasts new log entries, writes everything to disk in one transaction, then
+3. `_write_and_send` carries it out: it broadcasts new log entries, makes all its writes durable at once, then
    sends replies and votes. So one fsync serves all requests of a turn.
 
 This order is a safety rule. If a vote or a reply were sent first, a crash could make the node forget it: then there
@@ -243,6 +243,8 @@ class Daemon:
             self.node.change_limits(self.settings.limits)
             self.client_socket.change_limits(self.settings.config.limits)
             self.store.turn_bytes_max = self.settings.turn_bytes_max
+            self.store.flush()
+            self.store.grow()
 
 
 def _no_wait() -> int:

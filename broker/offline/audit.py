@@ -16,6 +16,7 @@ from ..rows.row_store import END, READ_MAX
 from ..state.audit import Record
 from ..storage.data_file import cannot_open, check_readable
 from ..storage.data_folder import FolderLock, StartError, check_data
+from ..storage.journal_file import entries_behind
 from ..storage.rows import INDEX, CorruptRow, read, unseal
 
 
@@ -36,14 +37,14 @@ def verify_folder(folder: Path, expected: Iterable[str]) -> Stored:
             with lmdb.open(str(folder), readonly=True, lock=False, max_dbs=8) as env:
                 dbs = {table: env.open_db(table, create=False) for table in (b"state", b"cells", b"log")}
                 with env.begin() as txn:
-                    return _verify(txn, dbs, expected)
+                    return _verify(txn, dbs, entries_behind(txn, dbs[b"state"], folder), expected)
         except lmdb.Error as fault:
             raise cannot_open(folder, fault) from fault
         except (CorruptRow, CorruptEntry) as fault:
             raise StartError(f"{folder}: {fault}", "penstock check lists all that is damaged") from fault
 
 
-def _verify(txn: Any, dbs: dict[bytes, Any], expected: Iterable[str]) -> Stored:
+def _verify(txn: Any, dbs: dict[bytes, Any], journaled: dict[int, bytes], expected: Iterable[str]) -> Stored:
     raw = txn.get(b"meta", db=dbs[b"state"])
     meta = {} if raw is None else msgpack.unpackb(unseal(b"meta", raw, "state"))
     first, _, _, newest, *_ = meta.get("audit", (None, None, None, ""))
@@ -52,8 +53,8 @@ def _verify(txn: Any, dbs: dict[bytes, Any], expected: Iterable[str]) -> Stored:
         for _, packed in rows:
             verifier.add(Record(*msgpack.unpackb(packed)).line)
         start = rows[-1][0] + b"\0"
-    unwritten = 0
+    unwritten = sum(decode(index, raw).act is not None for index, raw in journaled.items())
     cursor = txn.cursor(dbs[b"log"])
     if cursor.set_range(INDEX.pack(meta.get("applied", 0) + 1)):
-        unwritten = sum(decode(INDEX.unpack(key)[0], bytes(raw)).act is not None for key, raw in cursor)
+        unwritten += sum(decode(INDEX.unpack(key)[0], bytes(raw)).act is not None for key, raw in cursor)
     return Stored(verifier.end(newest, expected), unwritten)

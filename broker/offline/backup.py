@@ -13,11 +13,13 @@ import lmdb
 from ...peers.durable_file import make_folder, sync_folder
 from ..storage.data_file import SystemFault, Unreadable, run_apart
 from ..storage.data_folder import StartError, check_data
+from ..storage.journal import JOURNAL_BYTES
+from ..storage.journal_file import content_of, journaled, take_over
 from ..storage.rows import put_new_disk_number
 from .check import Damaged, check_folder
 
 ATTEMPTS = 10
-MAP_SLACK_BYTES = 1 << 20  # free space in the copy, to write one row
+MAP_SLACK_BYTES = 8 * JOURNAL_BYTES  # free space in the copy, for the entries of the journal
 
 
 class Backup(NamedTuple):
@@ -79,6 +81,7 @@ def _copy_apart(data: Path, target: Path) -> None:
 
 
 def _copy(data: Path, target: Path) -> None:
+    journal = content_of(data)  # first: what is no longer in it afterwards is in the data file
     for attempts_left in reversed(range(ATTEMPTS)):
         # With LMDB's locks, so that a running daemon does not reuse the pages that this reader sees. map_size 0: as
         # large as the daemon has it, since the file may grow before the copy begins.
@@ -92,8 +95,10 @@ def _copy(data: Path, target: Path) -> None:
                 (target / "data.mdb").unlink(missing_ok=True)
     size = (target / "data.mdb").stat().st_size
     with lmdb.open(str(target), map_size=size + MAP_SLACK_BYTES, max_dbs=16, mode=0o600) as env:
-        state = env.open_db(b"state")
+        state, log = env.open_db(b"state"), env.open_db(b"log")
         with env.begin(write=True) as txn:
+            journal = content_of(data) if journal is None else journal  # a daemon has started meanwhile
+            take_over(txn, state, log, journaled(txn, state, data, journal))
             put_new_disk_number(txn, state)
     (target / "lock.mdb").unlink(missing_ok=True)
     os.chmod(target / "data.mdb", 0o600)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterator
+from contextlib import suppress
+from itertools import chain
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -15,7 +17,8 @@ from ..queues.message_ranges import Extent, Outcome
 from ..storage import damaged_entries
 from ..storage.data_file import cannot_open, check_readable
 from ..storage.data_folder import FolderLock, check_data
-from ..storage.rows import TABLES, CorruptRow, check, unseal
+from ..storage.journal_file import entries_behind
+from ..storage.rows import INDEX, TABLES, CorruptRow, check, unseal
 
 _ROW = struct.Struct(">IQ")
 
@@ -51,7 +54,7 @@ def check_folder(folder: Path, in_cluster: bool) -> Report:
         check_readable(folder, everything=True)
         try:
             with lmdb.open(str(folder), readonly=True, lock=False, max_dbs=8) as env:
-                report = _Scan(env).report()
+                report = _Scan(env).report(folder)
         except lmdb.Error as fault:
             raise cannot_open(folder, fault) from fault
         indexes = sorted({it.entry for it in report.damaged if it.entry is not None})
@@ -69,7 +72,7 @@ class _Scan:
         self._names: dict[int, str] = {}
         self._contents: dict[int, list[tuple[str, int, int, int]]] = {}  # of a log entry: (kind, queue, first, count)
 
-    def report(self) -> Report:
+    def report(self, folder: Path) -> Report:
         with self._env.begin() as txn:
             rows = size = 0
             damaged: list[Damaged] = []
@@ -81,13 +84,17 @@ class _Scan:
                     except CorruptRow as fault:
                         damaged.append(Damaged(table.decode(), None, None, None, None, None, str(fault)))
             entries = 0
-            for key, raw in txn.cursor(self._dbs[b"log"]):
+            for key, raw in chain(txn.cursor(self._dbs[b"log"]), self._journaled(txn, folder)):
                 entries, size = entries + 1, size + len(key) + len(raw)
                 try:
                     check(b"log", key, raw)
                 except CorruptEntry as fault:
                     damaged += self._explain(fault)
         return Report(entries, rows, size, damaged)
+
+    def _journaled(self, txn: Any, folder: Path) -> Iterator[tuple[bytes, bytes]]:
+        with suppress(CorruptRow):  # the row that names the run is listed with the others
+            yield from ((INDEX.pack(at), raw) for at, raw in entries_behind(txn, self._dbs[b"state"], folder).items())
 
     def _check_row(self, table: bytes, key: bytes, raw: bytes) -> None:
         """Check a row, and remember what it says about the contents of log entries."""

@@ -6,6 +6,7 @@ import fcntl
 import os
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from itertools import chain
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -18,6 +19,7 @@ from ..earlier_rows import full_meta
 from ..storage.checkpoint_writer import log_floor
 from ..storage.data_file import cannot_open, check_readable
 from ..storage.data_folder import LOCK, InUse, StartError, check_data
+from ..storage.journal_file import entries_behind
 from ..storage.rows import INDEX, TABLES, CorruptRow, Tables, read, refuse_unknown, unseal
 from .backup import back_up
 
@@ -60,9 +62,10 @@ class StoredData:
         }
         self.floor = log_floor(self._txn, self._dbs["state"])
         meta = full_meta(msgpack.unpackb(self.state.get(b"meta", b"\x80")))
+        self._journaled = entries_behind(self._txn, self._dbs["state"], self.folder)
         stamp_ms, cursor = meta.get("stamp_ms", 0), self._txn.cursor(self._dbs["log"])
-        if cursor.last():
-            stamp_ms = max(stamp_ms, decode(INDEX.unpack(cursor.key())[0], bytes(cursor.value())).stamp_ms)
+        if last := max(self._journaled, default=INDEX.unpack(cursor.key())[0] if cursor.last() else 0):
+            stamp_ms = max(stamp_ms, decode(last, self.raw_entry(last) or b"").stamp_ms)
         self.moment_ms = stamp_ms + meta["clock_offset_ms"]
 
     def row(self, table: str, key: bytes) -> bytes | None:
@@ -80,13 +83,17 @@ class StoredData:
 
     def raw_entry(self, index: int) -> bytes | None:
         raw = self._txn.get(INDEX.pack(index), db=self._dbs["log"])
-        return None if raw is None else bytes(raw)
+        return self._journaled.get(index) if raw is None else bytes(raw)
 
     def replay(self, after: int) -> Iterator[Entry]:
         """The log entries behind `after`, in order. Raises CorruptEntry."""
         cursor = self._txn.cursor(self._dbs["log"])
-        for expected, (key, raw) in enumerate(cursor if cursor.set_range(INDEX.pack(after + 1)) else (), after + 1):
-            if INDEX.unpack(key)[0] != expected:
+        stored = (
+            (INDEX.unpack(key)[0], raw) for key, raw in (cursor if cursor.set_range(INDEX.pack(after + 1)) else ())
+        )
+        journaled = ((index, raw) for index, raw in self._journaled.items() if index > after)
+        for expected, (index, raw) in enumerate(chain(stored, journaled), after + 1):
+            if index != expected:
                 raise CorruptEntry(expected, "it is missing")
             yield decode(expected, bytes(raw))
 

@@ -16,11 +16,12 @@ from ...peers.durable_file import make_folder
 from ...peers.errors import PenstockError
 
 DATA = "data.mdb"  # the file of LMDB: log and checkpoint
+JOURNAL = "data.journal"  # the latest log entries, until they are in that file
 LOCK = "daemon.lock"  # names the process that uses the folder
 INCOMING = "incoming"  # a folder for a new data file, which is not in use yet
 OTHERS = 0o077  # the permissions of everybody but the owner
 AT_FIRST = {LOCK, INCOMING, "lost+found"}  # what a folder may contain that has no data yet
-WHEN_USED = {"endpoint", "lock.mdb", "reserve"}  # what a folder contains that has had data
+WHEN_USED = {"endpoint", "lock.mdb", "reserve", JOURNAL}  # what a folder contains that has had data
 
 logger = logging.getLogger("penstock.store")
 

@@ -23,10 +23,10 @@ FORMAT = PROTOCOLS[PROTOCOL].disk_format
 # This version reads them all, and so will each later one: see broker/earlier_rows.py. Previews of 0.1.0 wrote 5.
 FORMATS = (5, *(protocol.disk_format for protocol in PROTOCOLS.values()))
 TABLES = (b"log", b"extents", b"outcomes", b"steps", b"state", b"pins", b"notes", b"cells")
+RUN = b"journal"  # the row of `state` that names the present run of the journal
 # Rows of `state` that belong to this node alone and are in no snapshot: the format, its term and vote, its disk number,
-# those that it knows of other nodes, their latest reports, and how often data files were written that snapshots have
-# replaced.
-OWN_ROWS = (b"format", b"hard", b"disk", b"disks", b"reports", b"writes")
+# those that it knows of other nodes, their latest reports, the writes that LMDB has not counted in this file, and RUN.
+OWN_ROWS = (b"format", b"hard", b"disk", b"disks", b"reports", b"writes", RUN)
 INDEX = struct.Struct(">Q")  # the key of a log entry: its index
 READ_BYTES = 4 << 20  # of rows that are read at a time: each one of a table may have megabytes
 Raw = Any  # bytes, or a view of them

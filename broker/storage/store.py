@@ -1,10 +1,11 @@
 """Everything that one node keeps on disk: an LMDB file with the log and the last checkpoint of the state.
 
-`commit` writes what a turn of the daemon has produced (`Writes`), all of it in one transaction: a truncation of the
-log, new entries, Raft's term and vote, and a checkpoint if one is due. So a crash leaves the disk as it was before or
-after a turn, never between. The daemon sends replies and votes only when `commit` has returned; that is the basis of
-every guarantee. Only with `storage.durability = "interval"` does the transaction stay open until `flush` commits it,
-every `storage.interval_ms`; then a power failure can lose acknowledged changes.
+`commit` writes what a turn of the daemon has produced (`Writes`), all of it or nothing: a truncation of the log, new
+entries, Raft's term and vote, and a checkpoint if one is due. So a crash leaves the disk as it was before or after a
+turn, never between. The daemon sends replies and votes only when `commit` has returned; that is the basis of every
+guarantee. A small turn is durable by the journal (`journal.py`), and the transaction of LMDB stays open for the next
+ones. With `storage.durability = "interval"` it stays open without a journal, until `flush` commits it every
+`storage.interval_ms`; then a power failure can lose acknowledged changes.
 
 The state machine reads rows of the last checkpoint while it works (`row`, `rows`), since it has only newer changes in
 memory.
@@ -38,7 +39,9 @@ from .commit_stats import CommitStats
 from .data_file import cannot_open, check_readable
 from .data_folder import DATA, FolderLock, StartError
 from .disk_reserve import DiskReserve
-from .rows import INDEX, OWN_ROWS, TABLES, CorruptRow, SavedState, Tables, put, seal, unseal
+from .journal import Journal, has_only_entries
+from .journal_file import JournalFile, content_of, journaled, take_over
+from .rows import INDEX, OWN_ROWS, RUN, TABLES, CorruptRow, SavedState, Tables, put, seal, unseal
 from .snapshot_export import SnapshotExport
 from .snapshot_import import SnapshotImport, clear
 from .space_ahead import SpaceAhead
@@ -71,6 +74,9 @@ class Store:
         self.commits = CommitStats(counters or Counters())
         self.encoded: Callable[[Entry], bytes] = encode  # in a cluster: an EntryCache, shared with the transport
         self._export: SnapshotExport | None = None
+        self._journal_file = JournalFile(folder)
+        self._journal: Journal | None = None  # the present run
+        self._has_failed = False  # then the open transaction is lost, and only the journal has its entries
         self._lock = FolderLock(folder)
         try:
             clear(folder)  # an unfinished snapshot of the last process
@@ -86,6 +92,13 @@ class Store:
         except BaseException:
             self._lock.close()
             raise
+        try:
+            self._empty_journal()
+        except BaseException:
+            self._has_failed = True
+            self.close()
+            raise
+        self.opened = self.write_number  # before this process has written anything
 
     def _open(self, map_size_bytes: int) -> None:
         try:
@@ -102,8 +115,8 @@ class Store:
         self._log, self._state = self._dbs.log, self._dbs.state
         self._page_bytes = int(self._env.stat()["psize"])
         self._read: Any = None
-        self._write: Any = None  # only with durability "interval": open from one fsync to the next
-        self._unsafe_bytes = 0  # of payloads in `_write`
+        self._write: Any = None  # open from one commit of LMDB to the next
+        self._open_bytes = 0  # of payloads in `_write`
         self._reports: dict[int, DiskReport] = {}  # to be written with the next commit
         try:
             with self._env.begin(write=True) as txn:
@@ -115,7 +128,22 @@ class Store:
             raise
         self._ahead = SpaceAhead(self._data, self._file_bytes())
         self._ahead.keep(self._file_bytes())
-        self.opened = self.write_number  # before this process has written anything
+
+    def _empty_journal(self) -> None:
+        """After a crash, put what only the journal has into LMDB. Raises StartError."""
+        self.grow()
+        with self.transaction() as (txn, _):
+            if txn.get(RUN, db=self._state) is not None:
+                found = journaled(txn, self._state, self.folder, content_of(self.folder))
+                take_over(txn, self._state, self._log, found)
+                self._count_writes(txn, found.records - 1)
+        self._journal_file.remove()
+
+    def _count_writes(self, txn: Any, count: int) -> None:
+        """LMDB counts this transaction, but no records of the journal. One that adds nothing new must not count: an
+        older copy of the folder would look newer with each start."""
+        self._earlier_writes += count
+        put(txn, self._state, b"writes", msgpack.packb(self._earlier_writes))
 
     @property
     def _headroom_bytes(self) -> int:
@@ -148,8 +176,9 @@ class Store:
 
     @property
     def write_number(self) -> int:
-        """Counts the transactions on this disk. After a crash it is not lower than before."""
-        return self._earlier_writes + int(self._env.info()["last_txnid"])
+        """Counts the writes to this disk. After a crash it is not lower than before."""
+        records = 0 if self._journal is None else self._journal.records
+        return self._earlier_writes + int(self._env.info()["last_txnid"]) + records
 
     @contextmanager
     def transaction(self) -> Iterator[tuple[Any, Tables]]:
@@ -161,6 +190,7 @@ class Store:
 
     def replay(self, after: int | None = None) -> Iterator[Entry]:
         """The entries behind `after`, or above the floor. Raises CorruptEntry for one that is damaged or missing."""
+        self.flush()
         with self._env.begin() as txn:
             cursor = txn.cursor(self._log)
             expected = (log_floor(txn, self._state) if after is None else after) + 1
@@ -176,63 +206,88 @@ class Store:
     # -- one turn -----------------------------------------------------------------------------------------------------
 
     def commit(self, writes: Writes) -> None:
-        """Make a turn durable, in one transaction. Any error stops the node: what the disk then holds is unknown."""
-        self._end_read()
-        if not writes.entries and not any(writes[2:]) and writes.truncate_from is None:
+        """Make a turn durable. Any error stops the node: what the disk then holds is unknown."""
+        if self._read is not None:
+            self._end_read()
+        is_plain = has_only_entries(writes)
+        if is_plain and not writes.entries:
             return
-        txn = self._write or self._env.begin(write=True)
+        txn = self._write = self._write or self._env.begin(write=True)
         try:
             if writes.truncate_from is not None:
                 self._truncate(txn, writes.truncate_from)
-            for entry in writes.entries:
+            encoded = [*map(self.encoded, writes.entries)]
+            for entry, raw in zip(writes.entries, encoded, strict=True):
                 # Never over an entry that is there, nor before one.
-                if not txn.put(INDEX.pack(entry.index), self.encoded(entry), db=self._log, append=True):
+                if not txn.put(INDEX.pack(entry.index), raw, db=self._log, append=True):
                     raise AssertionError(f"log entry {entry.index} is not behind the last one")
-                self._unsafe_bytes += len(entry.payload)
+                self._open_bytes += len(raw)
                 if type(entry.command) is SetProtocol:
                     rows.raise_protocol(txn, self._state, entry.command.protocol)
+                    is_plain = False
             if writes.hard is not None:
                 put(txn, self._state, b"hard", msgpack.packb(writes.hard))
             if self._reports:
                 put(txn, self._state, b"reports", msgpack.packb(sorted(self._reports.items())))
-                self._reports = {}
+                self._reports, is_plain = {}, False
             if writes.checkpoint is not None:
                 save(txn, self._dbs, writes.checkpoint)
                 # Remove readers that have died, such as a killed backup: LMDB could not reuse the pages that they saw.
                 self._env.reader_check()
-            if self.durability == "interval" and self._unsafe_bytes < HEADROOM_BYTES // 2:
-                self._write = txn
-            else:
-                self._write, self._unsafe_bytes = None, 0
-                self.commits.commit(txn)
+            if is_plain and self._journal is not None and self._journal.add(writes.entries[0].index, encoded):
+                self.commits.commit(self._journal)
+            elif self.durability != "interval" or self._open_bytes >= HEADROOM_BYTES // 2:
+                self._commit_open(has_news=True)
         except BaseException:
-            txn.abort()
-            self._write = None
+            self._fail(txn)
             raise
 
-    def check_in_place(self) -> None:
-        """Raise StartError if the data file was removed or replaced: another daemon may use the folder now."""
-        try:
-            found = self._data.stat().st_ino
-        except FileNotFoundError:
-            found = 0
-        if found != self._inode:
-            raise StartError(
-                f"{self._data} was removed or replaced, or its folder was moved, while a daemon used it",
-                "the daemon stops, since it would confirm what is lost; put the folder back, and start it again",
-            )
+    def _commit_open(self, has_news: bool) -> None:
+        """`has_news`: the transaction contains more than the journal does."""
+        txn, journal = self._write, self._journal
+        if journal is not None and journal.records:
+            self._count_writes(txn, journal.records - (not has_news))
+            journal = None
+        if journal is None and self.durability != "interval":
+            journal = self._journal_file.begin_run(txn, self._state)
+        self.commits.commit(txn)
+        self._write, self._open_bytes, self._journal = None, 0, journal
+
+    def _fail(self, txn: Any) -> None:
+        txn.abort()
+        self._write, self._has_failed = None, True
+
+    def flush(self) -> None:
+        """Commit the open transaction. With durability "interval", what was acknowledged is on disk only then."""
+        if (txn := self._write) is not None:
+            try:
+                self._commit_open(has_news=False)
+            except BaseException:
+                self._fail(txn)
+                raise
 
     @property
     def dirty(self) -> bool:
         """Whether some acknowledged changes are not on disk yet."""
-        return self._write is not None
+        return self._write is not None and self._journal is None
 
-    def flush(self) -> None:
-        """With durability "interval": write everything to disk that was acknowledged since the last flush."""
-        if self._write is not None:
-            self._end_read()
-            txn, self._write, self._unsafe_bytes = self._write, None, 0
-            self.commits.commit(txn)
+    def check_in_place(self) -> None:
+        """Raise StartError if a file of the data was removed or replaced: another daemon may use the folder now."""
+        try:
+            is_there = self._data.stat().st_ino == self._inode
+        except FileNotFoundError:
+            is_there = False
+        if not is_there or not self._journal_file.is_in_place():
+            raise StartError(
+                f"{self._journal_file.path if is_there else self._data} was removed or replaced, or its folder was "
+                "moved, while a daemon used it",
+                "the daemon stops, since it would confirm what is lost; "
+                + (
+                    "start it again: it has saved what was there"
+                    if is_there
+                    else "put the folder back, and start it again"
+                ),
+            )
 
     def _truncate(self, txn: Any, index: int) -> None:
         """Delete the entries from `index` on, which were never committed. Another primary has other ones there."""
@@ -358,7 +413,7 @@ class Store:
     def room_bytes(self, next_bytes: int = 0) -> int:
         """How much may still be published. A reserve remains for acks and deletes, which make room again. Space for the
         next `next_bytes` is set aside, unless the disk has none."""
-        self._ahead.keep(self._file_bytes(), next_bytes)
+        self._ahead.keep(self._file_bytes(), self._open_bytes + next_bytes)
         free, reserve = self._disk_room()
         return max(0, min(int(self.limit_bytes * FULL) - self.used_bytes(), free - reserve))
 
@@ -382,19 +437,35 @@ class Store:
 
     def grow(self) -> None:
         """Between turns: enlarge the file if a turn might not find enough free pages. The limit for users stays."""
+        if self._write is not None:  # the file is as it was at the last call, and a transaction needs its map
+            return
         info = self._env.info()
         file_bytes = (info["last_pgno"] + 1) * self._page_bytes
         if file_bytes > self._ahead.enough_bytes:
             self._ahead.keep(file_bytes)
-        if file_bytes + HEADROOM_BYTES + self.turn_bytes_max > info["map_size"] and self._write is None:
+        if file_bytes + HEADROOM_BYTES + self.turn_bytes_max > info["map_size"]:
             self._end_read()
             self._end_export()
             self._env.set_mapsize(info["map_size"] + max(self._headroom_bytes, info["map_size"] // 4))
 
     def close(self) -> None:
+        """Leaves everything in the data file, unless a write has failed."""
+        try:
+            if not self._has_failed:
+                self._end_journal()
+        finally:
+            self._end_read()
+            self._end_export()
+            self._journal_file.close()
+            self._ahead.close()
+            self._env.close()
+            self._lock.close()
+
+    def _end_journal(self) -> None:
         self.flush()
-        self._end_read()
-        self._end_export()
-        self._ahead.close()
-        self._env.close()
-        self._lock.close()
+        if self._journal is not None:
+            self._journal = None
+            with self.transaction() as (txn, _):
+                txn.delete(RUN, db=self._state)
+                self._count_writes(txn, -1)
+            self._journal_file.remove()

@@ -1,7 +1,7 @@
 """A disk that keeps what was synced, and loses or tears the rest; what it keeps may rot.
 
 A turn is one transaction, so a crash leaves all of it or nothing, except on a disk that tears: there a part of it is
-found at the next start, and has to be recognised by its checksum.
+found at the next start, and has to be recognised by its checksum. Small turns go through the real journal.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from typing import Any
 import msgpack
 
 from penstock.broker.node.checkpoint import Writes, unpack_consensus
+from penstock.broker.storage.journal import has_only_entries
 from penstock.broker.storage.rows import FORMAT
 from penstock.broker.storage.snapshot_export import chain
 from penstock.broker.storage.snapshot_import import BadSnapshot
@@ -20,6 +21,8 @@ from penstock.peers.entry import CorruptEntry, decode, encode, verify
 from penstock.peers.raft.messages import Members
 from penstock.peers.transport.messages import DiskReport
 from penstock.testing.memory_disk import MemoryDisk
+
+from .journal import SimulatedJournal
 
 PIECE_BYTES = 3000
 
@@ -38,6 +41,7 @@ class Disk(MemoryDisk):
         self.reports: dict[int, DiskReport] = {}
         self._new_reports: dict[int, DiskReport] = {}  # to be written with the next commit
         self.damaged: set[int] = set()  # entries that were not as they were written, and must never be believed
+        self.journal = SimulatedJournal()
 
     def term_at(self, index: int) -> int | None:
         """The term of an entry that is held, also of one that is in the checkpoint by now."""
@@ -65,10 +69,11 @@ class Disk(MemoryDisk):
             self.changes = [change for change in self.changes if change[0] <= self.last]
         if writes.hard is not None:
             assert writes.hard.term >= self.hard.term, (writes.hard, self.hard)
-        if writes.entries or any(writes[2:]) or writes.truncate_from is not None:
+        super().commit(writes)
+        if writes.entries or not has_only_entries(writes):
             self.write_number += 1
             self.reports |= self._new_reports
-        super().commit(writes)
+            self.journal.commit(writes, [self.log.get(entry.index, b"") for entry in writes.entries])
         for entry in writes.entries:
             assert entry.index == self.last + 1, (entry.index, self.last)
             self.last = entry.index
@@ -102,6 +107,7 @@ class Disk(MemoryDisk):
         hard, disks = self.hard, self.disks
         MemoryDisk.__init__(self, self.room)
         self.hard, self.disks, self.damaged = hard, disks, set()
+        self.journal.begin_run()
         self.write_number += 1
         for name in KEPT:
             setattr(self, name, found[name])

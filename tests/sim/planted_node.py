@@ -17,6 +17,7 @@ OUTBOX = "penstock.broker.node.outbox.Outbox"
 RECEIVER = "penstock.broker.replication.snapshot_transfer.SnapshotReceiver"
 RAFT = "penstock.peers.raft.core.Raft"
 IDENTITIES = "penstock.peers.transport.node_identity.NodeIdentities"
+JOURNAL = "penstock.broker.storage.journal"
 FOREVER = 1 << 62
 
 
@@ -222,3 +223,21 @@ def _(right, receiver, chunk, commit, now_ms):
         if chunk.last:
             receiver._records, receiver._digest = msgpack.unpackb(chunk.payload)
     return right(receiver, chunk, commit, now_ms)
+
+
+# -- the journal -------------------------------------------------------------------------------------------------------
+
+
+@plant("a record of the journal is not flushed", 38, f"{JOURNAL}.Journal.commit")
+def _(right, journal):
+    pass
+
+
+@plant("an old record of the journal is taken for a new one", 38, f"{JOURNAL}._is_of")
+def _(right, run, its_run):
+    return any(its_run)
+
+
+@plant("a torn record of the journal is believed", 38, f"{JOURNAL}._is_whole")
+def _(right, body, check):
+    return bool(body)

@@ -29,6 +29,9 @@ FOUND_SOON = (
     "the dead letters of one group come back to another",
     "a full queue accepts one batch more",
     "a local read returns what is not committed",
+    "a record of the journal is not flushed",
+    "an old record of the journal is taken for a new one",
+    "a torn record of the journal is believed",
 )
 
 

@@ -83,6 +83,7 @@ class Turns:
     def _tear(self, host: Host, turn: Turn) -> None:
         """The crash may leave a part of what was written."""
         world = self.world
+        host.disk.journal.tear(turn.writes)
         if turn.writes.entries and world.random.random() < world.tear_chance and world.may_lose(host):
             world.note(host.node, "disk", "is torn")
             host.disk.tear(turn.writes, world.random)

@@ -84,6 +84,8 @@ class World(Timeline):
             return
         host.life += 1
         disk = host.disk
+        if fault_of_journal := disk.journal.recover():
+            raise Broken("journal", f"node {host.node}: {fault_of_journal} (rule 38)")
         host.term, host.primary_term, host.was_primary, host.lease_term, host.digested = disk.hard.term, 0, 0, 0, -1
         host.fetches, host.told_applied = {}, 0
         host.offset_ms += self.random.choice((0, 0, -500, 700))  # nobody kept the clock while it was away

@@ -1,0 +1,118 @@
+"""The journal in a data folder: its file, and the row by which the data file names the present run.
+
+Both exist while a daemon runs, and after a crash. A start and a clean stop leave everything in the data file.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import secrets
+from pathlib import Path
+from typing import Any, Final
+
+from ...peers.durable_file import sync_folder
+from .data_folder import JOURNAL, StartError
+from .journal import BLOCK_BYTES, RUN_BYTES, Journal, Journaled, read
+from .rows import INDEX, RUN, put, unseal
+
+FIRST_FORMAT: Final = 8  # versions that read only earlier disk formats would miss what is in the journal
+NO_ROOM: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
+
+
+class JournalFile:
+    """The file of one folder. It is made for the first run, and grows as it is used."""
+
+    def __init__(self, folder: Path) -> None:
+        self.path = folder / JOURNAL
+        self._descriptor = -1
+
+    def begin_run(self, txn: Any, state: Any) -> Journal | None:
+        """A new run, from the commit of this transaction on. None: there is none, and LMDB commits each turn."""
+        if int(txn.get(b"format", db=state)) < FIRST_FORMAT or (self._descriptor < 0 and not self._make()):
+            return None
+        run = secrets.token_bytes(RUN_BYTES)
+        put(txn, state, RUN, run)
+        return Journal(self, run)
+
+    def _make(self) -> bool:
+        try:
+            self._descriptor = os.open(self.path, os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW, 0o600)
+        except OSError as fault:
+            if fault.errno not in (*NO_ROOM, errno.EMFILE, errno.ENFILE):
+                raise
+            return False
+        sync_folder(self.path.parent)
+        return True
+
+    def write(self, data: bytes, at: int) -> bool:
+        try:
+            return os.pwrite(self._descriptor, data, at) == len(data)
+        except OSError as fault:
+            if fault.errno not in NO_ROOM:
+                raise
+            return False
+
+    def sync(self) -> None:
+        os.fdatasync(self._descriptor)
+
+    def is_in_place(self) -> bool:
+        """False: the file that is written has no name any more, or another one."""
+        try:
+            return self._descriptor < 0 or self.path.stat().st_ino == os.fstat(self._descriptor).st_ino
+        except FileNotFoundError:
+            return False
+
+    def remove(self) -> None:
+        """The data file names no run any more."""
+        if self.is_in_place():  # else the name may be that of another daemon's journal
+            self.path.unlink(missing_ok=True)
+        self.close()
+
+    def close(self) -> None:
+        if self._descriptor >= 0:
+            os.close(self._descriptor)
+            self._descriptor = -1
+
+
+def content_of(folder: Path) -> bytes | None:
+    """None: there is no journal.
+
+    A daemon may be writing it. So it is read from its end: whoever finds a record then also finds those before it."""
+    try:
+        with (folder / JOURNAL).open("rb", buffering=0) as file:
+            starts = range(0, os.fstat(file.fileno()).st_size, BLOCK_BYTES)
+            blocks = [os.pread(file.fileno(), BLOCK_BYTES, at).ljust(BLOCK_BYTES, b"\0") for at in reversed(starts)]
+    except FileNotFoundError:
+        return None
+    return b"".join(reversed(blocks))
+
+
+def journaled(txn: Any, state: Any, folder: Path, content: bytes | None) -> Journaled:
+    """What belongs behind the log of this transaction, by the `content` of the journal in `folder`. Raises StartError,
+    CorruptRow."""
+    row = txn.get(RUN, db=state)
+    if row is None:
+        return Journaled(0, {})
+    run = bytes(unseal(RUN, row, "state"))
+    if content is None:
+        raise StartError(
+            f"{folder / JOURNAL} is missing. The daemon was not stopped cleanly, or its data was copied while it ran, "
+            "so the latest changes are in this file only",
+            "put it back. If it is lost, a single daemon goes on without these changes after: "
+            f"touch {folder / JOURNAL}",
+        )
+    return read(content, run)
+
+
+def entries_behind(txn: Any, state: Any, folder: Path) -> dict[int, bytes]:
+    """For those who only read the data of a stopped node: the log entries that only its journal has, by index. Raises
+    StartError, CorruptRow."""
+    return journaled(txn, state, folder, content_of(folder)).entries
+
+
+def take_over(txn: Any, state: Any, log: Any, found: Journaled) -> None:
+    """Put the entries of a journal into the data file, which needs no journal afterwards."""
+    for index, raw in found.entries.items():
+        txn.put(INDEX.pack(index), raw, db=log)
+    txn.delete(RUN, db=state)

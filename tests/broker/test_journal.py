@@ -1,0 +1,243 @@
+"""The journal: what a crash leaves in it is found by a start, a backup and everybody else who reads the folder."""
+
+from __future__ import annotations
+
+import errno
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from shutil import copy, copytree
+
+import lmdb
+import pytest
+
+from penstock.broker.node.checkpoint import Writes
+from penstock.broker.offline.backup import back_up
+from penstock.broker.offline.check import check_folder
+from penstock.broker.offline.stored_data import StoredData
+from penstock.broker.storage import journal
+from penstock.broker.storage.data_folder import DATA, JOURNAL, StartError
+from penstock.broker.storage.journal import BLOCK_BYTES, JOURNAL_BYTES, RECORD_BYTES
+from penstock.broker.storage.store import Store
+from penstock.peers.commands import Noop, SetProtocol
+from penstock.peers.entry import CorruptEntry, Entry, HardState
+from penstock.peers.version import PROTOCOL
+
+MIB = 1 << 20
+
+
+class Node:
+    """A store whose format has a journal, and the payloads that it has confirmed."""
+
+    def __init__(self, folder: Path, protocol: int = PROTOCOL, durability: str = "fsync") -> None:
+        self.store = Store(folder, 64 * MIB, durability)
+        self.store.commit(Writes(None, [Entry(1, 1, 0, 0, 0, SetProtocol(protocol), b"")], None, None))
+        self.confirmed = [b""]
+        self._crashes = 0
+
+    def write(self, *payloads: bytes) -> None:
+        """One turn for each."""
+        for payload in payloads:
+            index = len(self.confirmed) + 1
+            self.store.commit(Writes(None, [Entry(index, 1, index, 0, 0, Noop(1), payload)], None, None))
+            self.confirmed.append(payload)
+
+    def crashed(self) -> Path:
+        """The folder as a crash would leave it now."""
+        self._crashes += 1
+        return copytree(self.store.folder, self.store.folder.with_name(f"crash{self._crashes}"))
+
+
+def payloads(folder: Path) -> list[bytes]:
+    store = Store(folder, 64 * MIB)
+    try:
+        return [entry.payload for entry in store.replay()]
+    finally:
+        store.close()
+
+
+def in_lmdb(folder: Path) -> int:
+    with lmdb.open(str(folder), readonly=True, lock=False, max_dbs=16) as env:
+        log = env.open_db(b"log", create=False)
+        with env.begin() as txn:
+            return int(txn.stat(log)["entries"])
+
+
+def flip(file: Path, pattern: bytes) -> None:
+    content = file.read_bytes()
+    assert content.count(pattern) == 1
+    file.write_bytes(content.replace(pattern, pattern.swapcase()))
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Iterator[Node]:
+    made = Node(tmp_path / "data")
+    yield made
+    made.store.close()
+
+
+def test_rule_38_a_small_turn_takes_one_flush_and_a_start_finds_it(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    flushes, flush = [], os.fdatasync
+    monkeypatch.setattr(os, "fdatasync", lambda descriptor: flushes.append(flush(descriptor)))
+    node.write(b"one", b"two", b"three")
+    crashed = node.crashed()
+    assert (len(flushes), in_lmdb(crashed), node.store.payload(3)) == (3, 1, b"two")
+    assert payloads(crashed) == node.confirmed
+    assert (in_lmdb(crashed), (crashed / JOURNAL).exists()) == (4, False)
+
+
+def test_rule_38_old_records_do_not_count_and_the_file_stays_small(node: Node) -> None:
+    node.write(*[b"%d" % number * 30_000 for number in range(80)], b"short", bytes(RECORD_BYTES), b"last")
+    assert (node.store.folder / JOURNAL).stat().st_size <= JOURNAL_BYTES
+    assert payloads(node.crashed()) == node.confirmed
+
+
+def test_entries_that_were_truncated_do_not_come_back(node: Node) -> None:
+    node.write(b"one", b"never", b"committed")
+    node.store.commit(Writes(3, [], HardState(2, 0), None))
+    assert payloads(node.crashed()) == [b"", b"one"]
+
+
+def test_rule_38_a_torn_last_record_is_left_out(node: Node) -> None:
+    node.write(b"one", b"torn")
+    flip((crashed := node.crashed()) / JOURNAL, b"torn")
+    assert check_folder(crashed, in_cluster=False).damaged == []
+    assert payloads(crashed) == [b"", b"one"]
+
+
+@pytest.mark.parametrize(("payload", "index"), [(b"first", 2), (b"second", 3)])
+def test_rule_24_a_damaged_record_before_others_is_a_damaged_entry(node: Node, payload: bytes, index: int) -> None:
+    node.write(b"first", b"second", b"third")
+    flip((crashed := node.crashed()) / JOURNAL, payload)
+    assert [it.entry for it in check_folder(crashed, in_cluster=False).damaged] == [index]
+    with pytest.raises(CorruptEntry, match=f"log entry {index} "):
+        payloads(crashed)
+
+
+def test_a_message_cannot_pass_for_a_record(node: Node) -> None:
+    """Here it is the journal of another node, at all places at which a block may begin."""
+    other = Node(node.store.folder.with_name("other"))
+    other.write(b"one", b"two", b"planted")
+    records = (other.store.folder / JOURNAL).read_bytes()
+    other.store.close()
+    for padding in range(BLOCK_BYTES - 90, BLOCK_BYTES - 40):
+        node.write(bytes(padding) + records)
+    assert payloads(node.crashed()) == node.confirmed
+
+
+def test_the_journal_of_later_data_is_not_put_behind_a_restored_backup(node: Node, tmp_path: Path) -> None:
+    node.write(b"one")
+    back_up(node.crashed(), tmp_path / "backup")
+    node.write(b"two")
+    copy(tmp_path / "backup" / DATA, crashed := node.crashed())
+    assert payloads(crashed) == [b"", b"one"]
+
+
+def test_a_missing_journal_is_named_and_can_be_given_up(node: Node, tmp_path: Path) -> None:
+    node.write(b"one")
+    ((crashed := node.crashed()) / JOURNAL).rename(tmp_path / "moved")
+    for use in (payloads, StoredData, lambda it: check_folder(it, False), lambda it: back_up(it, tmp_path / "copy")):
+        with pytest.raises(StartError, match=f"{JOURNAL} is missing"):
+            use(crashed)
+    given_up = copytree(crashed, tmp_path / "given-up")
+    (given_up / JOURNAL).touch()
+    (tmp_path / "moved").rename(crashed / JOURNAL)
+    assert (payloads(crashed), payloads(given_up)) == ([b"", b"one"], [b""])
+
+
+def test_a_journal_that_is_deleted_under_a_daemon_stops_it_and_loses_nothing(node: Node) -> None:
+    node.write(b"one")
+    (node.store.folder / JOURNAL).unlink()
+    with pytest.raises(StartError, match=f"{JOURNAL} was removed"):
+        node.store.check_in_place()
+    node.store.close()
+    assert payloads(node.store.folder) == node.confirmed
+
+
+def test_after_a_clean_stop_the_data_file_has_everything(node: Node, tmp_path: Path) -> None:
+    node.write(b"one")
+    node.store.close()
+    assert not (node.store.folder / JOURNAL).exists()
+    assert payloads(node.store.folder) == node.confirmed
+
+
+def test_those_who_only_read_see_the_journal_and_change_nothing(node: Node) -> None:
+    node.write(b"one", b"two")
+    crashed = node.crashed()
+    data = StoredData(crashed)
+    assert ([entry.payload for entry in data.replay(0)], data.moment_ms) == (node.confirmed, 3)
+    assert [entry.index for entry in data.replay(2)] == [3]
+    data.close()
+    assert (check_folder(crashed, in_cluster=False).entries, in_lmdb(crashed)) == (3, 1)
+
+
+def test_a_backup_of_a_running_node_has_all_that_was_confirmed(node: Node, tmp_path: Path) -> None:
+    node.write(b"one", b"two")
+    words = ["backup", str(tmp_path / "copy"), "--data", str(node.store.folder)]
+    subprocess.run([sys.executable, "-m", "penstock.cli", *words], check=True, capture_output=True)
+    assert in_lmdb(tmp_path / "copy") == 3
+    assert payloads(tmp_path / "copy") == node.confirmed
+
+
+def test_rule_7_each_record_counts_as_a_write_and_no_start_does(node: Node) -> None:
+    before = node.store.write_number
+    node.write(b"one", b"two")
+    crashed = node.crashed()
+    node.store.flush()
+    assert node.store.write_number == before + 2
+    for _ in range(2):
+        store = Store(crashed, 64 * MIB)
+        assert store.opened == store.write_number == before + 2
+        store.close()
+
+
+@pytest.mark.parametrize(("protocol", "durability"), [(2, "fsync"), (PROTOCOL, "interval")])
+def test_there_is_no_journal_while_an_earlier_version_may_open_the_folder_or_nothing_is_flushed(
+    tmp_path: Path, protocol: int, durability: str
+) -> None:
+    node = Node(tmp_path / "data", protocol, durability)
+    node.write(b"one", b"two")
+    node.store.flush()
+    node.write(b"three")
+    assert not (node.store.folder / JOURNAL).exists()
+    node.store.close()
+
+
+@pytest.mark.parametrize("written", [None, 10])
+def test_a_journal_without_room_leaves_the_turn_to_the_data_file(
+    node: Node, monkeypatch: pytest.MonkeyPatch, written: int | None
+) -> None:
+    write = os.pwrite
+
+    def full(descriptor: int, data: bytes, at: int) -> int:
+        if written is None:
+            raise OSError(errno.ENOSPC, "No space left on device")
+        return write(descriptor, data[:written], at)
+
+    node.write(b"one")
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "pwrite", full)
+        node.write(b"two", b"three")
+    node.write(b"four")
+    assert payloads(node.crashed()) == node.confirmed
+
+
+def test_rule_23_a_flush_that_fails_stops_the_node_and_loses_nothing_confirmed(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def failing(descriptor: int) -> None:
+        raise OSError(errno.EIO, "Input/output error")
+
+    node.write(b"one")
+    monkeypatch.setattr(os, "fdatasync", failing)
+    with pytest.raises(OSError, match="Input/output"):
+        node.write(b"two")
+    node.store.close()
+    assert payloads(node.store.folder)[:2] == node.confirmed
+
+
+def test_zeros_are_no_record() -> None:
+    run = b"12345678"
+    assert journal.read(run + bytes(BLOCK_BYTES), run) == (0, {})
