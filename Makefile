@@ -19,7 +19,7 @@ unexport PYTHONDONTWRITEBYTECODE
 # is started once; by default, the tests of a file are dealt out to all processes, each with a daemon of its own.
 PYTEST = $(BIN)/pytest -q -n $(JOBS) --dist worksteal
 
-.PHONY: demo test check contract types lint imports bench ratio peers console sizes allocations pictures sim mutants mistakes fuzz properties soak clone cutoff powercuts docs release clean
+.PHONY: demo test check contract types lint imports bench ratio stalls peers console sizes allocations pictures sim mutants mistakes fuzz properties soak clone cutoff powercuts docs release clean
 
 demo: $(PACKAGE)
 	@$(BIN)/penstock demo forecast
@@ -66,6 +66,10 @@ ratio: $(READY)
 	@test -n "$(AGAINST)" || { echo "make: say which revision to compare with: make ratio AGAINST=main~5" >&2; exit 2; }
 	@PYTHONPATH=benchmarks $(BIN)/python -P -m ratio "$(AGAINST)" --cases "$(CASES)" --rounds $(ROUNDS) --floor $(FLOOR) \
 		$(if $(OF),--of "$(OF)") $(if $(JSON),--json)
+
+# For how long the daemon's own work holds a message up, and what it costs while it is idle.
+stalls: $(READY)
+	@PYTHONPATH=benchmarks $(BIN)/python -P -m stalls
 
 # Penstock beside the brokers that it replaces, as far as these are installed. Prints the table of README.md.
 peers: $(READY)

@@ -25,7 +25,7 @@ from ..state.state import State
 from .endings import TTL_OVER, end_messages
 
 CANCEL, RELEASE = "cancel", "release"  # `on_failure`: what becomes of a job when one of its parents fails
-RESOLVED_MAX = 250  # batches that one command resolves, about 20 ms
+RESOLVED_MAX = 250  # batches that one command resolves: see `State.step`
 Parents = Sequence[tuple[str, int, int]]  # (queue, first, count), ...
 
 
@@ -75,7 +75,7 @@ def resolve(state: State, entry: Entry, command: cmd.ResolveDependencies) -> Bod
 
 def resolve_dependencies(state: State) -> None:
     """Make up to RESOLVED_MAX batches ready whose parents have ended, or cancel them because one has failed."""
-    for _ in range(RESOLVED_MAX):
+    for _ in range(state.step(RESOLVED_MAX)):
         if not state.parent_ends:
             return
         queue_id, first, ended, failed = state.parent_ends.popleft()

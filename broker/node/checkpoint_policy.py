@@ -1,9 +1,10 @@
 """When a node writes a checkpoint of its state, and how much of the log is deleted afterwards.
 
 A checkpoint is due when the log has grown by `limits.checkpoint_entries` or `checkpoint_bytes` since the last one, when
-it would write ROWS_MAX rows (all clients wait while it is written), when the log has not grown for a while (so that the
-next start is quick), when the storage runs full, or when a client asks for one (`penstock cluster snapshot`). Part of
-the log stays, for replicas that lag behind: a replica whose next entry is deleted needs a snapshot of everything.
+it would take as long as ROWS_MAX rows do (all clients wait while it is written), when the log has not grown for a while
+(so that the next start is quick), when the storage runs full, or when a client asks for one (`penstock cluster
+snapshot`). Part of the log stays, for replicas that lag behind: a replica whose next entry is deleted needs a snapshot
+of everything.
 """
 
 from __future__ import annotations
@@ -12,10 +13,13 @@ from collections import deque
 from typing import NamedTuple
 
 from ...peers.raft.log import RaftLog
+from .checkpoint import Checkpoint
 
 RETAIN_ENTRIES = 50_000  # of the log are kept for replicas that lag behind, or `Limits.retain_bytes`
 KEPT_ENTRIES = 1_000  # as few are kept if a client asks for a checkpoint
-ROWS_MAX = 4_096  # rows that a checkpoint writes and deletes, about 20 ms
+ROWS_MAX = 640  # rows that a checkpoint writes and deletes, about 4 ms
+ENTRIES_EACH = 4  # to delete so many log entries takes as long as to write one row
+STATE_BYTES_EACH = 100  # the same for packing so many bytes of queues, sessions and schedules
 FULL_MS = 1_000  # between two checkpoints while the storage is full: each frees the space of consumed messages
 IDLE_MS = 5_000  # without a new entry
 RETRY_MS = 60_000  # after a checkpoint that could not be made because of a bug
@@ -46,19 +50,20 @@ class CheckpointPolicy:
         self.covered = covered
         self.is_overdue = False
         self.retry_ms = 0
+        self._rows_max = ROWS_MAX
         self._kept_from = deque([self.log.floor])  # the log behind these checkpoints is still there
         self._applied = covered
         self._applied_ms = now_ms  # when the latest entry was applied
         self._made_ms = now_ms - FULL_MS
 
-    def is_due(self, applied: int, now_ms: int, entries_max: int, bytes_max: int, room_bytes: int) -> bool:
-        """Called in each turn. `room_bytes`: how much may still be published."""
+    def is_due(self, applied: int, rows: int, now_ms: int, entries_max: int, bytes_max: int, room_bytes: int) -> bool:
+        """Called in each turn. `rows`: how many have changed. `room_bytes`: how much may still be published."""
         if applied != self._applied:
             self._applied, self._applied_ms = applied, now_ms
         entries = applied - self.covered
         if not entries:
             return False
-        if self.is_overdue:
+        if self.is_overdue or rows + entries // ENTRIES_EACH >= self._rows_max:
             return True
         logged_bytes = self.log.bytes_after(self.covered)
         if entries >= entries_max or logged_bytes >= bytes_max or now_ms - self._applied_ms >= IDLE_MS:
@@ -82,8 +87,12 @@ class CheckpointPolicy:
             kept_from.popleft()
         return max(kept_from[0], applied - KEPT_ENTRIES) if self.requested else kept_from[0]
 
-    def made(self, applied: int, is_alone: bool, floor_max: int, now_ms: int) -> None:
-        """A checkpoint at `applied` was made. The requests wait for more if the log could not be cut far enough yet."""
+    def made(self, taken: Checkpoint, is_alone: bool, floor_max: int, now_ms: int) -> None:
+        """The requests wait for more checkpoints if the log could not be cut far enough yet."""
+        applied = taken.applied
+        # Thousands of schedules or leases are packed each time: smaller checkpoints would be more, but hardly shorter.
+        state_bytes = sum([len(row) for row in taken.rows["state"].values() if row is not None])
+        self._rows_max = max(ROWS_MAX, state_bytes // STATE_BYTES_EACH)
         self.covered, self._made_ms, self.is_overdue = applied, now_ms, False
         if self.log.floor >= min(applied if is_alone else applied - KEPT_ENTRIES, floor_max):
             self.finished += self.requested

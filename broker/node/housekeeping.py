@@ -24,21 +24,22 @@ from ..requests.job_details import is_letter_there
 from ..requests.schedule_runner import ScheduleRunner
 from ..state.parents import Parents
 from ..state.schedules import NEVER_MS
-from ..state.state import FORGET_MAX, GROUP_TIMER, RATE_TIMER, State, Timer
+from ..state.state import GROUP_TIMER, RATE_TIMER, State, Timer
 from ..tables.table import EXPIRED_MAX as EXPIRED_ROWS_MAX
 
 SESSIONS_MS = 1_000  # from one check of the sessions, and of the rows that expire, to the next
-TABLES_MAX = 2  # tables of which one turn deletes expired rows, or the rows of deleted ones: about 15 ms each
-SCANNED_TABLES_MAX = 500  # tables in which one turn looks for expired rows, about 10 ms
+TABLES_MAX = 1  # tables of which one turn deletes expired rows, or the rows of deleted ones
+SCANNED_TABLES_MAX = 200  # tables in which one turn looks for expired rows, about 4 ms
 SCAN_MS = 5_000  # from one scan of all queues to the next
 SCANNED_MAX = 200  # queues that one turn scans
 SCAN_STEP_MS = 50  # from one such turn to the next
 BEHIND_MAX = 4  # queues with more to drop than one command does: one turn handles no more of them
-IDS_MAX = 500  # message ids that one command forgets
+IDS_MAX = 200  # message ids that one command forgets
+STEPS_MAX = 100  # steps of outcomes that one command forgets; at most `FORGET_MAX` of the state
 RANGES_MAX = 64  # of jobs that are forgotten one by one in one turn
 REVIEW_MS = 600_000  # then it is asked again whether the outcomes that are kept for longer are still needed
 SWEEPS_MAX = 16  # sweeps in one turn
-EXPIRED_MAX = 500  # leases that one turn ends, about 30 ms: thousands may expire at once after a network failure
+EXPIRED_MAX = 80  # leases that one turn ends, about 5 ms: thousands may expire at once after a network failure
 CHANGES_MAX = 2_000  # messages and rows that end with leases: after so many the rest waits for the next turn
 SILENT_MAX = 200  # sessions that one turn ends, for the same reason
 TIMERS_MAX = 10_000  # then timers that have become pointless are removed
@@ -359,7 +360,7 @@ class RetentionScan:
         over: list[tuple[int, int]] = []  # jobs whose outcomes nobody needs
         is_needed = False
         last = passed
-        for step_index, step in islice(queue.outcomes.after(passed), FORGET_MAX):
+        for step_index, step in islice(queue.outcomes.after(passed), STEPS_MAX):
             # Those that were restored have not ended together.
             ended_ms = max([outcome.stamp_ms for outcome in step], default=0)
             if ended_ms + queue.options.result_ttl_ms > self._parents.since_ms:
@@ -373,13 +374,13 @@ class RetentionScan:
             return False
         if not is_needed and not passed:
             yield cmd.ForgetOutcomes(queue.name, last)
-            return steps == FORGET_MAX
+            return steps == STEPS_MAX
         ranges = list(RangeSet(over))
         for first, end in ranges[:RANGES_MAX]:
             yield cmd.ForgetJobs(queue.name, first, end - first)
         if len(ranges) <= RANGES_MAX:
             self._passed[queue.id] = last
-        return steps == FORGET_MAX or len(ranges) > RANGES_MAX
+        return steps == STEPS_MAX or len(ranges) > RANGES_MAX
 
     def _not_needed(self, queue: Queue, outcome: Outcome) -> Iterator[tuple[int, int]]:
         """The jobs of an outcome that nobody needs any more."""

@@ -42,7 +42,7 @@ from . import checkpoint
 from .about_node import AboutNode
 from .applier import Applier
 from .blocking_requests import BlockingRequests
-from .checkpoint_policy import ROWS_MAX, CheckpointPolicy
+from .checkpoint_policy import CheckpointPolicy
 from .client_connections import ClientConnections
 from .fair_turn import handle_fairly
 from .housekeeping import RESUME_MS, Housekeeping
@@ -465,11 +465,10 @@ class Node:
         context, limits, raft, policy = self.context, self.context.limits, self.raft, self.checkpoint_policy
         state = context.state
         is_due = policy.is_due(
-            state.applied, now_ms, limits.checkpoint_entries, limits.checkpoint_bytes,
+            state.applied, state.rows.count, now_ms, limits.checkpoint_entries, limits.checkpoint_bytes,
             0 if context.full else context.room_bytes,
         )  # fmt: skip
-        is_due = is_due or last or state.rows.count >= ROWS_MAX
-        if not ((is_due and now_ms >= policy.retry_ms) or policy.requested):
+        if not (((is_due or last) and now_ms >= policy.retry_ms) or policy.requested):
             self._awaits_commit = False
             return None
         if state.applied > raft.log.commit:  # a checkpoint must not contain what may never be committed
@@ -487,7 +486,7 @@ class Node:
             context.applier.rebuild(state.applied, raft.log.commit)
             return None
         raft.log.raise_floor(consensus.floor)
-        policy.made(state.applied, raft.is_alone, self.floor_max, now_ms)
+        policy.made(taken, raft.is_alone, self.floor_max, now_ms)
         return taken
 
     def _consensus(self) -> checkpoint.Consensus:

@@ -8,6 +8,7 @@ somebody wants. These are cut out of the entry as they are packed there.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from itertools import pairwise
 from typing import Any, Final
 
 from msgpack import packb
@@ -163,13 +164,12 @@ def with_arguments(proposal: Proposal, payloads: PayloadReader) -> Proposal:
     return proposal._replace(command=command._replace(plain=False), payload=with_headers(proposal.payload, headers))
 
 
-def _arguments(payloads: PayloadReader, extent: Extent, start: int, stop: int) -> Iterator[bytes]:
+def _arguments(payloads: PayloadReader, extent: Extent, start: int, stop: int) -> list[bytes]:
     """A packed header for each of these messages."""
     if extent.size > SPARSE_BYTES * extent.count:
-        yield from [NIL] * (stop - start)  # hardly any of them is short
-        return
+        return [NIL] * (stop - start)  # hardly any of them is short
     raw, at = payloads(extent.entry_index), extent.start - extent.first
-    places = payloads.bounds(extent.entry_index, raw).bodies
-    for place in range(start + at, stop + at):
-        begin, end = places[place], places[place + 1]
-        yield ARGUMENTS_LEAD + raw[begin:end] if end - begin <= BODY_LISTED_MAX else NIL
+    places = payloads.bounds(extent.entry_index, raw).bodies[start + at : stop + at + 1]
+    return [
+        ARGUMENTS_LEAD + raw[begin:end] if end - begin <= BODY_LISTED_MAX else NIL for begin, end in pairwise(places)
+    ]

@@ -22,6 +22,7 @@ from ...peers.commands import Address, JobKinds
 from ...peers.errors import InvalidArgument, NotFound
 from ...peers.job_status import JobStatus
 from ...peers.queue_options import QUEUE, Options
+from ...peers.version import STEPS_PROTOCOL
 from ..queues.consumer_group import Group
 from ..queues.dependents import ParentEnd
 from ..queues.leases import Lease, SharedLeases
@@ -34,7 +35,7 @@ from ..queues.wall_clock import WallClock
 from ..rows.cells import BOUND, HOLD, TABLE, PersistentMap, read_cells
 from ..rows.row_store import CheckpointReader, Meter, RowStore
 from ..tables.changes import RowChanges
-from ..tables.table import ONCE, SWEPT_MAX, Row, Table
+from ..tables.table import ONCE, Row, Table
 from .access import AccessTable
 from .audit import AuditLog
 from .entry_references import EntryReferences
@@ -46,6 +47,8 @@ from .sessions import Session
 SAVED = "penstock.saved"  # the table of what jobs save
 BoundItems = dict[tuple[int, str], None]  # a set of (table id, key) that keeps its order
 EVERY_ROW = ""  # as a key in `State.rows_to_tell`: the table was deleted or cleared
+SWEPT_MAX = 1_000  # rows of a deleted table that one command removes: see `State.step`
+STEP_MIN = 16  # a step that is shorter than this is not worth a command
 FORGET_MAX = 256  # steps of outcomes that one command forgets
 GROUP_TIMER = 0  # as the `lease` of a timer: a delayed message falls due, or a time to live ends
 RATE_TIMER = -1  # as the `lease` of a timer: the rate of the queue allows for another message
@@ -197,9 +200,14 @@ class State(Meter):
         self.unswept_tables[table.id] = table
         self.touched_tables.add(table.id)
 
+    def step(self, count: int) -> int:
+        """How much one command does of work that goes on in steps, of which it did `count` in earlier protocols. A step
+        should hold nobody up for more than 5 ms, but all nodes have to take the same ones."""
+        return count if self.protocol < STEPS_PROTOCOL else min(count, max(count // 4, STEP_MIN))
+
     def sweep_table(self, table: Table) -> None:
         """Remove some rows of a deleted table, and in the end the table itself."""
-        more = table.sweep()
+        more = table.sweep(self.step(SWEPT_MAX))
         self.changes += SWEPT_MAX
         if not more:
             self.rows.write("cells", TABLE + table.id.to_bytes(4, "big"), None)

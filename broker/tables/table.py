@@ -15,8 +15,7 @@ from ..rows.cells import ROW, ROW_EXPIRY
 from ..rows.row_store import END, READ_MAX, RowKind, Rows, RowStore, fields_of
 
 ONCE: Final = "penstock.once"  # the table in which the daemon keeps answers (`broker/state/once.py`)
-SWEPT_MAX: Final = 1_000  # rows of a deleted table that one command removes, about 10 ms
-EXPIRED_MAX: Final = 1_000  # rows that one command deletes because their ttl is over
+EXPIRED_MAX: Final = 200  # rows that one command deletes because their ttl is over
 
 
 class Row(NamedTuple):
@@ -141,9 +140,9 @@ class Table:
 
     # -- a deleted table ---------------------------------------------------------------------------------------------
 
-    def sweep(self) -> bool:
+    def sweep(self, count_max: int) -> bool:
         """Remove some rows of a deleted table. False: none is left."""
-        count = min(SWEPT_MAX, self.rows)
+        count = min(count_max, self.rows)
         self._rows.sweep(count)
         self.rows -= count
         return self.rows > 0

@@ -117,7 +117,8 @@ def test_a_restored_node_resolves_children_in_the_same_order() -> None:
     assert dependents.ended(0, 10, "dead") == again.ended(0, 10, "dead") != []
 
 
-def test_a_checkpoint_writes_only_changed_dependencies() -> None:
+def test_a_checkpoint_writes_only_changed_dependencies(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("penstock.broker.node.checkpoint_policy.ROWS_MAX", 10**6)
     world = World(limits=Limits(checkpoint_entries=10**6))
     ana = Client(world, "ana")
     ana.do("create", name="jobs", kind="queue")

@@ -31,7 +31,6 @@ from penstock.broker.state.job_status import Jobs
 from penstock.broker.state.queue_info import queue_info
 from penstock.broker.state.sessions import WINDOW, Answer
 from penstock.broker.storage.recovery import load_state_machine
-from penstock.broker.tables import table
 from penstock.peers import commands as cmd
 from penstock.peers.entry import Entry
 from penstock.peers.operations import STARTS
@@ -839,7 +838,7 @@ SEARCH_RUNS = 5_000
 def _small_sweeps(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(queues, "DROP_MAX", DROP_MAX)
     monkeypatch.setattr(state, "FORGET_MAX", FORGET_MAX)
-    monkeypatch.setattr(table, "SWEPT_MAX", DROP_MAX)
+    monkeypatch.setattr(state, "SWEPT_MAX", DROP_MAX)
     monkeypatch.setattr(submitters, "RUNS_MAX", RUNS_MAX)
     monkeypatch.setattr(kind_index, "BLOCK_BITS", 2)
     monkeypatch.setattr(kind_index, "BLOCK", 4)

@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 from kit.world import Client, World
 
-from penstock.broker.node import node
 from penstock.broker.node.checkpoint import Checkpoint
 from penstock.broker.node.housekeeping import SCANNED_MAX, RetentionScan
 from penstock.broker.node.turn_context import Limits
@@ -298,7 +297,7 @@ def fail_and_complete(client: Client, number: int) -> None:
 def test_a_checkpoint_writes_a_bounded_number_of_rows(
     monkeypatch: pytest.MonkeyPatch, work: Callable[[Client, int], None]
 ) -> None:
-    monkeypatch.setattr(node, "ROWS_MAX", 400)
+    monkeypatch.setattr("penstock.broker.node.checkpoint_policy.ROWS_MAX", 400)
     world = World(limits=Limits(session_timeout_ms=3_600_000))
     ana = Client(world, "ana")
     many(world, ana, MANY)

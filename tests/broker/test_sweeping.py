@@ -3,7 +3,6 @@
 import pytest
 from kit.world import Client, World
 
-from penstock.broker.node import node
 from penstock.broker.node.checkpoint import Checkpoint
 from penstock.broker.node.turn_context import Limits
 from penstock.broker.queues.message_ids import SWEPT_MAX
@@ -101,7 +100,7 @@ def test_sweeping_continues_after_a_restart(checkpoints: int, clean: bool) -> No
 
 @pytest.mark.parametrize("verb", ["delete", "purge"])
 def test_many_deletions_cause_a_checkpoint_before_it_becomes_long(monkeypatch: pytest.MonkeyPatch, verb: str) -> None:
-    monkeypatch.setattr(node, "ROWS_MAX", 600)
+    monkeypatch.setattr("penstock.broker.node.checkpoint_policy.ROWS_MAX", 600)
     world = World()
     ana = Client(world, "ana")
     ana.do("create", name="jobs", kind="queue")

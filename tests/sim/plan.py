@@ -83,9 +83,9 @@ def _tight(world: World) -> Iterator[None]:
         (queues, "DROP_MAX", (1, 256)),
         (dependencies, "RESOLVED_MAX", (1, 250)),
         (endings, "EXPIRE_MAX", (1, 300)),
-        (housekeeping, "EXPIRED_MAX", (1, 500)),
+        (housekeeping, "EXPIRED_MAX", (1, housekeeping.EXPIRED_MAX)),
         (changes, "KEPT", (3, 50_000)),
-        (table, "EXPIRED_MAX", (1, 1_000)),
+        (table, "EXPIRED_MAX", (1, table.EXPIRED_MAX)),
     )
     values = [(module, name, value) for modules, name, some in drawn for value in [choice(some)] for module in modules]
     values += [(module, name, choice_of_steps(some)) for module, name, some in steps]
