@@ -26,7 +26,7 @@ from ..protocol.cancel_flags import CancelFlags
 from ..protocol.frames import Fault, Frame, Kind, pack_results, unpack, write
 from ..protocol.job_errors import pack_exception
 from ..protocol.pool_settings import PoolSettings
-from ..tasks.current_job import running
+from ..tasks.current_job import Running
 from ..tasks.forks import OnlyParent
 from ..tasks.job_metadata import BatchMetadata
 from ..tasks.task import Task
@@ -62,7 +62,7 @@ class CollectiveMember:
             reporter = JobReporter(self._report_sender, frame.batch, silent=comm.Get_rank() != 0)
             jobs = tuple(BatchMetadata(*metadata).each())
             part = nullcontext() if self.tracing is None else self.tracing.member(jobs[0].headers)
-            with part, running(self._origin, jobs, reporter, frame.first, comm=comm):
+            with part, Running(self._origin, jobs, reporter, frame.first, comm=comm):
                 results = [self._call(self._tasks[name], comm, bodies[0])]
         except BaseException as error:
             final, interrupted = isinstance(error, InvalidArgument), isinstance(error, Interrupted)

@@ -24,7 +24,7 @@ from typing import Any, NamedTuple
 
 from ..protocol.frames import EndedJob, Fault, Frame, Kind, pack_ended, read, unpack_jobs
 from ..protocol.job_errors import job_cancelled, over_time, pack_error, stack_of, with_stacks
-from ..tasks.current_job import Reporter, running
+from ..tasks.current_job import Reporter, Running
 from ..tasks.forks import OnlyParent
 from ..tasks.job_metadata import JobMetadata
 from ..tasks.saved_values import JobOrigin
@@ -142,7 +142,7 @@ class ConcurrentRunner:
         self._coroutines[key] = _this_task()
         try:
             async with time_limit:
-                with running(self._origin, (job.metadata,), job.reporter, job.place):
+                with Running(self._origin, (job.metadata,), job.reporter, job.place):
                     arguments = checked_arguments(job.task, job.body)
                     with OnlyParent():
                         result = job.task.function(**arguments)
@@ -166,7 +166,7 @@ class ConcurrentRunner:
 
         def call() -> bytes | Fault:
             thread.append(threading.get_ident())
-            with running(self._origin, (job.metadata,), job.reporter, job.place):
+            with Running(self._origin, (job.metadata,), job.reporter, job.place):
                 return self._caller.call_alone(job.task, job.body, job.place)
 
         called = loop.run_in_executor(self._threads[name], call)

@@ -26,7 +26,7 @@ from ...peers.errors import Interrupted, InvalidArgument, ProtocolError
 from ...peers.values import pack, unpack
 from ..protocol.frames import Fault, Frame, Jobs, Kind, pack_results, unpack_jobs
 from ..protocol.job_errors import job_cancelled, pack_exception
-from ..tasks.current_job import Reporter, running
+from ..tasks.current_job import Reporter, Running
 from ..tasks.forks import OnlyParent
 from ..tasks.functions import FinalError
 from ..tasks.job_metadata import JobMetadata
@@ -36,6 +36,7 @@ from ..tasks.task import Task
 # Results of short jobs are sent together, at most this old, also if the next job takes long. If the process dies,
 # results that were not sent are lost, and these jobs run again.
 RESULTS_S = 0.005
+_TEXT = frozenset({str})
 CULPRITS_SHOWN = 3  # in the line about a call of a batch task that raised
 
 
@@ -100,7 +101,7 @@ class TaskCaller(ABC):
             if self.cancelled(frame.batch, place):
                 results.add([Fault(place, job_cancelled(self._rank))])
                 continue
-            with running(self._origin, (metadata,), reporter, place, frame.seconds):
+            with Running(self._origin, (metadata,), reporter, place, frame.seconds):
                 results.add([call(task, body, place)])
         results.send()
 
@@ -164,7 +165,7 @@ class TaskCaller(ABC):
             if not self.may_begin(frame, rest.first, end - first):
                 break
             try:
-                with running(self._origin, metadata[first:end], reporter, rest.first):
+                with Running(self._origin, metadata[first:end], reporter, rest.first):
                     results.add(self._call_batch(task, jobs.bodies[first:end], rest.first))
                 first, step = end, 2 * step
             except Interrupted as error:  # all of them are given back: there is no culprit to look for
@@ -252,7 +253,7 @@ def arguments_of(body: bytes) -> dict[str, Any]:
         value = unpack(body)
     except ProtocolError as fault:
         raise InvalidArgument(f"the job's body is no msgpack value: {fault.message}") from fault
-    if type(value) is not dict or set(map(type, value)) - {str}:
+    if type(value) is not dict or not _TEXT.issuperset(map(type, value)):
         raise InvalidArgument(
             f"the job's body is a {type(value).__name__}", 'a job is a map of arguments, such as {"assets": [1, 2]}'
         )

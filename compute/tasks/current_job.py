@@ -1,6 +1,6 @@
 """`penstock.current_job()`: what a running task can ask and report about its job.
 
-The process that calls a task wraps the call in `running(...)`. That stores the jobs of the call in a context variable,
+The process that calls a task wraps the call in `Running(...)`. That stores the jobs of the call in a context variable,
 where `current_job()` finds them; outside of such a call there is none. Progress, log lines and the question whether the
 job was cancelled go to the `Reporter` of that process: in a pool it sends frames and reads a shared file, in
 `penstock.testing` it asks the broker directly.
@@ -12,13 +12,14 @@ import logging
 import math
 import time
 from asyncio import to_thread
-from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import ExitStack
 from contextvars import ContextVar
 from functools import partial
 from hashlib import sha256
 from inspect import iscoroutinefunction
-from typing import Any, NamedTuple, Protocol
+from types import TracebackType
+from typing import Any, Protocol
 
 from ...client import JobOutcome, connect
 from ...client.types.job_ids import array_id
@@ -247,17 +248,59 @@ class JobLogHandler(logging.Handler):
             self.handleError(record)  # as all handlers do: a record that cannot be formatted must not fail the job
 
 
-class _Running(NamedTuple):
-    origin: JobOrigin
-    metadata: Sequence[JobMetadata]
-    reporter: Reporter | None
-    first: int
-    limit_s: float
-    comm: Any
-    saved: dict[int, SavedValues]  # by place, of the jobs that somebody has asked for
+class Running:
+    """In this `with`, these jobs are the current ones; they need the same. `first`: the place of the first job in the
+    batch that `reporter` is for. Without a reporter, progress and log lines are dropped. `limit_s`: the time limit of
+    each job; 0: there is none. `comm`: the ranks of a collective job.
+
+    A class, since a generator would cost a tiny job a seventh of its time."""
+
+    __slots__ = ("_around", "_call", "_saved", "_token")
+
+    def __init__(
+        self,
+        origin: JobOrigin,
+        metadata: Sequence[JobMetadata],
+        reporter: Reporter | None = None,
+        first: int = 0,
+        limit_s: float = 0.0,
+        comm: Any = None,
+    ) -> None:
+        self._call = origin, metadata, reporter, first, limit_s, comm
+        self._saved: list[SavedValues] | None = None  # of each job, once somebody has asked for them
+        self._around: ExitStack | None = None
+
+    def __enter__(self) -> None:
+        origin, metadata = self._call[:2]
+        headers = metadata[0].headers
+        cores = needs_of(headers).cores if headers and NEEDS in headers else 0
+        if cores or origin.tracing is not None:
+            with ExitStack() as stack:
+                if cores:
+                    stack.enter_context(computing_with(cores))
+                if origin.tracing is not None:
+                    stack.enter_context(origin.tracing.process(metadata))
+                self._around = stack.pop_all()
+        self._token = _running.set(self)
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        _running.reset(self._token)
+        if self._around is not None:
+            self._around.__exit__(kind, error, trace)
+
+    def jobs(self) -> list[CurrentJob]:
+        origin, metadata, reporter, first, limit_s, comm = self._call
+        if self._saved is None:
+            self._saved = [SavedValues(origin, each, comm) for each in metadata]
+        return [
+            CurrentJob(origin, each, saved, reporter, place, limit_s)
+            for place, (each, saved) in enumerate(zip(metadata, self._saved, strict=True), first)
+        ]
 
 
-_running: ContextVar[_Running | None] = ContextVar("penstock-running", default=None)
+_running: ContextVar[Running | None] = ContextVar("penstock-running", default=None)
 
 
 def current_job() -> CurrentJob:
@@ -278,41 +321,4 @@ def current_job() -> CurrentJob:
 def current_jobs() -> list[CurrentJob]:
     """All jobs of this call of a batch task, in the order of its argument maps. [] where no job runs."""
     running = _running.get()
-    if running is None:
-        return []
-    origin, metadata, reporter, first, limit_s, comm, saved = running
-    for place, each in enumerate(metadata if not saved else (), first):
-        saved[place] = SavedValues(origin, each, comm)
-    return [
-        CurrentJob(origin, each, saved[place], reporter, place, limit_s) for place, each in enumerate(metadata, first)
-    ]
-
-
-@contextmanager
-def running(
-    origin: JobOrigin,
-    metadata: Sequence[JobMetadata],
-    reporter: Reporter | None = None,
-    first: int = 0,
-    limit_s: float = 0.0,
-    comm: Any = None,
-) -> Iterator[None]:
-    """Make these jobs the current ones, which need the same. `first`: the place of the first job in the batch that
-    `reporter` is for.
-    Without a reporter, progress and log lines are dropped. `limit_s`: the time limit of each job; 0: there is none.
-    `comm`: the ranks of a collective job."""
-    token = _running.set(_Running(origin, metadata, reporter, first, limit_s, comm, {}))
-    headers = metadata[0].headers
-    cores = needs_of(headers).cores if headers and NEEDS in headers else 0
-    try:
-        if origin.tracing is None and not cores:
-            yield
-        else:
-            with ExitStack() as stack:
-                if cores:
-                    stack.enter_context(computing_with(cores))
-                if origin.tracing is not None:
-                    stack.enter_context(origin.tracing.process(metadata))
-                yield
-    finally:
-        _running.reset(token)
+    return [] if running is None else running.jobs()

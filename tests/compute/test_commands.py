@@ -22,7 +22,7 @@ from penstock.compute.process import program_runner
 from penstock.compute.process.process_table import started_ticks
 from penstock.compute.tasks import commands
 from penstock.compute.tasks.commands import run_command
-from penstock.compute.tasks.current_job import current_job, running
+from penstock.compute.tasks.current_job import Running, current_job
 from penstock.compute.tasks.job_metadata import JobMetadata
 from penstock.compute.tasks.saved_values import JobOrigin
 from penstock.peers.headers import COMMAND
@@ -69,7 +69,7 @@ def test_a_program_runs_in_the_folder_of_its_submitter_and_knows_its_job(
     broker.run_tasks(QUEUE, allow_commands=True)
     folder, *lines = job.result(LIMIT_S)["stdout"].splitlines()
     environment = dict(line.split("=", 1) for line in lines if "=" in line)
-    with running(JobOrigin(()), [JobMetadata(QUEUE, 0, 1, None)]):
+    with Running(JobOrigin(()), [JobMetadata(QUEUE, 0, 1, None)]):
         seed = current_job().seed
     assert folder == str(tmp_path)
     assert (
@@ -129,7 +129,7 @@ def test_a_program_beyond_its_time_limit_fails_with_what_it_printed(
     monkeypatch.setattr(commands, "_start", start_all)
     job = JobMetadata(QUEUE, 0, 1, None)
     script = f"echo partial; {ESCAPES}"
-    with running(JobOrigin(()), (job,), limit_s=0.5), pytest.raises(CommandFailed) as failure:
+    with Running(JobOrigin(()), (job,), limit_s=0.5), pytest.raises(CommandFailed) as failure:
         run_command(["sh", "-c", script], cwd=str(tmp_path), final=True)
     assert failure.value.message.endswith("ran longer than its time limit of 0.5 s and was killed: partial")
     assert (failure.value.exit_code, failure.value.stdout) == (-signal.SIGKILL, "partial\n")

@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from penstock.client.messages.delivery import Span
-from penstock.compute.tasks.current_job import JobLogHandler, current_job, current_jobs, running
+from penstock.compute.tasks.current_job import JobLogHandler, Running, current_job, current_jobs
 from penstock.compute.tasks.job_metadata import BatchMetadata, JobMetadata
 from penstock.compute.tasks.saved_values import JobOrigin
 from penstock.peers.errors import InvalidArgument
@@ -44,7 +44,7 @@ def test_a_job_that_says_how_many_cores_it_needs_computes_with_as_many_threads()
         }
 
     before = threads()
-    with running(ORIGIN, [JobMetadata("work", 1, 1, {"penstock-needs": [0, 3, 0, 0]})]):
+    with Running(ORIGIN, [JobMetadata("work", 1, 1, {"penstock-needs": [0, 3, 0, 0]})]):
         assert current_job().needs == Needs(cores=3)
         assert threads() == {"3", 3}
     assert threads() == before
@@ -61,24 +61,24 @@ def test_metadata_is_in_the_order_of_the_jobs() -> None:
 
 def test_a_task_sees_the_job_that_it_runs() -> None:
     headers = {"k": 1, "penstock-key": "a", "penstock-after": [["work", 0, 500], ["other", 7, 1]]}
-    with running(ORIGIN, [JobMetadata("work", 42, 2, headers)]):
+    with Running(ORIGIN, [JobMetadata("work", 42, 2, headers)]):
         job = current_job()
     assert (job.id, job.queue, job.offset, job.attempt) == ("work/42", "work", 42, 2)
     assert (job.headers, job.key, job.parents) == ({"k": 1}, "a", ("work/0-499", "other/7"))
 
 
 def test_a_job_without_headers_has_no_parents() -> None:
-    with running(ORIGIN, [JobMetadata("work", 0, 1, None)]):
+    with Running(ORIGIN, [JobMetadata("work", 0, 1, None)]):
         assert (current_job().headers, current_job().key, current_job().parents) == ({}, None, ())
 
 
 def test_wrong_headers_of_older_versions_count_as_missing() -> None:
-    with running(ORIGIN, [JobMetadata("work", 0, 1, {"penstock-after": 1, "penstock-key": b"k"})]):
+    with Running(ORIGIN, [JobMetadata("work", 0, 1, {"penstock-after": 1, "penstock-key": b"k"})]):
         assert (current_job().key, current_job().parents) == (None, ())
 
 
 def test_a_batch_call_runs_several_jobs() -> None:
-    with running(ORIGIN, [JobMetadata("work", 1, 1, None), JobMetadata("work", 2, 1, None)]):
+    with Running(ORIGIN, [JobMetadata("work", 1, 1, None), JobMetadata("work", 2, 1, None)]):
         assert [job.id for job in current_jobs()] == ["work/1", "work/2"]
         with pytest.raises(InvalidArgument, match="current_jobs"):
             current_job()
@@ -108,7 +108,7 @@ class RecordingReporter:
 
 def test_fractions_are_kept_in_bounds_and_lines_are_cut_at_their_ends() -> None:
     reporter = RecordingReporter()
-    with running(ORIGIN, [JobMetadata("work", 9, 1, None)], reporter, 4):
+    with Running(ORIGIN, [JobMetadata("work", 9, 1, None)], reporter, 4):
         job = current_job()
         job.progress(1.0000001)
         job.progress(-3, "x" * 600)
@@ -129,7 +129,7 @@ def test_a_log_handler_writes_nothing_where_no_job_runs(capsys: pytest.CaptureFi
 def test_the_seed_of_a_job_depends_on_its_id_alone() -> None:
     seeds = []
     for offset, attempt in ((1, 1), (1, 2), (2, 1)):
-        with running(ORIGIN, [JobMetadata("work", offset, attempt, None)]):
+        with Running(ORIGIN, [JobMetadata("work", offset, attempt, None)]):
             seeds.append(current_job().seed)
     assert seeds[0] == seeds[1] != seeds[2]
     assert seeds[0].bit_length() <= 128

@@ -21,7 +21,7 @@ from penstock.compute.dispatch.leasing import TimeLeft
 from penstock.compute.pool.config import PoolConfig, ending_of
 from penstock.compute.pool.pool import PoolProcess
 from penstock.compute.tasks.commands import run_command
-from penstock.compute.tasks.current_job import running
+from penstock.compute.tasks.current_job import Running
 from penstock.compute.tasks.ending import NEVER, Ending
 from penstock.compute.tasks.job_metadata import JobMetadata
 from penstock.compute.tasks.saved_values import JobOrigin
@@ -183,7 +183,7 @@ class EndsWhenReady:
 def test_a_program_is_asked_to_save_and_its_exit_code_says_whether_it_has_ended(trap: str, outcome: str) -> None:
     origin = JobOrigin(())
     words = ["sh", "-c", f"{trap}\necho ready; while :; do sleep 0.01; done"]
-    with running(origin, [JobMetadata("commands", 0, 1, None)], EndsWhenReady(origin)):
+    with Running(origin, [JobMetadata("commands", 0, 1, None)], EndsWhenReady(origin)):
         if not outcome:
             assert run_command(words)["stdout"] == "ready\nsaved\n"
             return

@@ -13,7 +13,7 @@ import penstock
 from penstock.client import Client
 from penstock.compute.pool.pool import PoolProcess
 from penstock.compute.tasks import saved_values
-from penstock.compute.tasks.current_job import running
+from penstock.compute.tasks.current_job import Running
 from penstock.compute.tasks.job_metadata import JobMetadata
 from penstock.compute.tasks.saved_values import JobOrigin
 from penstock.testing import Broker
@@ -121,13 +121,13 @@ def test_a_step_waits_for_room_to_save_its_result(monkeypatch: pytest.MonkeyPatc
 
     monkeypatch.setattr(saved_values, "connect", lambda *_, **__: Daemon())
     monkeypatch.setattr(saved_values, "FULL_PAUSE_S", 0)
-    with running(JobOrigin(()), [JobMetadata("work", 0, 1, None)]):
+    with Running(JobOrigin(()), [JobMetadata("work", 0, 1, None)]):
         assert penstock.current_job().step("mail", int, 7) == 7
     assert answers == []
 
 
 def test_a_first_attempt_asks_for_nothing() -> None:
-    with running(JobOrigin(()), [JobMetadata("work", 0, 1, None)]):  # there is no daemon
+    with Running(JobOrigin(()), [JobMetadata("work", 0, 1, None)]):  # there is no daemon
         assert penstock.current_job().saved is None
         with pytest.raises(penstock.InvalidArgument, match="give the step a name"):
             penstock.current_job().step("", bytes)
@@ -176,7 +176,7 @@ def test_an_attempt_may_repeat_a_step_that_raised(broker: Broker) -> None:
 
 
 def test_a_plain_task_cannot_await_a_step() -> None:
-    here = running(JobOrigin(()), [JobMetadata("work", 0, 1, None)])
+    here = Running(JobOrigin(()), [JobMetadata("work", 0, 1, None)])
     with here, pytest.raises(penstock.InvalidArgument, match="define the task with `async def`"):
         penstock.current_job().step("fetch", fetched, 7)
 
