@@ -27,8 +27,12 @@ BROKERS = {
     "nats-default": "nats_jetstream.NatsDefault",
 }
 HEAD = """\
-| | produce | consume, ack | one client | 16 clients | delivery | a confirmed message is |
-|---|--:|--:|--:|--:|--:|---|"""
+| | produce | consume, ack | both at once | one client | 16 clients | delivery | a confirmed message is |
+|---|--:|--:|--:|--:|--:|--:|---|"""
+
+RATIOS = """\
+| times as fast as Redis with fsync | produce | consume, ack | both at once | one client | 16 clients | delivery |
+|---|--:|--:|--:|--:|--:|--:|"""
 
 DETAILS = """\
 | | version | produce, worst round | consume, worst round | one client, worst message | delivery, worst message |
@@ -53,6 +57,10 @@ def main(only: str, rounds: int, seconds: float) -> None:
     click.echo(HEAD)
     for name, broker in brokers.items():
         click.echo(_row(broker, _medians(rounds_of[name])))
+    if "redis" in brokers:
+        click.echo(f"\n{RATIOS}")
+        for name in [name for name in brokers if name != "redis"]:
+            click.echo(_ratios(brokers[name], rounds_of[name], rounds_of["redis"]))
     click.echo(f"\n{DETAILS}")
     for name, broker in brokers.items():
         click.echo(_details(broker, rounds_of[name]))
@@ -84,9 +92,18 @@ def _medians(rounds: Iterable[Figures]) -> Figures:
 
 def _row(broker: Broker, figures: Figures) -> str:
     times = [f"{time_ms:.2f} ms" for time_ms in (figures.one_sender_ms, figures.delivery_ms)]
-    rates = [_rate(rate) for rate in (figures.produce, figures.consume, figures.many_senders)]
-    cells = [broker.name, rates[0], rates[1], times[0], rates[2], times[1], broker.durability]
+    rates = [_rate(rate) for rate in (figures.produce, figures.consume, figures.both, figures.many_senders)]
+    cells = [broker.name, *rates[:3], times[0], rates[3], times[1], broker.durability]
     return f"| {' | '.join(cells)} |"
+
+
+def _ratios(broker: Broker, rounds: Sequence[Figures], of_redis: Sequence[Figures]) -> str:
+    """The medians of the ratios within each round."""
+    each = [
+        [own / other for own, other in zip(ours.speeds(), theirs.speeds(), strict=True)]
+        for ours, theirs in zip(rounds, of_redis, strict=True)
+    ]
+    return f"| {' | '.join([broker.name, *(f'{median(column):.2f}' for column in zip(*each, strict=True))])} |"
 
 
 def _details(broker: Broker, rounds: Sequence[Figures]) -> str:

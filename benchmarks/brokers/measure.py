@@ -1,4 +1,4 @@
-"""The five measurements. The clients are processes of their own, connected before the clock runs."""
+"""The six measurements. The clients are processes of their own, connected before the clock runs."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ import struct
 import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
+from itertools import cycle, islice
 from statistics import median
 from typing import Any
 
@@ -29,17 +30,24 @@ class Figures:
 
     produce: float
     consume: float
+    both: float
     one_sender_ms: float
     many_senders: float
     delivery_ms: float
     one_sender_worst_ms: float
     delivery_worst_ms: float
 
+    def speeds(self) -> tuple[float, ...]:
+        """In the order of the table; higher is better in all of them."""
+        return self.produce, self.consume, self.both, 1 / self.one_sender_ms, self.many_senders, 1 / self.delivery_ms
+
 
 def measure(broker: Broker, seconds: float) -> Figures:
     """One round on a broker that is running, with an empty queue. The clients publish for so many seconds each."""
     ((count, produce),) = _together([lambda ready: _produce(broker, seconds, ready)])
     (consume,) = _together([lambda ready: _consume(broker, count, ready)])
+    flowing = max(1, count // 2)
+    _, both = _together([lambda ready: _feed(broker, flowing, ready), lambda ready: _consume(broker, flowing, ready)])
     # What the senders publish is consumed after each measurement: all begin with an empty queue.
     (latencies_s,) = _together([lambda ready: _send(broker, seconds, ready)])
     _together([lambda ready: _consume(broker, len(latencies_s), ready)])
@@ -53,6 +61,7 @@ def measure(broker: Broker, seconds: float) -> Figures:
     return Figures(
         produce=produce,
         consume=consume,
+        both=both,
         one_sender_ms=median(latencies_s) * 1000,
         many_senders=sent / seconds,
         delivery_ms=median(delays_s) * 1000,
@@ -99,6 +108,13 @@ def _produce(broker: Broker, seconds: float, ready: Callable[[], Any]) -> tuple[
 
     client.send_all(bodies())
     return count, count / (time.monotonic() - begin_s)
+
+
+def _feed(broker: Broker, count: int, ready: Callable[[], Any]) -> None:
+    """Publish so many messages as fast as possible."""
+    client, some = broker.connect(), [os.urandom(BODY_BYTES) for _ in range(100)]
+    ready()
+    client.send_all(islice(cycle(some), count))
 
 
 def _consume(broker: Broker, count: int, ready: Callable[[], Any]) -> float:

@@ -38,6 +38,8 @@ CASES: dict[str, Case] = {
     "plain_jobs": Case(("--messages", "100000")),
     "batch_jobs": Case(("--messages", "200000")),
     "calls": Case(("--seconds", "3"), "p50_ms", lower=True),
+    "celery_delay": Case((), program="celery_delay.py"),
+    "http_publish": Case((), program="http_publish.py"),
     "ids": Case((), program="ids.py"),
 }
 DEFAULT = ("publish", "publish_batches", "consume", "pipeline", "latency", "senders")

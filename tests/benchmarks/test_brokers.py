@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 from brokers import __main__ as brokers
+from brokers.measure import Figures
+from brokers.penstock_node import Penstock
 from click.testing import CliRunner
 
 import penstock
@@ -42,3 +44,9 @@ def test_an_unknown_broker_is_a_usage_error() -> None:
     result = CliRunner().invoke(brokers.main, ["--only", "kafka"])
     assert result.exit_code == 2
     assert "there is no broker 'kafka'; brokers are penstock, " in result.output
+
+
+def test_ratios_to_redis_are_medians_within_rounds_and_above_one_is_faster() -> None:
+    ours = [Figures(10 * slow, 4, 6, 1.0, 50, 2.0, 9, 9) for slow in (1, 2, 100)]
+    redis = [Figures(5 * slow, 1, 2, 0.5, 100, 0.5, 1, 1) for slow in (1, 2, 3)]
+    assert brokers._ratios(Penstock(), ours, redis) == "| Penstock | 2.00 | 4.00 | 3.00 | 0.50 | 0.50 | 0.25 |"
