@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import math
+import select
 import signal
 import socket
 import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from struct import pack
 
 import psutil
@@ -20,7 +21,7 @@ from kit.waiting import wait_for_log, wait_until
 
 import penstock
 from penstock.broker.config import Limits
-from penstock.broker.daemon.backlog import REQUEST_BYTES, Arrival
+from penstock.broker.daemon.backlog import REQUEST_BYTES, Arrival, Backlog
 from penstock.broker.daemon.client_socket import HEARTBEAT_MS, ClientSocket
 from penstock.broker.daemon.door import UNGREETED_BYTES, Door
 from penstock.broker.node.turn_context import Counters
@@ -385,3 +386,21 @@ def test_where_a_client_was_is_known_when_it_has_left(endpoint: str, host: str) 
     assert server.host_of(name) == host
     assert server.host_of(b"another") is None
     server.close()
+
+
+def test_the_door_asks_only_about_connections_over_which_something_has_come() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server, ExitStack() as stack:
+        clients = [stack.enter_context(socket.create_connection(server.getsockname())) for _ in range(3)]
+        accepted = [stack.enter_context(server.accept()[0]) for _ in clients]
+        arrivals = {each.fileno(): Arrival(1, KernelSocket.of(each.fileno())) for each in accepted}
+        backlog = stack.enter_context(closing(Backlog(arrivals)))
+        for arrival in arrivals.values():
+            backlog.watch(arrival.socket)
+        assert backlog.look(1000, before=2) is None
+        assert select.select([backlog], [], [], 0)[0] == [], "an idle door is not woken"
+        clients[1].sendall(bytes(2000))
+        assert len(accepted[1].recv(2000, socket.MSG_WAITALL)) == 2000  # as libzmq does, before the door looks
+        assert select.select([backlog], [], [], 0)[0] == [backlog]
+        assert backlog.look(1000, before=2) is arrivals[accepted[1].fileno()]
+        arrivals[accepted[1].fileno()].read_bytes = 2000  # the loop has read it, and nothing new has come
+        assert backlog.look(1000, before=2) is None

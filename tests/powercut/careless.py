@@ -1,4 +1,5 @@
-"""A daemon that does not sync its "data", or the "names" of its files: `python -m powercut.careless WHAT ARGUMENTS`."""
+"""A daemon that does not sync its "data", its "journal", or the "names" of its files:
+`python -m powercut.careless WHAT ARGUMENTS`."""
 
 from __future__ import annotations
 
@@ -7,7 +8,7 @@ from typing import Any
 
 import lmdb
 
-from penstock.broker.storage import store
+from penstock.broker.storage import journal_file, store
 from penstock.cli.main import main
 from penstock.peers import durable_file
 
@@ -21,6 +22,8 @@ def open_without_sync(*arguments: Any, **options: Any) -> Any:
 if __name__ == "__main__":
     if sys.argv[1] == "data":
         lmdb.open = open_without_sync
+    elif sys.argv[1] == "journal":
+        journal_file.JournalFile.sync = lambda file: None
     else:
-        durable_file.sync_folder = store.sync_folder = lambda folder: None
+        durable_file.sync_folder = store.sync_folder = journal_file.sync_folder = lambda folder: None
     main(sys.argv[2:])

@@ -33,7 +33,7 @@ def test_a_cluster_goes_on_after_a_power_cut_with_all_that_it_confirmed(folder: 
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("what", ["data", "names"])
+@pytest.mark.parametrize("what", ["data", "journal", "names"])
 def test_a_daemon_that_does_not_sync_is_found_out(folder: Path, what: str) -> None:
     careless = [sys.executable, "-m", "powercut.careless", what]
-    assert [*record_one(folder, seed=1, rounds=20, program=careless).failures(images=8, seed=1)]
+    assert any(record_one(folder, seed=1, rounds=20, program=careless).failures(images=30, seed=1))
