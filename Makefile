@@ -134,7 +134,7 @@ clone: $(READY)
 cutoff: $(READY)
 	PENSTOCK_FULL=1 $(BIN)/pytest -q -s $(ENDLESS) -m slow tests/faults/test_cut_off.py
 
-# Data folders as power cuts could leave them, at IMAGES random moments, and 0.3 times as many of a cluster, twice: do
+# Data folders as power cuts could leave them, at IMAGES random moments, and a third as many of a cluster, twice: do
 # daemons start on them, with all that they confirmed?
 IMAGES ?= 100
 powercuts: $(READY)

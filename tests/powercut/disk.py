@@ -105,6 +105,11 @@ class Disk:
         """When a name was made, changed or deleted: at starts, and when a snapshot is installed."""
         return [event.at_ns for event in self._events if event.kind in (CREATE, FOLDER, RENAME, LINK, REMOVE)]
 
+    @property
+    def next_ns(self) -> int:
+        """When the next thing happens."""
+        return self._events[self._next].at_ns if self._next < len(self._events) else 2**63
+
     def advance(self, until_ns: int) -> None:
         while self._next < len(self._events) and self._events[self._next].at_ns <= until_ns:
             self._apply(self._events[self._next])
@@ -166,8 +171,8 @@ class Disk:
         """Write the folder as it is, without a power cut."""
         _write(self._folder, self._names, target, lambda file: file.after_cut(Random(0), 1.0))
 
-    def write_after_cut(self, target: Path, random: Random) -> None:
-        """Write the folder as it could be after a power cut at this moment."""
+    def write_after_cut(self, target: Path, random: Random, is_writing: bool) -> None:
+        """Write the folder as it could be after a power cut at this moment. `is_writing`: or during the next write."""
         kept = random.choice((0.0, 0.5, random.random()))
         names, lost = dict(self._synced), set[Path]()
         for change in self._changes:
@@ -177,7 +182,7 @@ class Disk:
                 lost |= change.keys()  # what happened later to these names needs this change
         begun = next(iter(self._events[self._next : self._next + 1]), None)
         file = None
-        if begun is not None and begun.kind in (WRITE, SYNCED_WRITE):
+        if is_writing and begun is not None and begun.kind in (WRITE, SYNCED_WRITE):
             file = self._files[begun.inode]
             file.written.append((begun.offset, begun.data))
         _write(self._folder, names, target, lambda file: file.after_cut(random, kept))

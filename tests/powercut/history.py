@@ -72,8 +72,9 @@ class History:
         confirmed_ns = time.monotonic_ns()
         self.facts += [Fact("published", LOG, name, begun_ns, confirmed_ns) for name in names]
 
-    def violations(self, endpoints: Sequence[str], cut_ns: int) -> list[str]:
-        """What the broker at `endpoints` has forgotten or made up, if its power was cut at `cut_ns`."""
+    def violations(self, endpoints: Sequence[str], cut_ns: int, begun_ns: int) -> list[str]:
+        """What the broker at `endpoints` has forgotten or made up, if its power was cut after `cut_ns`, at the latest
+        in the write of `begun_ns`."""
         found = []
         with penstock.connect(endpoints, retry_for=60) as client:
             known = {info.name for info in [*client.list_queues(), *client.list_topics()]}
@@ -88,7 +89,7 @@ class History:
             if LOG in known:
                 present[LOG] = {message.body.split()[0] for message in client.replay(LOG)}
         gone = {fact.name for fact in self._confirmed("acked", cut_ns)}
-        may_be_gone = {fact.name for fact in self.facts if fact.kind == "acked" and fact.begun_ns <= cut_ns}
+        may_be_gone = {fact.name for fact in self.facts if fact.kind == "acked" and fact.begun_ns <= begun_ns}
         for place, names in present.items():
             confirmed = {fact.name for fact in self._confirmed("published", cut_ns) if fact.place == place}
             if len(lost := confirmed - may_be_gone - names) > (leased if place == WORK else 0):

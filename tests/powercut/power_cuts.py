@@ -71,16 +71,19 @@ class Recording:
         cuts_ns = [random.choice(random.choice(moments_ns)) for _ in range(images)]
         for cut_ns in sorted(cuts_ns):
             victim = random.choice(disks) if alone else None
-            for disk, daemon in zip(disks, self.nodes, strict=True):
+            for disk in disks:
                 disk.advance(cut_ns)
+            # A record of the journal is a single write: one that has begun may be there whole.
+            begun_ns = min(disk.next_ns for disk in disks)
+            for disk, daemon in zip(disks, self.nodes, strict=True):
                 shutil.rmtree(daemon.data)
                 if victim in (None, disk):
-                    disk.write_after_cut(daemon.data, random)
+                    disk.write_after_cut(daemon.data, random, disk.next_ns == begun_ns)
                 else:
                     disk.write_now(daemon.data)
             try:
                 with served(self.nodes) as endpoints:
-                    found = self.history.violations(endpoints, cut_ns)
+                    found = self.history.violations(endpoints, cut_ns, begun_ns)
             except (AssertionError, penstock.PenstockError) as fault:
                 found = [str(fault)]
             for violation in found:

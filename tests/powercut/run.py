@@ -22,8 +22,8 @@ def main() -> int:
     failed = 0
     for what, record, images, alone in (
         ("one daemon", record_one, options.images, False),
-        ("all nodes of three", record_three, options.images * 3 // 10, False),
-        ("one node of three", record_three, options.images * 3 // 10, True),
+        ("all nodes of three", record_three, options.images // 3, False),
+        ("one node of three", record_three, options.images // 3, True),
     ):
         began = time.monotonic()
         with a_folder() as folder:

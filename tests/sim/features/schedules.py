@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
-from penstock.peers.commands import AddSchedule, FireSchedule, Noop
+from penstock.peers.commands import AddSchedule, Create, FireSchedule, Noop
 from penstock.peers.wire import pack_payload
 
 from ..consumers import LATER_MS, REFUSALS, Asker, LeaseConsumer
@@ -88,8 +88,11 @@ def judge(ledger: Ledger) -> Iterator[str]:
     yield from one_at_a_time(ledger, TICKS)
     first_ms: dict[str, int] = {}
     fired: dict[tuple[str, int, int], int] = {}  # by name, due time and log time: the entry that made the job
+    has_queue = False  # until then a schedule is refused
     for entry in ledger.entries:
-        if isinstance(entry.command, AddSchedule):
+        if isinstance(entry.command, Create) and entry.command.name == TICKS:
+            has_queue = True
+        elif isinstance(entry.command, AddSchedule) and has_queue:
             ahead_ms = 0 if entry.command.cron else ledger.wall_ahead_ms(entry.index)
             first_ms.setdefault(entry.command.name, entry.command.first_ms - ahead_ms)
         elif isinstance(entry.command, FireSchedule) and entry.command.run_ms is not None:
