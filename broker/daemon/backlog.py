@@ -2,7 +2,7 @@
 
 libzmq receives the requests of each connection ahead of the daemon's loop, however many they are, and also the parts of
 a message that never ends. Only the kernel knows how much that is. It also says over which connections something has
-come, so that nobody asks about the others, and an idle daemon does not look at all.
+come, so that an idle daemon asks about none.
 """
 
 from __future__ import annotations
@@ -15,7 +15,10 @@ from ...peers.transport.kernel_socket import NO_SOCKET, KernelSocket
 
 REQUEST_BYTES = 300  # of memory that libzmq needs for each request, beside its content
 BACKLOG_MS = 100  # at least, from one look to the next
-# An event counts only if the socket is still ready when it is fetched. libzmq has read it by then, but it is writable.
+# An event counts only if the socket is still ready when it is fetched. libzmq has read it by then, but it is writable,
+# unless its client reads no replies. Such a one shows only by the processor time that libzmq needs for what it sends.
+ALL_MS = 1_000  # at least, from one look at all connections to the next
+BUSY_S = 0.02  # of processor time since the last one: enough to receive some 20 MB
 CHANGES = select.EPOLLIN | select.EPOLLOUT | select.EPOLLET
 
 
@@ -58,11 +61,12 @@ class Arrival:
 
 
 class Backlog:
-    """`arrivals`: the connections, by file descriptor. `fileno` is readable when there is a reason to `look`, which is
-    not worth it before `look_s`."""
+    """`arrivals`: the connections, by file descriptor. It is time to `look` when `fileno` is readable, but not before
+    `look_s`, and at `all_s` in any case."""
 
     def __init__(self, arrivals: Mapping[int, Arrival]) -> None:
-        self.look_s = 0.0
+        self.look_s = self.all_s = 0.0
+        self._used_s = time.process_time()
         self._arrivals = arrivals
         self._bytes: dict[int, float] = {}  # as of the last look at each: it has not grown since
         self._changes = select.epoll()
@@ -85,8 +89,13 @@ class Backlog:
         """If more than `bytes_max` wait, the connection that has sent most of it, among those with a number `before`
         this one."""
         changed = [descriptor for descriptor, _ in self._changes.poll(0, len(self._arrivals) + 1)]
+        now_s = time.monotonic()
+        if now_s >= self.all_s:
+            self.all_s = now_s + max(ALL_MS, len(self._arrivals)) / 1000
+            if (used_s := time.process_time()) - self._used_s >= BUSY_S:
+                self._used_s, changed = used_s, [*self._arrivals]
         # This takes about 15 us for each connection, so with many of them it is done less often.
-        self.look_s = time.monotonic() + max(BACKLOG_MS, len(changed)) / 1000
+        self.look_s = now_s + max(BACKLOG_MS, len(changed)) / 1000 if changed else now_s
         self._bytes |= {at: self._arrivals[at].backlog_bytes() for at in changed if at in self._arrivals}
         if sum(self._bytes.values()) <= bytes_max:
             return None

@@ -175,8 +175,8 @@ class Door:
                     self.close_connection(self.revoked.popleft()[1], "its key was revoked, or its client kicked")
                 if self._ungreeted:
                     self._look_at_ungreeted(before)
-                if self._backlog.fileno() in ready and (largest := self._backlog.look(self.backlog_bytes, before)):
-                    self.close_connection(largest.socket, "it sent requests much faster than they can be handled")
+                if self._backlog.fileno() in ready or time.monotonic() >= self._backlog.all_s:
+                    self._look_at_backlog(before)
         except BaseException as fault:  # the daemon's loop raises it: without the door no client could connect
             self.fault = fault
 
@@ -191,11 +191,13 @@ class Door:
 
     def _wait(self, poller: zmq.Poller) -> dict[object, int]:
         """Until there is something to do. Returns what is readable."""
-        wait_ms = math.ceil((self._backlog.look_s - time.monotonic()) * 1000)
-        poller.register(self._backlog.fileno(), 0 if wait_ms > 0 else zmq.POLLIN)
+        now_s, backlog = time.monotonic(), self._backlog
+        is_resting = now_s < backlog.look_s
+        poller.register(backlog.fileno(), 0 if is_resting else zmq.POLLIN)
         if self._ungreeted or self.revoked:  # whoever waits for an answer is not greeted
-            wait_ms = LOOK_MS * (1 + len(self._ungreeted) // 20)
-        return dict(poller.poll(wait_ms if wait_ms > 0 else None))
+            return dict(poller.poll(LOOK_MS * (1 + len(self._ungreeted) // 20)))
+        until_s = backlog.look_s if is_resting else backlog.all_s
+        return dict(poller.poll(math.ceil(max(0, until_s - now_s) * 1000) if self._arrivals or is_resting else None))
 
     def _follow(self, message: list[bytes]) -> None:
         """A connection was accepted or has ended."""
@@ -289,6 +291,10 @@ class Door:
                 self._turn_away(fd, f"it sent more than {UNGREETED_BYTES >> 10} KiB before its hello was accepted")
             elif len(self._ungreeted) > UNGREETED_MAX:
                 self._turn_away(fd, f"more than {UNGREETED_MAX} connections had not said hello")
+
+    def _look_at_backlog(self, before: int) -> None:
+        if (largest := self._backlog.look(self.backlog_bytes, before)) is not None:
+            self.close_connection(largest.socket, "it sent requests much faster than they can be handled")
 
     def _turn_away(self, fd: int, reason: str) -> None:
         self.close_connection(self._ungreeted.pop(fd).socket, reason)

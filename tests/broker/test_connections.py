@@ -21,7 +21,7 @@ from kit.waiting import wait_for_log, wait_until
 
 import penstock
 from penstock.broker.config import Limits
-from penstock.broker.daemon.backlog import REQUEST_BYTES, Arrival, Backlog
+from penstock.broker.daemon.backlog import BUSY_S, REQUEST_BYTES, Arrival, Backlog
 from penstock.broker.daemon.client_socket import HEARTBEAT_MS, ClientSocket
 from penstock.broker.daemon.door import UNGREETED_BYTES, Door
 from penstock.broker.node.turn_context import Counters
@@ -404,3 +404,20 @@ def test_the_door_asks_only_about_connections_over_which_something_has_come() ->
         assert backlog.look(1000, before=2) is arrivals[accepted[1].fileno()]
         arrivals[accepted[1].fileno()].read_bytes = 2000  # the loop has read it, and nothing new has come
         assert backlog.look(1000, before=2) is None
+
+
+def test_the_door_also_notices_what_a_client_sends_that_reads_no_replies() -> None:
+    with ExitStack() as stack:
+        server = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+        client = stack.enter_context(socket.create_connection(server.getsockname()))
+        accepted = stack.enter_context(server.accept()[0])
+        arrival = Arrival(1, KernelSocket.of(accepted.fileno()))
+        backlog = stack.enter_context(closing(Backlog({accepted.fileno(): arrival})))
+        while select.select([], [accepted], [], 0.1)[1]:
+            accepted.send(bytes(MIB), socket.MSG_DONTWAIT)
+        backlog.watch(arrival.socket)
+        busy_s = time.process_time() + BUSY_S
+        while time.process_time() <= busy_s:
+            client.sendall(bytes(2000))
+            accepted.recv(2000, socket.MSG_WAITALL)
+        assert backlog.look(1000, before=2) is arrival
