@@ -197,7 +197,9 @@ class PeerIo:
     def publish(self, turn: Turn) -> None:
         """Broadcast new entries before this node writes them: all nodes write at the same time. Raft counts this node
         only after its own write."""
-        self.transport.publish(turn.broadcasts)
+        if turn.broadcasts:
+            log = self.node.raft.log
+            self.transport.publish(turn.broadcasts, log.bytes_after(log.commit))
 
     def send(self, turn: Turn, now_ms: int) -> StateMachine | None:
         """Send what had to wait for the write. Returns the new state machine if a snapshot has replaced the state."""

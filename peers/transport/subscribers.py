@@ -15,8 +15,7 @@ import zmq
 from .incoming import connection_of
 from .kernel_socket import KernelSocket
 
-# A primary adds nothing to its log while 64 MiB are uncommitted. So no more waits for the nodes that make the majority.
-WAITING_BYTES: Final = 72 << 20
+WAITING_BYTES: Final = 72 << 20  # that a majority has, and one node lacks: more than the largest message by default
 LOOK_BYTES: Final = 4 << 20  # that are published from one look at the connections to the next
 
 logger = logging.getLogger("penstock.peering")
@@ -41,8 +40,8 @@ class Subscribers:
         """So many bytes were published."""
         self._published_bytes += size
 
-    def end_slow(self) -> None:
-        """Call this before the broadcasts of a turn: they may be larger than what may wait."""
+    def end_slow(self, uncommitted_bytes: int) -> None:
+        """`uncommitted_bytes` may wait for any node: the primary bounds them itself (rule 17)."""
         published = self._published_bytes
         if published - self._looked_bytes < LOOK_BYTES:
             return
@@ -51,7 +50,9 @@ class Subscribers:
             arrived, queued = connection.sending()
             if not queued:
                 self._known[descriptor] = connection, published, arrived or 0
-            elif (waiting := published - published_then - ((arrived or 0) - arrived_then)) > WAITING_BYTES:
+                continue
+            waiting = published - published_then - ((arrived or 0) - arrived_then)
+            if waiting > WAITING_BYTES + uncommitted_bytes:
                 del self._known[descriptor]
                 connection.shut()
                 logger.warning(

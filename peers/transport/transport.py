@@ -236,9 +236,9 @@ class PeerTransport:
 
     # -- sending ------------------------------------------------------------------------------------------------------
 
-    def publish(self, peer_messages: Iterable[PeerMessage]) -> None:
-        """Send these to all peers. A peer that reads too slowly misses some."""
-        self._subscribers.end_slow()
+    def publish(self, peer_messages: Iterable[PeerMessage], uncommitted_bytes: int = 0) -> None:
+        """Send these to all peers. A peer that reads too slowly misses some. `uncommitted_bytes`: of the log."""
+        self._subscribers.end_slow(uncommitted_bytes)
         for message in peer_messages:
             self._send(self._pub, frames := self._frames(message))
             self._subscribers.count(sum(map(len, frames)))

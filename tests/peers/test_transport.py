@@ -422,14 +422,14 @@ def test_rule_18_what_waits_for_a_frozen_peer_is_bounded_by_bytes(
         frozen.connect(one.transport.address.publish)
         until(lambda: has_published(one, term=0) and frozen.poll(0), one, healthy)
         one.turn()  # the subscription has come
-        published_bytes = 0
+        published_bytes, uncommitted_bytes = 0, 20 << 20
         while "wait for the node at" not in caplog.text:
-            assert published_bytes < WAITING_BYTES + (32 << 20), "the kernel takes some of it"
-            one.transport.publish([append(bytes(1_000_000))])
+            assert published_bytes < WAITING_BYTES + uncommitted_bytes + (32 << 20), "the kernel takes some of it"
+            one.transport.publish([append(bytes(1_000_000))], uncommitted_bytes)
             published_bytes += 1_000_000
             until(lambda: healthy.received, healthy)
             healthy.received.clear()
-        assert published_bytes > WAITING_BYTES
+        assert published_bytes > WAITING_BYTES + uncommitted_bytes
         one.transport.publish([append(b"the healthy one has missed nothing")])
         until(lambda: healthy.received, healthy)
     assert caplog.text.count("wait for the node at") == 1

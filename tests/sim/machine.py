@@ -94,7 +94,7 @@ class Wires:
     def connected(self) -> set[int]:
         return set(self.known)
 
-    def publish(self, messages: list[Any]) -> None:
+    def publish(self, messages: list[Any], uncommitted_bytes: int) -> None:
         self.early += messages
 
     def send(self, messages: list[tuple[int, Any]]) -> None:
