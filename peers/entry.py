@@ -68,6 +68,8 @@ def encode(entry: Entry) -> bytes:
 
 def verify(index: int, raw: bytes) -> None:
     """Raises CorruptEntry if a single bit is not as it was written."""
+    if not raw:
+        raise CorruptEntry(index, "its record in the journal is damaged, or all its bytes are gone")
     if len(raw) < _HEAD:
         raise CorruptEntry(index, f"it has {len(raw)} bytes, less than its front")
     if zlib.crc32(memoryview(raw)[_CHECK.size :], zlib.crc32(index.to_bytes(8, "big"))) != _CHECK.unpack_from(raw)[0]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import shutil
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -14,9 +15,9 @@ from ...peers.durable_file import make_folder, sync_folder
 from ..storage.data_file import SystemFault, Unreadable, run_apart
 from ..storage.data_folder import StartError, check_data
 from ..storage.journal import JOURNAL_BYTES
-from ..storage.journal_file import content_of, journaled, take_over
+from ..storage.journal_file import JournalMissing, content_of, journaled, missing, take_over
 from ..storage.rows import put_new_disk_number
-from .check import Damaged, check_folder
+from .check import Damaged, Report, check_folder
 
 ATTEMPTS = 10
 MAP_SLACK_BYTES = 8 * JOURNAL_BYTES  # free space in the copy, for the entries of the journal
@@ -46,8 +47,7 @@ def back_up(data: Path, target: Path) -> Backup:
         shutil.rmtree(part, ignore_errors=True)  # left by a backup that was killed
         make_folder(part)
         try:
-            _copy_apart(data, part)
-            report = check_folder(part, in_cluster=False)
+            report = _checked_copy(data, part)
             sync_folder(part)
             part.replace(target)
         except BaseException:
@@ -65,7 +65,17 @@ def back_up(data: Path, target: Path) -> Backup:
     return Backup(report.entries, report.rows, size, report.damaged)
 
 
-def _copy_apart(data: Path, target: Path) -> None:
+def _checked_copy(data: Path, target: Path) -> Report:
+    for _ in range(2):  # the second time if a daemon has started meanwhile, and made its journal
+        journal = content_of(data)  # first: what is no longer in it afterwards is in the data file
+        _copy_apart(data, target, journal)
+        with suppress(JournalMissing):
+            return check_folder(target, in_cluster=False)
+        (target / "data.mdb").unlink()
+    raise missing(data)
+
+
+def _copy_apart(data: Path, target: Path, journal: bytes | None) -> None:
     """Copy in a child process. Raises Unreadable.
 
     LMDB knows readers by their pids, and refuses one that the daemon has, too, as it may happen if that runs in another
@@ -73,15 +83,14 @@ def _copy_apart(data: Path, target: Path) -> None:
     """
     for attempts_left in reversed(range(ATTEMPTS)):
         try:
-            run_apart(lambda: _copy(data, target))
+            run_apart(lambda: _copy(data, target, journal))
             break
         except SystemFault as fault:
             if not attempts_left or os.strerror(errno.EAGAIN) not in str(fault):
                 raise
 
 
-def _copy(data: Path, target: Path) -> None:
-    journal = content_of(data)  # first: what is no longer in it afterwards is in the data file
+def _copy(data: Path, target: Path, journal: bytes | None) -> None:
     for attempts_left in reversed(range(ATTEMPTS)):
         # With LMDB's locks, so that a running daemon does not reuse the pages that this reader sees. map_size 0: as
         # large as the daemon has it, since the file may grow before the copy begins.
@@ -97,8 +106,8 @@ def _copy(data: Path, target: Path) -> None:
     with lmdb.open(str(target), map_size=size + MAP_SLACK_BYTES, max_dbs=16, mode=0o600) as env:
         state, log = env.open_db(b"state"), env.open_db(b"log")
         with env.begin(write=True) as txn:
-            journal = content_of(data) if journal is None else journal  # a daemon has started meanwhile
-            take_over(txn, state, log, journaled(txn, state, data, journal))
+            if journal is not None:
+                take_over(txn, state, log, journaled(txn, state, data, journal))
             put_new_disk_number(txn, state)
     (target / "lock.mdb").unlink(missing_ok=True)
     os.chmod(target / "data.mdb", 0o600)

@@ -66,6 +66,8 @@ class StoredData:
         stamp_ms, cursor = meta.get("stamp_ms", 0), self._txn.cursor(self._dbs["log"])
         if last := max(self._journaled, default=INDEX.unpack(cursor.key())[0] if cursor.last() else 0):
             stamp_ms = max(stamp_ms, decode(last, self.raw_entry(last) or b"").stamp_ms)
+        for _ in self.replay(meta.get("applied", 0)):  # here, damage gets an error with a hint
+            pass
         self.moment_ms = stamp_ms + meta["clock_offset_ms"]
 
     def row(self, table: str, key: bytes) -> bytes | None:

@@ -80,6 +80,11 @@ class FolderLock:
             os.ftruncate(file, size)  # afterwards: on a full disk, an empty file would get no space again
         except BlockingIOError as fault:
             self.close()
+            if _is_only_read(folder):
+                raise InUse(
+                    f"the data folder {folder} is being read by `penstock look`",
+                    "end that command, or leave its shell with `exit`",
+                ) from fault
             raise InUse(
                 f"the data folder {folder} is in use by another daemon (pid {_holder(folder)})",
                 "stop that daemon, or give another folder with --data",
@@ -116,6 +121,20 @@ class FolderLock:
         self.close()
 
 
+def _is_only_read(folder: Path) -> bool:
+    """Whether the lock is a shared one, which no daemon has."""
+    try:
+        for path in filter(Path.exists, (folder, folder / LOCK)):
+            descriptor = os.open(path, os.O_RDONLY)
+            try:
+                fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            finally:
+                os.close(descriptor)
+    except OSError:
+        return False
+    return True
+
+
 def _holder(folder: Path) -> str:
     try:
         return (folder / LOCK).read_text().strip() or "unknown"
@@ -148,8 +167,8 @@ def _check_use(folder: Path) -> None:
     if others & WHEN_USED:
         raise StartError(
             f"{folder / DATA} is missing, although a daemon has used this folder before",
-            "restore a backup; to begin without data, remove the folder; a node of a cluster has to join again under "
-            "a new id",
+            "put it back, or restore a backup; to begin without data, remove the folder; a node of a cluster has to "
+            "join again under a new id",
         )
     raise StartError(
         f"{folder} has other files ({min(others)}), but no data", "give a new or an empty folder with --data"

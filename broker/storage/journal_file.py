@@ -6,18 +6,26 @@ Both exist while a daemon runs, and after a crash. A start and a clean stop leav
 from __future__ import annotations
 
 import errno
+import logging
 import os
 import secrets
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
 from ...peers.durable_file import sync_folder
-from .data_folder import JOURNAL, StartError
+from .data_folder import DATA, JOURNAL, StartError
 from .journal import BLOCK_BYTES, RUN_BYTES, Journal, Journaled, read
 from .rows import INDEX, RUN, put, unseal
 
 FIRST_FORMAT: Final = 8  # versions that read only earlier disk formats would miss what is in the journal
 NO_ROOM: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
+
+logger = logging.getLogger("penstock.store")
+
+
+class JournalMissing(StartError):
+    """The data file names a run, and there is no journal."""
 
 
 class JournalFile:
@@ -69,6 +77,13 @@ class JournalFile:
             self.path.unlink(missing_ok=True)
         self.close()
 
+    def set_aside(self) -> None:
+        """The data file names no run. If there is a journal, it may be that of a file which somebody will put back."""
+        with suppress(FileNotFoundError):
+            if self.path.stat().st_size:
+                unused = self.path.replace(self.path.with_name(f"{JOURNAL}.unused"))
+                logger.warning("%s does not belong to this %s: it is %s now", self.path, DATA, unused.name)
+
     def close(self) -> None:
         if self._descriptor >= 0:
             os.close(self._descriptor)
@@ -88,6 +103,14 @@ def content_of(folder: Path) -> bytes | None:
     return b"".join(reversed(blocks))
 
 
+def missing(folder: Path) -> JournalMissing:
+    return JournalMissing(
+        f"{folder / JOURNAL} is missing. The daemon was not stopped cleanly, or its data was copied while it ran, "
+        "so the latest changes are in this file only",
+        f"put it back. If it is lost, a single daemon goes on without these changes after: touch {folder / JOURNAL}",
+    )
+
+
 def journaled(txn: Any, state: Any, folder: Path, content: bytes | None) -> Journaled:
     """What belongs behind the log of this transaction, by the `content` of the journal in `folder`. Raises StartError,
     CorruptRow."""
@@ -96,12 +119,7 @@ def journaled(txn: Any, state: Any, folder: Path, content: bytes | None) -> Jour
         return Journaled(0, {})
     run = bytes(unseal(RUN, row, "state"))
     if content is None:
-        raise StartError(
-            f"{folder / JOURNAL} is missing. The daemon was not stopped cleanly, or its data was copied while it ran, "
-            "so the latest changes are in this file only",
-            "put it back. If it is lost, a single daemon goes on without these changes after: "
-            f"touch {folder / JOURNAL}",
-        )
+        raise missing(folder)
     return read(content, run)
 
 

@@ -137,6 +137,8 @@ class Store:
                 found = journaled(txn, self._state, self.folder, content_of(self.folder))
                 take_over(txn, self._state, self._log, found)
                 self._count_writes(txn, found.records - 1)
+            else:
+                self._journal_file.set_aside()
         self._journal_file.remove()
 
     def _count_writes(self, txn: Any, count: int) -> None:

@@ -102,7 +102,7 @@ def backup(options: Options, folder: Path, config: str | None, data: str | None)
     row = {"folder": str(folder), "bytes": made.bytes, "entries": made.entries, "rows": made.rows}
     output.one({**row, "damaged": len(made.damaged)}, options.json)
     for item in made.damaged:
-        output.note(f"damaged: {item.table} {item.why}")
+        output.note(f"damaged: {item.why}")
     return FAILED if made.damaged else OK
 
 

@@ -129,7 +129,7 @@ def test_a_file_that_grows_when_the_copy_begins_is_copied(
         return env
 
     monkeypatch.setattr(lmdb, "open", open_and_grow)
-    backup._copy(data, tmp_path)
+    backup._copy(data, tmp_path, None)
     assert (tmp_path / "data.mdb").stat().st_size > 20 * MIB
 
 
@@ -138,11 +138,11 @@ def test_a_pid_that_the_daemon_has_in_another_container_is_no_obstacle(
 ) -> None:
     right, tried = backup._copy, tmp_path / "tried"
 
-    def copy(source: Path, target: Path) -> None:
+    def copy(source: Path, target: Path, journal: bytes | None) -> None:
         if not tried.exists():  # the copy runs in a child process
             tried.touch()
             raise lmdb.LockError(f"mdb_txn_begin: {os.strerror(errno.EAGAIN)}")
-        right(source, target)
+        right(source, target, journal)
 
     monkeypatch.setattr(backup, "_copy", copy)
     assert back_up(data, tmp_path / "copy").entries == 2

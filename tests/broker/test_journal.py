@@ -20,6 +20,7 @@ from penstock.broker.offline.stored_data import StoredData
 from penstock.broker.storage import journal
 from penstock.broker.storage.data_folder import DATA, JOURNAL, StartError
 from penstock.broker.storage.journal import BLOCK_BYTES, JOURNAL_BYTES, RECORD_BYTES
+from penstock.broker.storage.journal_file import content_of
 from penstock.broker.storage.store import Store
 from penstock.peers.commands import Noop, SetProtocol
 from penstock.peers.entry import CorruptEntry, Entry, HardState
@@ -132,15 +133,18 @@ def test_the_journal_of_later_data_is_not_put_behind_a_restored_backup(node: Nod
     back_up(node.crashed(), tmp_path / "backup")
     node.write(b"two")
     copy(tmp_path / "backup" / DATA, crashed := node.crashed())
+    kept = (crashed / JOURNAL).read_bytes()
     assert payloads(crashed) == [b"", b"one"]
+    assert (crashed / f"{JOURNAL}.unused").read_bytes() == kept
 
 
 def test_a_missing_journal_is_named_and_can_be_given_up(node: Node, tmp_path: Path) -> None:
     node.write(b"one")
     ((crashed := node.crashed()) / JOURNAL).rename(tmp_path / "moved")
     for use in (payloads, StoredData, lambda it: check_folder(it, False), lambda it: back_up(it, tmp_path / "copy")):
-        with pytest.raises(StartError, match=f"{JOURNAL} is missing"):
+        with pytest.raises(StartError, match=f"^{crashed / JOURNAL} is missing") as refused:
             use(crashed)
+        assert refused.value.hint.startswith("put it back")
     given_up = copytree(crashed, tmp_path / "given-up")
     (given_up / JOURNAL).touch()
     (tmp_path / "moved").rename(crashed / JOURNAL)
@@ -241,3 +245,25 @@ def test_rule_23_a_flush_that_fails_stops_the_node_and_loses_nothing_confirmed(
 def test_zeros_are_no_record() -> None:
     run = b"12345678"
     assert journal.read(run + bytes(BLOCK_BYTES), run) == (0, {})
+
+
+def test_a_backup_begins_anew_if_a_daemon_has_started_meanwhile(
+    node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node.write(b"one")
+    crashed = node.crashed()
+    found = [None, content_of(crashed)]
+    monkeypatch.setattr("penstock.broker.offline.backup.content_of", lambda folder: found.pop(0))
+    back_up(crashed, tmp_path / "copy")
+    assert payloads(tmp_path / "copy") == node.confirmed
+
+
+def test_a_look_at_damaged_data_is_refused_and_one_at_sound_data_is_named_by_a_start(node: Node) -> None:
+    node.write(b"first", b"second")
+    flip((damaged := node.crashed()) / JOURNAL, b"first")
+    with pytest.raises(StartError, match="log entry 2 is corrupt: its record in the journal"):
+        StoredData(damaged)
+    data = StoredData(crashed := node.crashed())
+    with pytest.raises(StartError, match="is being read by `penstock look`"):
+        Store(crashed, 64 * MIB)
+    data.close()

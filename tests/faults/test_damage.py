@@ -38,8 +38,10 @@ def stopped(short: Path) -> Stopped:
         daemon = daemon_at(short)
         with daemon:
             with penstock.connect(daemon.endpoint) as client, client.producer(client.create_queue("q").name) as to:
-                receipts = [to.send_many([body]) for body in (b"first", MARK, b"third")]
-                to.flush()
+                receipts = []
+                for body in BODIES:  # each in a turn of its own
+                    receipts.append(to.send_many([body]))
+                    to.flush()
             if how == "kill":
                 daemon.kill()
         return daemon, receipts[1].log_index
@@ -49,13 +51,14 @@ def stopped(short: Path) -> Stopped:
 
 def flip(data: Path) -> int:
     """Change one bit of the marked message; how many copies of it there were."""
-    path = data / "data.mdb"
-    raw = bytearray(path.read_bytes())
-    places = [match.start() for match in re.finditer(re.escape(MARK), raw)]
-    for place in places:
-        raw[place + 5] ^= 1
-    path.write_bytes(raw)
-    return len(places)
+    copies = 0
+    for path in data.glob("data.*"):  # after a kill, it is in the journal
+        raw = bytearray(path.read_bytes())
+        for match in re.finditer(re.escape(MARK), bytes(raw)):
+            raw[match.start() + 5] ^= 1
+            copies += 1
+        path.write_bytes(raw)
+    return copies
 
 
 def test_a_damaged_entry_of_the_backlog_is_named_and_never_served(stopped: Stopped) -> None:
@@ -145,14 +148,14 @@ def test_a_damaged_entry_behind_the_checkpoint_is_named_at_the_start(stopped: St
     assert daemon.wait() == 1
     daemon.close()
     assert "started" not in daemon.log.read_text().removeprefix(before), "it says that it listens, and does not"
-    said_which(daemon, index)
+    said_which(daemon, index, "its record in the journal is damaged.*")
 
 
-def said_which(daemon: PrivateDaemon, index: int) -> None:
+def said_which(daemon: PrivateDaemon, index: int, why: str = "the checksum does not match") -> None:
     log = daemon.log.read_text()
     assert "Traceback" not in log
     [line] = [line for line in log.splitlines() if "corrupt" in line]
-    assert re.fullmatch(rf"error: .*log entry {index} is corrupt: the checksum does not match", line), line
+    assert re.fullmatch(rf"error: .*log entry {index} is corrupt: {why}", line), line
 
 
 def test_rule_24_an_entry_that_one_of_three_finds_damaged_at_its_start_is_fetched_from_the_others(short: Path) -> None:
