@@ -33,6 +33,7 @@ SCANNED_TABLES_MAX = 200  # tables in which one turn looks for expired rows, abo
 SCAN_MS = 5_000  # from one scan of all queues to the next
 SCANNED_MAX = 200  # queues that one turn scans
 SCAN_STEP_MS = 50  # from one such turn to the next
+PARENTS_STEP_MS = 12  # the same in the search for parents
 BEHIND_MAX = 4  # queues with more to drop than one command does: one turn handles no more of them
 IDS_MAX = 200  # message ids that one command forgets
 STEPS_MAX = 100  # steps of outcomes that one command forgets; at most `FORGET_MAX` of the state
@@ -317,7 +318,7 @@ class RetentionScan:
         """Propose the commands for the next queues of this scan."""
         if not self._left:
             if not self._parents.look(now_ms):
-                self.due_ms = now_ms + SCAN_STEP_MS
+                self.due_ms = now_ms + PARENTS_STEP_MS
                 return
             self._start_ms = now_ms
             self._left = self.state.queues.ids()[::-1]

@@ -11,7 +11,7 @@ from ...peers.queue_options import TOPIC
 from ..queues.ranges import RangeSet
 from .state import State
 
-LOOKED_MAX: Final = 2_000  # queues, and batches of unfinished jobs, that one turn asks for parents
+LOOKED_MAX: Final = 500  # queues, and batches of unfinished jobs, that one turn asks for parents: about 4 ms
 REST: Final = 20  # the search for parents takes at most one of so many turns
 
 
