@@ -19,7 +19,7 @@ RETAIN_ENTRIES = 50_000  # of the log are kept for replicas that lag behind, or 
 KEPT_ENTRIES = 1_000  # as few are kept if a client asks for a checkpoint
 ROWS_MAX = 640  # rows that a checkpoint writes and deletes, about 4 ms
 ENTRIES_EACH = 4  # to delete so many log entries takes as long as to write one row
-STATE_BYTES_EACH = 100  # the same for packing so many bytes of queues, sessions and schedules
+STATE_BYTES_EACH = 100  # the same for packing so many bytes of sessions, schedules and leases
 FULL_MS = 1_000  # between two checkpoints while the storage is full: each frees the space of consumed messages
 IDLE_MS = 5_000  # without a new entry
 RETRY_MS = 60_000  # after a checkpoint that could not be made because of a bug
@@ -90,9 +90,7 @@ class CheckpointPolicy:
     def made(self, taken: Checkpoint, is_alone: bool, floor_max: int, now_ms: int) -> None:
         """The requests wait for more checkpoints if the log could not be cut far enough yet."""
         applied = taken.applied
-        # Thousands of schedules or leases are packed each time: smaller checkpoints would be more, but hardly shorter.
-        state_bytes = sum([len(row) for row in taken.rows["state"].values() if row is not None])
-        self._rows_max = max(ROWS_MAX, state_bytes // STATE_BYTES_EACH)
+        self._rows_max = max(ROWS_MAX, _repeated_bytes(taken) // STATE_BYTES_EACH)
         self.covered, self._made_ms, self.is_overdue = applied, now_ms, False
         if self.log.floor >= min(applied if is_alone else applied - KEPT_ENTRIES, floor_max):
             self.finished += self.requested
@@ -103,3 +101,11 @@ class CheckpointPolicy:
         self.retry_ms = now_ms + RETRY_MS
         asked, self.requested = self.requested, []
         return asked
+
+
+def _repeated_bytes(taken: Checkpoint) -> int:
+    """About what each checkpoint packs again, however little of it has changed: all schedules, the sessions that are in
+    use, and the leases of a busy queue. With much of that, smaller checkpoints would be more, but hardly shorter."""
+    sizes = {key: len(row) for key, row in taken.rows["state"].items() if row is not None}
+    of_queues = [size for key, size in sizes.items() if key[:1] == b"q"]
+    return sum(sizes.values()) - sum(of_queues) + max(of_queues, default=0)

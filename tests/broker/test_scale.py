@@ -326,3 +326,21 @@ def test_to_move_single_messages_costs_the_same_whatever_others_have_leased() ->
         return steps(lambda: ana.do("move", queue="jobs", target="other"))
 
     assert cost(MANY) < 2 * cost(FEW)
+
+
+def test_checkpoints_are_fewer_if_each_has_to_pack_many_schedules() -> None:
+    def checkpoints(schedules: int) -> int:
+        world = World(limits=Limits(session_timeout_ms=3_600_000, user_schedules=10**6))
+        ana = Client(world, "ana")
+        ana.do("create", name="jobs", kind="queue")
+        for number in range(schedules):
+            name = f"{number}".ljust(200, "x")
+            ana.do("schedule_add", wire.pack_payload([b"x"]), name=name, queue="jobs", every_ms=10**9)
+        world.advance(10_000)
+        covered = set()
+        for _ in range(1_200):
+            ana.append("jobs", b"x")
+            covered.add(world.node.checkpoint_policy.covered)
+        return len(covered) - 1
+
+    assert (checkpoints(0), checkpoints(800)) == (2, 0)
