@@ -226,7 +226,7 @@ def _measure(cases: Mapping[str, Case], options: Options, nodes: int, amounts: A
         if "floor_ms" in row:
             output.note(
                 f"latency: the median message took {row['p50_ms']} ms, {row['p50_over_floor']} times the floor of "
-                f"{row['floor_ms']} ms. The floor is what no durable message can beat on this machine: one bare ZeroMQ "
+                f"{row['floor_ms']} ms. The floor is what this machine needs without Penstock: one bare ZeroMQ "
                 f"round trip ({row['zmq_round_trip_ms']} ms) plus one bare LMDB commit with fsync "
                 f"({row['lmdb_commit_ms']} ms), measured in turns with the messages."
             )

@@ -1,8 +1,9 @@
-"""One synchronous sender, compared with the least time that a durable message can take on this machine.
+"""One synchronous sender, compared with what ZeroMQ and LMDB alone need on this machine.
 
 A message that is confirmed alone needs at least one round trip between two processes and one commit to disk. Both are
 measured without Penstock: a ZeroMQ DEALER that waits for the answer of a ROUTER, and an LMDB transaction that stores
-the message and calls fsync. Their sum is the floor.
+the message and calls fsync. Their sum is the floor. The journal saves one of the two flushes of that commit, so on a
+slow disk a message takes less.
 
 The speed of a disk changes from one second to the next, and an operation that is repeated at once is faster than a
 single one after a pause. So each message is followed by one round trip and one commit.
