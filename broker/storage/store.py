@@ -116,7 +116,7 @@ class Store:
         self._page_bytes = int(self._env.stat()["psize"])
         self._read: Any = None
         self._write: Any = None  # open from one commit of LMDB to the next
-        self._open_bytes = 0  # of payloads in `_write`
+        self._open_bytes = 0  # of the entries in `_write`
         self._reports: dict[int, DiskReport] = {}  # to be written with the next commit
         try:
             with self._env.begin(write=True) as txn:

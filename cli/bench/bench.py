@@ -82,8 +82,8 @@ def bench(
       consume          receive_many() and ack_many()
       pipeline         publish_batches and consume at the same time
       senders          16 clients; each sends a message and waits for its receipt
-      latency          one such client. floor_ms is the least time that such a
-                       message can take here: a bare ZeroMQ round trip plus a
+      latency          one such client. floor_ms is what such a message takes
+                       here without Penstock: a bare ZeroMQ round trip plus a
                        bare LMDB commit with fsync
       delivery         time from send() to receive(), at 100 messages a second
       backlog          5 million waiting messages: memory, restart, consume rate

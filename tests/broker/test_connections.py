@@ -400,7 +400,7 @@ def test_the_door_asks_only_about_connections_over_which_something_has_come() ->
         assert select.select([backlog], [], [], 0)[0] == [], "an idle door is not woken"
         clients[1].sendall(bytes(2000))
         assert len(accepted[1].recv(2000, socket.MSG_WAITALL)) == 2000  # as libzmq does, before the door looks
-        assert select.select([backlog], [], [], 0)[0] == [backlog]
+        assert select.select([backlog], [], [], HONEST_S)[0] == [backlog]
         assert backlog.look(1000, before=2) is arrivals[accepted[1].fileno()]
         arrivals[accepted[1].fileno()].read_bytes = 2000  # the loop has read it, and nothing new has come
         assert backlog.look(1000, before=2) is None

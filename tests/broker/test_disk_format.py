@@ -49,7 +49,7 @@ SHAPES = {
             "queue": 20,
             "session": 9,
             "group": 13,
-            "schedule": 15,
+            "schedule": 15,  # one more, also without users, once the clock was set under an interval
             "access": 6,
             "user": 4,
             "key": 7,

@@ -267,3 +267,9 @@ def test_a_look_at_damaged_data_is_refused_and_one_at_sound_data_is_named_by_a_s
     with pytest.raises(StartError, match="is being read by `penstock look`"):
         Store(crashed, 64 * MIB)
     data.close()
+
+
+def test_a_record_as_disk_format_8_has_it_is_read() -> None:
+    """A daemon of any later release may be started on the folder of one that has crashed."""
+    record = bytes.fromhex("313233343536373860dc749d0000000f9401070792c4036f6e65c40374776f")
+    assert journal.read(record, b"12345678") == (1, {7: b"one", 8: b"two"})
