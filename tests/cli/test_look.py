@@ -87,3 +87,17 @@ def test_the_folder_of_a_running_daemon_is_copied_first(daemon: PrivateDaemon) -
         assert client.describe("sums").delayed == 1
     with pytest.raises(penstock.PenstockError, match="there is no data"), shown(daemon.folder):
         pass
+
+
+def test_users_and_the_audit_log_are_shown_without_a_key() -> None:
+    with PrivateDaemon("[security]\nauth = true\n") as daemon:
+        address = (daemon.data / "address").read_text().strip()
+        password = (daemon.data / "admin.login").read_text().strip()
+        with penstock.connect(address, user="admin", password=password) as admin:
+            admin.users.add("ana", password="four random words")
+            admin.create_queue("secrets")
+        with shown(daemon.data) as place, penstock.connect(place.endpoint) as client:
+            assert [user.name for user in client.users.list()] == ["admin", "ana"]
+            assert [(it.user, it.args["name"]) for it in client.audit(ops=["create"])] == [("admin", "secrets")]
+            with pytest.raises(penstock.PermissionDenied, match="this is a copy to look at"):
+                client.users.remove("ana")
