@@ -30,6 +30,10 @@ class JobSource(Protocol):
     def result_max(self) -> int:
         """The largest packed result, in bytes."""
 
+    @property
+    def outage(self) -> str:
+        """Which daemon cannot be reached now, for people. "": it can."""
+
     def take(self, count: int, timeout_s: float) -> Sequence[Any]:
         """Lease up to `count` jobs of one queue; wait for the first one at most `timeout_s`."""
 

@@ -51,6 +51,11 @@ class QueueSource:
     def result_max(self) -> int:
         return self._client.max_message
 
+    @property
+    def outage(self) -> str:
+        connection = self._client._connection
+        return "" if connection.stands else connection.session.missing
+
     def take(self, count: int, timeout_s: float) -> Sequence[Message]:
         tasks = self._tasks  # another thread may replace it
         queues = [queue for queue in self._queues if queue in tasks]

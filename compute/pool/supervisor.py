@@ -46,6 +46,7 @@ from .launcher import StartedWorker, environment, start_mpi, start_worker
 from .local_ranks import LocalRanks
 from .mpi_ranks import MpiRanks
 from .mpi_world import Connect
+from .outage_log import OutageLog
 from .output import Output
 from .prefetch import JobPrefetcher
 from .registry import PoolState, StateWriter, temporary_folder
@@ -58,7 +59,7 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("penstock")
 
-CHECK_S = 1.0  # between two looks at the source files of the tasks
+CHECK_S = 1.0  # between two looks at the source files of the tasks, and at the connection
 CONFIRM_S = 0.02  # between two looks for the daemon's answers, while there are completions without one
 LAST_CONFIRM_S = 5.0
 
@@ -129,6 +130,7 @@ class Supervisor:
         )
         self._ranks = self._make_ranks(settings) if plan.needs_mpi else None
         self._source_files = SourceFiles()
+        self._outage_log = OutageLog()
         self._check_s = 0.0
         self._stops, self._stopped_s = 0, math.inf  # how many came, and when the first one did
         self._error, self._idle_since_s = "", math.inf  # since when the pool is ready and has no jobs
@@ -240,6 +242,7 @@ class Supervisor:
             self._give_up(self._ranks.error, self._ranks.output)
         if time.monotonic() >= self._check_s:
             self._check_s = time.monotonic() + CHECK_S
+            self._outage_log.look(self._source.outage, time.monotonic())
             if changed := self._source_files.changed():
                 names = ", ".join(changed)
                 log.warning("%s changed, and jobs go on with the old code: restart the pool to use the new one", names)

@@ -73,6 +73,7 @@ class MemorySource:
     """A queue in memory. `outcomes`: by number, ("done", result), ("failed", error) or ("rejected", error)."""
 
     result_max = 2**20
+    outage = ""
 
     def __init__(self, jobs: Sequence[tuple[Any, ...]], queue: str = "work") -> None:
         self._queue = queue
