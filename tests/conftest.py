@@ -1,7 +1,8 @@
-"""What all tests share: the examples of hypothesis, a folder for logins, and that CI skips no test unnoticed."""
+"""All tests share: the examples of hypothesis, a folder for logins, Ctrl-C, and that CI skips no test unnoticed."""
 
 import os
 import shutil
+import signal
 import tempfile
 from collections.abc import Generator
 
@@ -44,6 +45,9 @@ def pytest_configure(config: pytest.Config) -> None:
     """Who runs the tests may be logged in to a cluster of their own: no test finds that, or writes to their files."""
     folder = os.environ["XDG_CONFIG_HOME"] = tempfile.mkdtemp(prefix="penstock-config-")
     config.add_cleanup(lambda: shutil.rmtree(folder, ignore_errors=True))
+    # A script that starts the tests with `&` has them ignore Ctrl-C, and all programs that they start would, too.
+    if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
+        signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 @pytest.hookimpl(wrapper=True)

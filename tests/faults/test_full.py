@@ -271,6 +271,8 @@ def test_a_replica_on_a_full_disk_lives_on_and_catches_up_when_there_is_room(sho
                 producer.send(body(number)).wait()
             cluster.settle(lag_max=0)
             fill_to_the_last_byte(disk / "another-file")
+            wait_until(lambda: not (disk / "data" / "reserve").exists(), "the daemon has seen it")
+            fill_to_the_last_byte(disk / "another-file")  # with the space of that file, it could go on for a while
             wait_until(lambda: "copies no more of the log" in daemon.log.read_text(), "it takes no more entries")
             wait_until(lambda: not publishes(producer), "the primary knows it")
             daemon.kill()

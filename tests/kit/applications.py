@@ -12,6 +12,8 @@ from shlex import split
 
 from penstock.cli.local.ports import ReservedPorts
 
+from .waiting import LIMIT_S
+
 EXAMPLES = Path(__file__).parents[2] / "examples"
 
 
@@ -37,3 +39,7 @@ def _up(command: list[str]) -> Iterator[dict[str, str]]:
             yield dict(line.split("=", 1) for line in file.read_text().splitlines())
         finally:
             up.send_signal(signal.SIGINT)
+            try:
+                up.wait(LIMIT_S)
+            finally:
+                up.kill()  # if it is still there: the end of the `with` would wait for ever
