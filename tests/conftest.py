@@ -1,5 +1,6 @@
 """All tests share: the examples of hypothesis, a folder for logins, Ctrl-C, and that CI skips no test unnoticed."""
 
+import gc
 import os
 import shutil
 import signal
@@ -48,6 +49,11 @@ def pytest_configure(config: pytest.Config) -> None:
     # A script that starts the tests with `&` has them ignore Ctrl-C, and all programs that they start would, too.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+def pytest_collection_finish() -> None:
+    """Modules and tests stay until the end. Visiting them in each collection of garbage took a tenth of the time."""
+    gc.freeze()
 
 
 @pytest.hookimpl(wrapper=True)

@@ -213,6 +213,7 @@ def test_a_hello_names_the_revision_and_the_endpoints_of_all_nodes() -> None:
 
 
 @pytest.mark.parametrize(("op", "requests"), edge_cases(), ids=lambda it: it if isinstance(it, str) else "")
+@pytest.mark.slow
 def test_values_at_the_edge_survive_a_checkpoint_and_a_restart(op: str, requests: list[dict[str, Any]]) -> None:
     """Whatever is accepted can be applied, written, loaded and read; `World` raises every unexpected error."""
     for args in requests:

@@ -472,6 +472,7 @@ def new_user(admin: Token, name: str) -> Token:
         return admin._replace(secret=add_key(client, user=name, name="a"), user=name, is_login=False)
 
 
+@pytest.mark.slow
 def test_a_user_has_a_limited_number_of_connections_and_hears_of_it(limited: tuple[PrivateDaemon, Token]) -> None:
     daemon, admin = limited
     ana = new_user(admin, "ana")

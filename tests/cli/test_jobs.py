@@ -15,6 +15,8 @@ import penstock
 from penstock.cli.jobs import results
 from penstock.peers.values import unpack
 
+pytestmark = pytest.mark.slow  # each command is a process
+
 
 @pytest.fixture
 def worked(shell: Any, queue: str) -> Iterator[str]:
@@ -39,10 +41,12 @@ def worked(shell: Any, queue: str) -> Iterator[str]:
             worker.join()
 
 
+@pytest.mark.quick
 def test_submit_and_wait_prints_the_result(shell: Any, worked: str) -> None:
     assert shell.ok("job", "submit", worked, '{"x": 7}', "--wait") == "49\n"
 
 
+@pytest.mark.quick
 def test_a_call_prints_the_result_and_leaves_nothing_behind(shell: Any, worked: str) -> None:
     assert shell.ok("job", "call", worked, '{"x": 7}') == "49\n"
     assert shell.ok("job", "call", worked, '{"x": 2.5}', "--priority", "9", "--json", "--timeout", "30s") == "6.25\n"
@@ -58,7 +62,6 @@ def test_a_call_that_fails_exits_1_with_its_traceback(shell: Any, worked: str) -
     assert (error["code"], error["rank"]) == ("JobFailed", 1)
 
 
-@pytest.mark.slow
 def test_a_call_without_an_answer_in_time_exits_6_and_cancels_the_job(shell: Any, patient: Any, queue: str) -> None:
     assert patient("job", "call", queue, "1", "--timeout", "300ms").returncode == 6
     assert shell.json("queue", "show", queue)[0]["ready"] == 0
@@ -103,6 +106,7 @@ def test_results_of_many_come_in_the_order_of_submission(shell: Any, worked: str
     assert [row["id"] for row in rows] == [f"{worked}/{number}" for number in range(50)]
 
 
+@pytest.mark.quick
 def test_a_failed_job_exits_1_with_its_traceback(shell: Any, worked: str) -> None:
     assert shell("job", "submit", worked, '{"y": 7}', "--wait").returncode == 1
     done = shell("job", "result", f"{worked}/0")
@@ -165,6 +169,7 @@ def test_an_interrupted_wait_names_the_jobs(
     assert capsys.readouterr().err == f"{queue}/0-1 go on: `penstock job wait {queue}/0-1`\n"
 
 
+@pytest.mark.quick
 def test_list_is_filtered_by_status(shell: Any, queue: str) -> None:
     shell.ok("job", "submit", queue, "-", stdin='{"x": 1}\n{"x": 2}\n{"x": 3}\n')
     assert shell.json("job", "cancel", f"{queue}/1") == [{"id": f"{queue}/1", "status": "cancelled"}]
@@ -184,7 +189,6 @@ def test_a_cancelled_job_cannot_be_cancelled_again(shell: Any, queue: str) -> No
     assert shell("job", "cancel", f"{queue}/0").returncode == 2
 
 
-@pytest.mark.slow
 def test_a_dead_job_is_retried_as_a_new_one(shell: Any, worked: str) -> None:
     shell("job", "submit", worked, '{"y": 7}', "--wait")
     assert shell.json("job", "retry", f"{worked}/0") == [{"id": f"{worked}/0", "retried_as": f"{worked}/1"}]
@@ -251,7 +255,6 @@ def test_the_series_of_forecasts_matter_to_no_other_queue(shell: Any, queue: str
     assert (done.returncode, done.stdout) == (0, f"{queue}/0\n"), done.stderr
 
 
-@pytest.mark.slow
 def test_arguments_of_the_forecast_are_checked_before_anything_is_sent(shell: Any) -> None:
     shell("queue", "create", "forecast")
     for arguments in ('{"assets": []}', '{"assets": [0], "window": 1}', '{"assests": [0]}', '{"assets": [100000]}'):
@@ -274,7 +277,6 @@ def test_the_list_of_jobs_has_the_errors_of_dead_ones(shell: Any, worked: str) -
     assert shell.json("job", "list", worked, "--text", "no X", "--local")[0]["reason"] == "KeyError: no x"
 
 
-@pytest.mark.slow
 def test_a_task_may_be_named_where_its_module_is_not_at_hand(shell: Any, patient: Any, queue: str) -> None:
     shell.ok("job", "submit", queue, '{"x": 1}', "--task", "square")
     patient("job", "call", queue, '{"x": 1}', "--task", "square", "--timeout", "1s", "--keep")
@@ -306,6 +308,7 @@ def test_a_slip_in_the_number_of_an_array_is_refused_at_once(shell: Any, queue: 
     assert shell("job", "show", f"{queue}/0-9999999999999999999").returncode == 2
 
 
+@pytest.mark.quick
 def test_a_job_is_shown_with_its_history(shell: Any, worked: str) -> None:
     shell("job", "submit", worked, '{"y": 7}', "--wait")
     lines = [line.split("\t") for line in shell.ok("job", "show", f"{worked}/0").splitlines()]
@@ -326,6 +329,7 @@ def test_a_job_has_headers_as_a_message_does(shell: Any, queue: str) -> None:
     assert shell.json("job", "show", id)[0]["headers"] == {"from": "ana", "a": "1=2"}
 
 
+@pytest.mark.quick
 def test_a_job_that_does_not_run_is_explained(shell: Any, queue: str) -> None:
     shell.ok("job", "submit", queue, "1")
     shell.ok("queue", "pause", queue)
@@ -347,6 +351,7 @@ def test_a_job_that_cannot_be_cancelled_or_retried_holds_up_no_others(shell: Any
     assert (done.returncode, done.stdout) == (3, f"{worked}/0\t{worked}/3\n{worked}/2\t{worked}/4\n")
 
 
+@pytest.mark.quick
 def test_several_jobs_are_cancelled_by_one_id(shell: Any, queue: str) -> None:
     shell.ok("job", "submit", queue, "{}", "--array", "1-5")
     assert shell.json("job", "cancel", f"{queue}/1-3") == [{"id": f"{queue}/1-3", "status": "cancelled", "jobs": 3}]
@@ -363,13 +368,13 @@ def test_peek_and_pull_print_the_reason_of_a_dead_letter(shell: Any, worked: str
     assert re.fullmatch(r"0\t-\t\(\d+ bytes\)\n", shell.ok("queue", "peek", dead))
 
 
+@pytest.mark.quick
 def test_all_dead_jobs_of_a_queue_are_retried(shell: Any, worked: str) -> None:
     shell("job", "submit", worked, "-", "--wait", stdin='{"y": 1}\n{"x": 1}\n{"y": 2}\n')
     (row,) = shell.json("job", "retry", worked, "--all")
     assert row == {"queue": worked, "retried": 2, "retried_as": f"{worked}/3-4"}
 
 
-@pytest.mark.slow
 def test_jobs_that_a_search_finds_are_cancelled_retried_and_forgotten(shell: Any, queue: str) -> None:
     for place in ("harbour", "sea"):
         shell.ok(

@@ -111,6 +111,7 @@ def target() -> Iterator[PrivateDaemon]:
         yield daemon
 
 
+@pytest.mark.slow
 def test_another_cluster_takes_everything_over(source: PrivateDaemon, exported: str, target: PrivateDaemon) -> None:
     there = Shell(target.endpoint)
     (counts,) = there.json("import", stdin=exported)

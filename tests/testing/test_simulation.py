@@ -123,6 +123,7 @@ def night():
         ),
     ],
 )
+@pytest.mark.slow
 def test_what_cannot_be_simulated_is_an_error(tmp_path: Path, text: str, why: str) -> None:
     with pytest.raises(InvalidArgument, match=why):
         simulate(write(tmp_path, text), 1)
@@ -260,6 +261,7 @@ def test_several_processes_find_the_same_failure() -> None:
     assert seeds[0] == seeds[1]
 
 
+@pytest.mark.slow
 def test_a_lock_is_free_when_its_process_is_killed(tmp_path: Path) -> None:
     text = """
 import threading
@@ -302,6 +304,7 @@ async def fail():
         simulate(write(tmp_path, text.format(True)), seed="0:")
 
 
+@pytest.mark.slow
 def test_a_program_that_never_ends_has_done_enough(tmp_path: Path) -> None:
     text = """
 import asyncio
@@ -381,6 +384,7 @@ def customer():
         assert line in str(failed.value)
 
 
+@pytest.mark.slow
 def test_services_that_ask_for_signals_run(tmp_path: Path) -> None:
     text = """
 import asyncio

@@ -82,6 +82,7 @@ def test_a_process_without_a_broker_is_healthy_but_not_ready(monkeypatch: pytest
         assert "tcp://127.0.0.1:1" in answer.json()["problems"][0]
 
 
+@pytest.mark.slow
 def test_a_running_process_follows_the_cluster_to_new_nodes(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("penstock.client.connection.plain_socket.ANSWER_S", 60)  # a closed port refuses at once
     gone = Address.parse(lab.address)._replace(nodes={"tcp://127.0.0.1:1": new_keys().public})
