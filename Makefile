@@ -19,7 +19,7 @@ unexport PYTHONDONTWRITEBYTECODE
 # is started once; by default, the tests of a file are dealt out to all processes, each with a daemon of its own.
 PYTEST = $(BIN)/pytest -q -n $(JOBS) --dist worksteal
 
-.PHONY: demo test check contract types lint imports bench ratio stalls peers console sizes allocations pictures sim mutants mistakes fuzz properties soak clone cutoff powercuts docs release clean
+.PHONY: demo test check prepared contract types lint imports bench ratio stalls peers console sizes allocations pictures sim mutants mistakes fuzz properties soak clone cutoff powercuts docs release clean
 
 demo: $(PACKAGE)
 	@$(BIN)/penstock demo forecast
@@ -31,8 +31,11 @@ test: $(READY)
 
 # For continuous integration: everything but what has a target of its own below. Two cores take three of these at once.
 check: JOBS := 3
-check: lint types imports docs $(EXTRAS) $(SOURCES)/.ready $(SNAKEMAKE)/.ready
+check: lint types imports docs prepared
 	$(PYTEST) -m "not long"
+
+# All that `make check` installs.
+prepared: $(EXTRAS) $(SOURCES)/.ready $(SNAKEMAKE)/.ready
 
 # More random requests to the HTTP API than `make check` has time for: EXAMPLES for each operation.
 EXAMPLES ?= 60

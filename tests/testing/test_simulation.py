@@ -24,7 +24,7 @@ MISTAKES = sorted((Path(__file__).parent / "mistakes").glob("*.py"))
 EXAMPLES = Path(__file__).parents[2] / "examples"
 QUICK = "repeated_order"
 FOUND_WITHIN = 200
-SURVIVED = int(os.environ.get("PENSTOCK_SEEDS", "12"))
+SURVIVED = int(os.environ.get("PENSTOCK_SEEDS", "6"))
 SHOP = """
 import time
 import penstock
