@@ -109,7 +109,8 @@ def list_jobs(options: Options, /, queue: str | None, oldest: bool, limit: int, 
 
     Columns: id, status, task, submitted (when), waited (until a consumer had it), ran, attempt, submitter, retried_as
     (the new job, if a dead one was submitted again), progress, reason (the latest error, or why the job ended).
-    --json also has the arguments, if they are short.
+    --json also has the arguments, if they are short. Pools report the start of a job after 0.2 s: that time counts as
+    waited, and not as ran.
 
     Dead jobs that were submitted again have the status dead, but --status dead leaves them out: --status retried lists
     them. The arguments of a job are kept until it has ended, and of dead jobs; elsewhere, --text finds only errors.
