@@ -106,7 +106,7 @@ def _copy(data: Path, target: Path, journal: bytes | None) -> None:
     with lmdb.open(str(target), map_size=size + MAP_SLACK_BYTES, max_dbs=16, mode=0o600) as env:
         state, log = env.open_db(b"state"), env.open_db(b"log")
         with env.begin(write=True) as txn:
-            if journal is not None:
+            with suppress(JournalMissing):  # then the copy still names a run, and its check says so
                 take_over(txn, state, log, journaled(txn, state, data, journal))
             put_new_disk_number(txn, state)
     (target / "lock.mdb").unlink(missing_ok=True)

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from ...peers.durable_file import sync_folder
 from .data_folder import DATA, JOURNAL, StartError
-from .journal import BLOCK_BYTES, RUN_BYTES, Journal, Journaled, read
+from .journal import BLOCK_BYTES, FILE_NUMBER_BYTES, RUN_BYTES, Journal, Journaled, is_foreign, read
 from .rows import INDEX, RUN, put, unseal
 
 FIRST_FORMAT: Final = 8  # versions that read only earlier disk formats would miss what is in the journal
@@ -25,7 +25,7 @@ logger = logging.getLogger("penstock.store")
 
 
 class JournalMissing(StartError):
-    """The data file names a run, and there is no journal."""
+    """The data file names a run, and there is no journal, or only that of other data."""
 
 
 class JournalFile:
@@ -34,22 +34,24 @@ class JournalFile:
     def __init__(self, folder: Path) -> None:
         self.path = folder / JOURNAL
         self._descriptor = -1
+        self._number = b""
 
     def begin_run(self, txn: Any, state: Any) -> Journal | None:
         """A new run, from the commit of this transaction on. None: there is none, and LMDB commits each turn."""
         if int(txn.get(b"format", db=state)) < FIRST_FORMAT or (self._descriptor < 0 and not self._make()):
             return None
-        run = secrets.token_bytes(RUN_BYTES)
+        run = self._number + secrets.token_bytes(RUN_BYTES - FILE_NUMBER_BYTES)
         put(txn, state, RUN, run)
         return Journal(self, run)
 
     def _make(self) -> bool:
         try:
-            self._descriptor = os.open(self.path, os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW, 0o600)
+            self._descriptor = os.open(self.path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW, 0o600)
         except OSError as fault:
             if fault.errno not in (*NO_ROOM, errno.EMFILE, errno.ENFILE):
                 raise
             return False
+        self._number = secrets.token_bytes(FILE_NUMBER_BYTES)
         sync_folder(self.path.parent)
         return True
 
@@ -104,6 +106,12 @@ def content_of(folder: Path) -> bytes | None:
 
 
 def missing(folder: Path) -> JournalMissing:
+    if (folder / JOURNAL).exists():
+        return JournalMissing(
+            f"{folder / JOURNAL} is the journal of another daemon, or of another start of this one. The daemon was not "
+            "stopped cleanly, so the latest changes are in its own journal only",
+            "move this file away, and put back the one that was beside this data.mdb",
+        )
     return JournalMissing(
         f"{folder / JOURNAL} is missing. The daemon was not stopped cleanly, or its data was copied while it ran, "
         "so the latest changes are in this file only",
@@ -118,7 +126,7 @@ def journaled(txn: Any, state: Any, folder: Path, content: bytes | None) -> Jour
     if row is None:
         return Journaled(0, {})
     run = bytes(unseal(RUN, row, "state"))
-    if content is None:
+    if content is None or is_foreign(content, run):
         raise missing(folder)
     return read(content, run)
 

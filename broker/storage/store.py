@@ -17,6 +17,7 @@ reusing pages, so read transactions end with the turn, and `grow` ends a snapsho
 
 from __future__ import annotations
 
+import logging
 import os
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
@@ -50,6 +51,8 @@ HEADROOM_BYTES = 64 << 20  # free space in the file beyond the limit, for the pa
 FULL = 0.9  # publishing is refused above this share of the limit; acks and deletes use the rest
 FULL_BELOW_BYTES = 8192  # with less room than this the storage is reported as full
 DISK_RESERVE_BYTES = 1 << 30  # to leave free on the disk; or a tenth of the disk, if that is less
+
+logger = logging.getLogger("penstock.store")
 
 
 class Store:
@@ -137,6 +140,7 @@ class Store:
                 found = journaled(txn, self._state, self.folder, content_of(self.folder))
                 take_over(txn, self._state, self._log, found)
                 self._count_writes(txn, found.records - 1)
+                logger.info("the daemon was not stopped cleanly: log entries in its journal: %d", len(found.entries))
             else:
                 self._journal_file.set_aside()
         self._journal_file.remove()

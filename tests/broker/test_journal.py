@@ -123,7 +123,7 @@ def test_a_message_cannot_pass_for_a_record(node: Node) -> None:
     other.write(b"one", b"two", b"planted")
     records = (other.store.folder / JOURNAL).read_bytes()
     other.store.close()
-    for padding in range(BLOCK_BYTES - 90, BLOCK_BYTES - 40):
+    for padding in range(BLOCK_BYTES - 98, BLOCK_BYTES - 48):
         node.write(bytes(padding) + records)
     assert payloads(node.crashed()) == node.confirmed
 
@@ -149,6 +149,36 @@ def test_a_missing_journal_is_named_and_can_be_given_up(node: Node, tmp_path: Pa
     (given_up / JOURNAL).touch()
     (tmp_path / "moved").rename(crashed / JOURNAL)
     assert (payloads(crashed), payloads(given_up)) == ([b"", b"one"], [b""])
+
+
+@pytest.mark.parametrize("whose", ["other", "data"], ids=["of another daemon", "of an earlier start"])
+def test_a_foreign_journal_is_refused_and_nothing_changes(node: Node, tmp_path: Path, whose: str) -> None:
+    if whose == "other":
+        other = Node(tmp_path / whose)
+        other.write(b"foreign")
+        foreign = content_of(other.store.folder)
+        other.store.close()
+    else:
+        node.write(b"earlier")
+        foreign = content_of(node.store.folder)
+        node.store.close()
+        node.store = Store(tmp_path / whose, 64 * MIB)
+    node.write(b"one", b"two")
+    own = ((crashed := node.crashed()) / JOURNAL).read_bytes()
+    (crashed / JOURNAL).write_bytes(foreign)
+    for use in (payloads, StoredData, lambda it: check_folder(it, False), lambda it: back_up(it, tmp_path / "copy")):
+        with pytest.raises(StartError, match=f"^{crashed / JOURNAL} is the journal of another daemon"):
+            use(crashed)
+    assert content_of(crashed) == foreign
+    (crashed / JOURNAL).write_bytes(own)
+    assert payloads(crashed) == node.confirmed
+
+
+def test_a_journal_with_only_old_records_is_not_foreign(node: Node, caplog: pytest.LogCaptureFixture) -> None:
+    node.write(b"one", bytes(RECORD_BYTES))
+    with caplog.at_level("INFO", "penstock.store"):
+        assert payloads(node.crashed()) == node.confirmed
+    assert caplog.messages == ["the daemon was not stopped cleanly: log entries in its journal: 0"]
 
 
 def test_a_journal_that_is_deleted_under_a_daemon_stops_it_and_loses_nothing(node: Node) -> None:
@@ -243,7 +273,7 @@ def test_rule_23_a_flush_that_fails_stops_the_node_and_loses_nothing_confirmed(
 
 
 def test_zeros_are_no_record() -> None:
-    run = b"12345678"
+    run = b"12345678abcdefgh"
     assert journal.read(run + bytes(BLOCK_BYTES), run) == (0, {})
 
 
@@ -271,5 +301,5 @@ def test_a_look_at_damaged_data_is_refused_and_one_at_sound_data_is_named_by_a_s
 
 def test_a_record_as_disk_format_8_has_it_is_read() -> None:
     """A daemon of any later release may be started on the folder of one that has crashed."""
-    record = bytes.fromhex("313233343536373860dc749d0000000f9401070792c4036f6e65c40374776f")
-    assert journal.read(record, b"12345678") == (1, {7: b"one", 8: b"two"})
+    record = bytes.fromhex("3132333435363738616263646566676860dc749d0000000f9401070792c4036f6e65c40374776f")
+    assert journal.read(record, b"12345678abcdefgh") == (1, {7: b"one", 8: b"two"})
