@@ -128,15 +128,17 @@ class NodeIdentities:
     def _compare(self, message: IdentityMessage) -> None:
         objection = self.objection(message)
         self.objecting.discard(message.sender)
-        if objection is not None:
+        is_this_process = message.process == self.own.process
+        # Before any objection: a removal may still be undone, when the node that knows of these writes is away.
+        if message.known == self.own.number and not is_this_process and message.written > self.own.opened:
+            self.refusal = IdentityConflict(message.sender, message.known)
+        elif objection is not None:
             if objection is not Objection.REMOVED:
                 self.objecting.add(message.sender)
         elif message.known not in (0, self.own.number):
             self.refusal = IdentityConflict(message.sender, message.known)
-        elif message.process == self.own.process:
+        elif is_this_process:
             self.confirmed_by.add(message.sender)
-        elif message.written > self.own.opened:
-            self.refusal = IdentityConflict(message.sender, message.known)
 
     def greet(self, node: int, answer: bool) -> None:
         """Have an IdentityMessage sent to `node`. `answer`: ask for one in return."""

@@ -62,6 +62,18 @@ def test_rule_7_a_node_with_an_older_copy_of_its_disk_is_ignored_and_learns_why(
     assert (copied.confirmed_by, copied.refusal) == (set(), IdentityConflict(1, 200))
 
 
+def test_rule_7_an_older_copy_stops_also_while_its_removal_is_not_committed() -> None:
+    witness = NodeIdentities(1, report(100), {})
+    first = NodeIdentities(2, report(200, process=1, opened=10, written=50), {})
+    meet(witness, first)
+    witness.members = (1, 3)
+    whole, copied = restarted(first, opened=50), restarted(first, opened=49)
+    meet(witness, copied)
+    assert copied.refusal == IdentityConflict(1, 200)
+    meet(witness, whole)
+    assert (whole.refusal, whole.objecting) == (None, {1})
+
+
 def test_rule_7_a_copy_of_the_moment_before_a_start_is_recognised() -> None:
     """Both processes began with the same write number. Only the first one's writes tell them apart."""
     witness = NodeIdentities(1, report(100), {})
