@@ -4,7 +4,6 @@ These entries also go into a transaction of LMDB that stays open. When that is c
 more, and its file is used again from the beginning. The time between two such commits is a **run**. The data file names
 the present run by a random number, and only records with this number count. So the commit that makes the entries of a
 run durable also makes its records old, and no message can contain something that looks like a record.
-All runs of one file share the first half of their numbers: that tells old records from those of another file.
 
 A record has the entries of one turn. It begins at a block of its own, so no later write can tear it.
 """
@@ -24,7 +23,6 @@ BLOCK_BYTES: Final = 4096
 JOURNAL_BYTES: Final = 1 << 20  # LMDB takes a whole run in about a millisecond
 RECORD_BYTES: Final = 128 << 10  # of entries; to write more of them twice takes longer than the second flush
 RUN_BYTES: Final = 16
-FILE_NUMBER_BYTES: Final = 8  # with which the number of a run begins
 _FRONT: Final = struct.Struct(f">{RUN_BYTES}sII")  # the run; the checksum and the length of the body
 
 
@@ -91,12 +89,6 @@ def read(content: bytes, run: bytes) -> Journaled:
         entries |= dict.fromkeys(range(first + len(entries), index), b"")
         entries.update(enumerate(some, index))
     return Journaled(records, entries)
-
-
-def is_foreign(content: bytes, run: bytes) -> bool:
-    """Whether this is not the file of this run: it has records, and none of them was written there."""
-    files = {its_run[:FILE_NUMBER_BYTES] for its_run, _ in _whole_records(content)}
-    return bool(files) and run[:FILE_NUMBER_BYTES] not in files
 
 
 def _whole_records(content: bytes) -> Iterator[tuple[bytes, bytes]]:

@@ -1,6 +1,9 @@
 """The journal in a data folder: its file, and the row by which the data file names the present run.
 
 Both exist while a daemon runs, and after a crash. A start and a clean stop leave everything in the data file.
+
+Records that are absent look like records that were never written. So the file has its full size from the start, and
+ends with a random number, with which the numbers of all its runs begin. The row has the run and that size.
 """
 
 from __future__ import annotations
@@ -9,27 +12,30 @@ import errno
 import logging
 import os
 import secrets
-from contextlib import suppress
 from pathlib import Path
+from shlex import quote
 from typing import Any, Final
 
 from ...peers.durable_file import sync_folder
 from .data_folder import DATA, JOURNAL, StartError
-from .journal import BLOCK_BYTES, FILE_NUMBER_BYTES, RUN_BYTES, Journal, Journaled, is_foreign, read
+from .journal import BLOCK_BYTES, JOURNAL_BYTES, RUN_BYTES, Journal, Journaled, read
 from .rows import INDEX, RUN, put, unseal
 
 FIRST_FORMAT: Final = 8  # versions that read only earlier disk formats would miss what is in the journal
 NO_ROOM: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
+NUMBER_BYTES: Final = 8
+FILE_BYTES: Final = JOURNAL_BYTES + NUMBER_BYTES
+GIVEN_UP: Final = "lost"  # an operator writes it into the file; an empty one may be the work of a full disk
 
 logger = logging.getLogger("penstock.store")
 
 
 class JournalMissing(StartError):
-    """The data file names a run, and there is no journal, or only that of other data."""
+    """The data file names a run, and its journal is not there, or not whole."""
 
 
 class JournalFile:
-    """The file of one folder. It is made for the first run, and grows as it is used."""
+    """The file of one folder. It is made for the first run, and takes room on the disk as it is used."""
 
     def __init__(self, folder: Path) -> None:
         self.path = folder / JOURNAL
@@ -40,8 +46,8 @@ class JournalFile:
         """A new run, from the commit of this transaction on. None: there is none, and LMDB commits each turn."""
         if int(txn.get(b"format", db=state)) < FIRST_FORMAT or (self._descriptor < 0 and not self._make()):
             return None
-        run = self._number + secrets.token_bytes(RUN_BYTES - FILE_NUMBER_BYTES)
-        put(txn, state, RUN, run)
+        run = self._number + secrets.token_bytes(RUN_BYTES - NUMBER_BYTES)
+        put(txn, state, RUN, run + FILE_BYTES.to_bytes(4))
         return Journal(self, run)
 
     def _make(self) -> bool:
@@ -51,7 +57,12 @@ class JournalFile:
             if fault.errno not in (*NO_ROOM, errno.EMFILE, errno.ENFILE):
                 raise
             return False
-        self._number = secrets.token_bytes(FILE_NUMBER_BYTES)
+        self._number = secrets.token_bytes(NUMBER_BYTES)
+        if not self.write(self._number, JOURNAL_BYTES):
+            self.path.unlink(missing_ok=True)
+            self.close()
+            return False
+        self.sync()
         sync_folder(self.path.parent)
         return True
 
@@ -67,11 +78,14 @@ class JournalFile:
         os.fdatasync(self._descriptor)
 
     def is_in_place(self) -> bool:
-        """False: the file that is written has no name any more, or another one."""
+        """False: the file that is written has no name any more, or another one, or somebody has changed its size."""
+        if self._descriptor < 0:
+            return True
         try:
-            return self._descriptor < 0 or self.path.stat().st_ino == os.fstat(self._descriptor).st_ino
+            named = self.path.stat()
         except FileNotFoundError:
             return False
+        return (named.st_ino, named.st_size) == (os.fstat(self._descriptor).st_ino, FILE_BYTES)
 
     def remove(self) -> None:
         """The data file names no run any more."""
@@ -81,10 +95,9 @@ class JournalFile:
 
     def set_aside(self) -> None:
         """The data file names no run. If there is a journal, it may be that of a file which somebody will put back."""
-        with suppress(FileNotFoundError):
-            if self.path.stat().st_size:
-                unused = self.path.replace(self.path.with_name(f"{JOURNAL}.unused"))
-                logger.warning("%s does not belong to this %s: it is %s now", self.path, DATA, unused.name)
+        if (content_of(self.path.parent) or b"")[:JOURNAL_BYTES].strip(b"\0"):
+            unused = self.path.replace(self.path.with_name(f"{JOURNAL}.unused"))
+            logger.warning("%s does not belong to this %s: it is %s now", self.path, DATA, unused.name)
 
     def close(self) -> None:
         if self._descriptor >= 0:
@@ -106,16 +119,16 @@ def content_of(folder: Path) -> bytes | None:
 
 
 def missing(folder: Path) -> JournalMissing:
-    if (folder / JOURNAL).exists():
-        return JournalMissing(
-            f"{folder / JOURNAL} is the journal of another daemon, or of another start of this one. The daemon was not "
-            "stopped cleanly, so the latest changes are in its own journal only",
-            "move this file away, and put back the one that was beside this data.mdb",
-        )
+    path = folder / JOURNAL
+    fault, way = "is missing", "put it back"
+    if path.exists():
+        fault = "was cut short or overwritten, or is that of another daemon or of another start"
+        way = f"move this file away, and put back the one that was beside this {DATA}, whole"
     return JournalMissing(
-        f"{folder / JOURNAL} is missing. The daemon was not stopped cleanly, or its data was copied while it ran, "
-        "so the latest changes are in this file only",
-        f"put it back. If it is lost, a single daemon goes on without these changes after: touch {folder / JOURNAL}",
+        f"{path} {fault}. The daemon was not stopped cleanly, or its data was copied while it ran, "
+        "so the latest changes are in its journal only",
+        f"{way}. If it is lost, a single daemon goes on without these changes after: "
+        f"echo {GIVEN_UP} > {quote(str(path))}",
     )
 
 
@@ -125,10 +138,19 @@ def journaled(txn: Any, state: Any, folder: Path, content: bytes | None) -> Jour
     row = txn.get(RUN, db=state)
     if row is None:
         return Journaled(0, {})
-    run = bytes(unseal(RUN, row, "state"))
-    if content is None or is_foreign(content, run):
+    named = bytes(unseal(RUN, row, "state"))
+    run, size_bytes = named[:RUN_BYTES], int.from_bytes(named[RUN_BYTES:])
+    if content is not None and content.rstrip(b"\0").strip() == GIVEN_UP.encode():
+        logger.warning("%s was given up: the changes that only it had are lost", folder / JOURNAL)
+        return Journaled(0, {})
+    if content is None or len(content) < size_bytes or _is_foreign(content, run[:NUMBER_BYTES]):
         raise missing(folder)
     return read(content, run)
+
+
+def _is_foreign(content: bytes, number: bytes) -> bool:
+    """A record with the number will do, too, so that damage to the end of the file costs nothing."""
+    return bool(content) and not any(content.startswith(number, at) for at in range(0, len(content), BLOCK_BYTES))
 
 
 def entries_behind(txn: Any, state: Any, folder: Path) -> dict[int, bytes]:

@@ -284,9 +284,9 @@ class Store:
         except FileNotFoundError:
             is_there = False
         if not is_there or not self._journal_file.is_in_place():
+            what = f"{self._journal_file.path} was removed, cut short" if is_there else f"{self._data} was removed"
             raise StartError(
-                f"{self._journal_file.path if is_there else self._data} was removed or replaced, or its folder was "
-                "moved, while a daemon used it",
+                f"{what} or replaced, or its folder was moved, while a daemon used it",
                 "the daemon stops, since it would confirm what is lost; "
                 + (
                     "start it again: it has saved what was there"

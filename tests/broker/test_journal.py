@@ -20,7 +20,7 @@ from penstock.broker.offline.stored_data import StoredData
 from penstock.broker.storage import journal
 from penstock.broker.storage.data_folder import DATA, JOURNAL, StartError
 from penstock.broker.storage.journal import BLOCK_BYTES, JOURNAL_BYTES, RECORD_BYTES
-from penstock.broker.storage.journal_file import content_of
+from penstock.broker.storage.journal_file import FILE_BYTES, content_of
 from penstock.broker.storage.store import Store
 from penstock.peers.commands import Noop, SetProtocol
 from penstock.peers.entry import CorruptEntry, Entry, HardState
@@ -91,7 +91,7 @@ def test_rule_38_a_small_turn_takes_one_flush_and_a_start_finds_it(node: Node, m
 
 def test_rule_38_old_records_do_not_count_and_the_file_stays_small(node: Node) -> None:
     node.write(*[b"%d" % number * 30_000 for number in range(80)], b"short", bytes(RECORD_BYTES), b"last")
-    assert (node.store.folder / JOURNAL).stat().st_size <= JOURNAL_BYTES
+    assert (node.store.folder / JOURNAL).stat().st_size == FILE_BYTES
     assert payloads(node.crashed()) == node.confirmed
 
 
@@ -121,7 +121,7 @@ def test_a_message_cannot_pass_for_a_record(node: Node) -> None:
     """Here it is the journal of another node, at all places at which a block may begin."""
     other = Node(node.store.folder.with_name("other"))
     other.write(b"one", b"two", b"planted")
-    records = (other.store.folder / JOURNAL).read_bytes()
+    records = (other.store.folder / JOURNAL).read_bytes()[: 3 * BLOCK_BYTES]
     other.store.close()
     for padding in range(BLOCK_BYTES - 98, BLOCK_BYTES - 48):
         node.write(bytes(padding) + records)
@@ -145,8 +145,10 @@ def test_a_missing_journal_is_named_and_can_be_given_up(node: Node, tmp_path: Pa
         with pytest.raises(StartError, match=f"^{crashed / JOURNAL} is missing") as refused:
             use(crashed)
         assert refused.value.hint.startswith("put it back")
-    given_up = copytree(crashed, tmp_path / "given-up")
-    (given_up / JOURNAL).touch()
+    given_up = copytree(crashed, tmp_path / "it's given up")
+    with pytest.raises(StartError) as refused:
+        payloads(given_up)
+    subprocess.run(["sh", "-c", refused.value.hint.partition(" after: ")[2]], check=True)
     (tmp_path / "moved").rename(crashed / JOURNAL)
     assert (payloads(crashed), payloads(given_up)) == ([b"", b"one"], [b""])
 
@@ -167,11 +169,72 @@ def test_a_foreign_journal_is_refused_and_nothing_changes(node: Node, tmp_path: 
     own = ((crashed := node.crashed()) / JOURNAL).read_bytes()
     (crashed / JOURNAL).write_bytes(foreign)
     for use in (payloads, StoredData, lambda it: check_folder(it, False), lambda it: back_up(it, tmp_path / "copy")):
-        with pytest.raises(StartError, match=f"^{crashed / JOURNAL} is the journal of another daemon"):
+        with pytest.raises(StartError, match=f"^{crashed / JOURNAL} .* is that of another daemon"):
             use(crashed)
     assert content_of(crashed) == foreign
     (crashed / JOURNAL).write_bytes(own)
     assert payloads(crashed) == node.confirmed
+
+
+SPOILED = {
+    "emptied": lambda own: b"",
+    "cut in a record": lambda own: own[: BLOCK_BYTES + 30],
+    "cut between records": lambda own: own[:BLOCK_BYTES],
+    "cut behind its records": lambda own: own[:JOURNAL_BYTES],
+    "a line of text": lambda own: b"rotated\n",
+    "text of its size": lambda own: b"x" * len(own),
+    "zeros of its size": lambda own: bytes(len(own)),
+}
+
+
+@pytest.mark.parametrize("how", SPOILED)
+def test_a_journal_that_is_not_whole_is_refused_and_nothing_changes(node: Node, tmp_path: Path, how: str) -> None:
+    node.write(b"one", b"two", b"three")
+    own = (file := (crashed := node.crashed()) / JOURNAL).read_bytes()
+    file.write_bytes(SPOILED[how](own))
+    for use in (payloads, StoredData, lambda it: check_folder(it, False), lambda it: back_up(it, tmp_path / "copy")):
+        with pytest.raises(StartError, match=f"^{file} was cut short or overwritten"):
+            use(crashed)
+    assert file.read_bytes() == SPOILED[how](own)
+    file.write_bytes(own)
+    assert payloads(crashed) == node.confirmed
+
+
+def test_damage_to_the_number_of_the_file_costs_nothing(node: Node) -> None:
+    node.write(b"one")
+    file = (crashed := node.crashed()) / JOURNAL
+    file.write_bytes(file.read_bytes()[:JOURNAL_BYTES].ljust(FILE_BYTES, b"\0"))
+    assert payloads(crashed) == node.confirmed
+
+
+def test_the_data_file_says_how_large_its_journal_has_to_be(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A later release may give the file another size."""
+    node.write(b"one")
+    monkeypatch.setattr("penstock.broker.storage.journal_file.FILE_BYTES", 2 * FILE_BYTES)
+    assert payloads(node.crashed()) == node.confirmed
+
+
+def test_a_journal_without_records_is_whole_and_not_worth_keeping(node: Node) -> None:
+    crashed = node.crashed()
+    node.store.close()
+    copy(crashed / JOURNAL, node.store.folder)  # as after a crash just before the data file named the first run
+    assert payloads(crashed) == payloads(node.store.folder) == node.confirmed
+    assert not list(node.store.folder.glob(f"{JOURNAL}*"))
+
+
+def test_without_room_for_its_number_there_is_no_journal_until_there_is(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "pwrite", lambda descriptor, data, at: 0)
+        node = Node(tmp_path / "data")
+        node.write(b"one")
+        assert not (node.store.folder / JOURNAL).exists()
+        assert payloads(node.crashed()) == node.confirmed
+    node.write(b"two", b"three")
+    assert in_lmdb(crashed := node.crashed()) == 3
+    assert payloads(crashed) == node.confirmed
+    node.store.close()
 
 
 def test_a_journal_with_only_old_records_is_not_foreign(node: Node, caplog: pytest.LogCaptureFixture) -> None:
@@ -181,9 +244,11 @@ def test_a_journal_with_only_old_records_is_not_foreign(node: Node, caplog: pyte
     assert caplog.messages == ["the daemon was not stopped cleanly: log entries in its journal: 0"]
 
 
-def test_a_journal_that_is_deleted_under_a_daemon_stops_it_and_loses_nothing(node: Node) -> None:
+@pytest.mark.parametrize("spoil", [Path.unlink, lambda file: os.truncate(file, 0)], ids=["deleted", "emptied"])
+def test_a_journal_that_is_spoiled_under_a_daemon_stops_it_and_loses_nothing(node: Node, spoil) -> None:
     node.write(b"one")
-    (node.store.folder / JOURNAL).unlink()
+    spoil(node.store.folder / JOURNAL)
+    node.write(b"two")
     with pytest.raises(StartError, match=f"{JOURNAL} was removed"):
         node.store.check_in_place()
     node.store.close()
