@@ -21,7 +21,7 @@ from ...peers.version import VERSION
 from ..config import Config
 from ..node.node import Node
 from ..node.turn_context import Counters, Surroundings
-from ..storage.data_folder import StartError, join_anew
+from ..storage.data_folder import StartError, give_up_damage, join_anew
 from ..storage.recovery import Start, first_members, recover
 from ..storage.rows import CorruptRow, SavedState
 from ..storage.store import Store
@@ -42,7 +42,7 @@ def read_data(config: Config, store: Store) -> Start:
     try:
         start = recover(store, members, config.limits.cache_bytes, store.folder if cluster.peers else None)
     except (CorruptEntry, CorruptRow) as fault:
-        hint = "restore a backup, or give up the damaged data: penstock check --set-aside"
+        hint = give_up_damage(store.folder)
         if cluster.peers:  # an old copy lacks the votes and acknowledgements that this node gave since
             hint = join_anew(config.node.id)
         raise StartError(f"{store.folder}: {fault}", hint) from fault

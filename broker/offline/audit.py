@@ -15,7 +15,7 @@ from ..rows.cells import AUDIT
 from ..rows.row_store import END, READ_MAX
 from ..state.audit import Record
 from ..storage.data_file import cannot_open, check_readable
-from ..storage.data_folder import FolderLock, StartError, check_data
+from ..storage.data_folder import FolderLock, StartError, check_data, list_damage
 from ..storage.journal_file import entries_behind
 from ..storage.rows import INDEX, CorruptRow, read, unseal
 
@@ -41,7 +41,7 @@ def verify_folder(folder: Path, expected: Iterable[str]) -> Stored:
         except lmdb.Error as fault:
             raise cannot_open(folder, fault) from fault
         except (CorruptRow, CorruptEntry) as fault:
-            raise StartError(f"{folder}: {fault}", "penstock check lists all that is damaged") from fault
+            raise StartError(f"{folder}: {fault}", list_damage(folder)) from fault
 
 
 def _verify(txn: Any, dbs: dict[bytes, Any], journaled: dict[int, bytes], expected: Iterable[str]) -> Stored:

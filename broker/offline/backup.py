@@ -13,9 +13,9 @@ import lmdb
 
 from ...peers.durable_file import make_folder, sync_folder
 from ..storage.data_file import SystemFault, Unreadable, run_apart
-from ..storage.data_folder import StartError, check_data
+from ..storage.data_folder import StartError, check_data, list_damage
 from ..storage.journal import JOURNAL_BYTES
-from ..storage.journal_file import JournalMissing, content_of, journaled, missing, take_over
+from ..storage.journal_file import JournalMissing, content_of, journaled, missing, take_over, warn_if_given_up
 from ..storage.rows import put_new_disk_number
 from .check import Damaged, Report, check_folder
 
@@ -57,7 +57,7 @@ def back_up(data: Path, target: Path) -> Backup:
     except Unreadable as fault:
         raise StartError(
             f"{data} cannot be copied to {target}: {fault}",
-            "see whether the disk is full; penstock check finds damaged data",
+            f"see whether the disk is full; {list_damage(data)}",
         ) from fault
     except OSError as fault:
         raise StartError(f"{data} cannot be copied to {target}: {fault.strerror}", "name another folder") from fault
@@ -68,6 +68,7 @@ def back_up(data: Path, target: Path) -> Backup:
 def _checked_copy(data: Path, target: Path) -> Report:
     for _ in range(2):  # the second time if a daemon has started meanwhile, and made its journal
         journal = content_of(data)  # first: what is no longer in it afterwards is in the data file
+        warn_if_given_up(data, journal)  # nobody sees the log of the process that copies
         _copy_apart(data, target, journal)
         with suppress(JournalMissing):
             return check_folder(target, in_cluster=False)

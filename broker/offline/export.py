@@ -33,7 +33,7 @@ from ..queues.submitters import name_of, user_of
 from ..requests.payload_reader import PayloadReader
 from ..requests.proposals import OWN_NAMES
 from ..state.headers import headers_at
-from ..storage.data_folder import InUse, StartError, check_data
+from ..storage.data_folder import InUse, StartError, check_data, list_damage
 from ..storage.recovery import recover
 from ..storage.rows import CorruptRow
 from ..storage.store import Store
@@ -65,7 +65,7 @@ def _read(data: Path, store: Store) -> Iterator[Record]:
     try:
         yield from Reader(store).records()
     except (CorruptEntry, CorruptRow) as fault:
-        raise StartError(f"{data}: {fault}", "penstock check lists what is damaged") from fault
+        raise StartError(f"{data}: {fault}", list_damage(data)) from fault
     finally:
         store.close()
 

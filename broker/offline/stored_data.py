@@ -18,7 +18,7 @@ from ...peers.entry import CorruptEntry, Entry, decode
 from ..earlier_rows import full_meta
 from ..storage.checkpoint_writer import log_floor
 from ..storage.data_file import cannot_open, check_readable
-from ..storage.data_folder import LOCK, InUse, StartError, check_data
+from ..storage.data_folder import LOCK, InUse, StartError, check_data, list_damage
 from ..storage.journal_file import entries_behind
 from ..storage.rows import INDEX, TABLES, CorruptRow, Tables, read, refuse_unknown, unseal
 from .backup import back_up
@@ -51,7 +51,7 @@ class StoredData:
             try:
                 self._read_state()
             except (CorruptRow, CorruptEntry) as fault:
-                raise StartError(f"{folder}: {fault}", "penstock check lists what is damaged") from fault
+                raise StartError(f"{folder}: {fault}", list_damage(folder)) from fault
             self.close = stack.pop_all().close
 
     def _read_state(self) -> None:

@@ -7,6 +7,7 @@ import fcntl
 import logging
 import os
 import pwd
+import shlex
 import stat
 from pathlib import Path
 from types import TracebackType
@@ -36,6 +37,18 @@ class InUse(StartError):
 
 class NoLock(OSError):
     """The file system does not lock this file or folder."""
+
+
+def list_damage(folder: Path) -> str:
+    """A hint. Without --data the command would take another folder."""
+    return f"penstock check --data {shlex.quote(str(folder))} lists what is damaged"
+
+
+def give_up_damage(folder: Path) -> str:
+    """The hint for a single daemon."""
+    return (
+        f"restore a backup, or give up the damaged data: penstock check --set-aside --data {shlex.quote(str(folder))}"
+    )
 
 
 def join_anew(node: int) -> str:

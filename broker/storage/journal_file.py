@@ -2,8 +2,9 @@
 
 Both exist while a daemon runs, and after a crash. A start and a clean stop leave everything in the data file.
 
-Records that are absent look like records that were never written. So the file has its full size from the start, and
-ends with a random number, with which the numbers of all its runs begin. The row has the run and that size.
+Records that are absent look like records that were never written. So a random number stands before the room for
+records and behind it, in blocks that are written once: a file that lacks it in either place is not whole, or is another
+one. The numbers of all its runs begin with it. The row has the run and these places.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ import errno
 import logging
 import os
 import secrets
+import struct
 from pathlib import Path
 from shlex import quote
 from typing import Any, Final
@@ -24,7 +26,9 @@ from .rows import INDEX, RUN, put, unseal
 FIRST_FORMAT: Final = 8  # versions that read only earlier disk formats would miss what is in the journal
 NO_ROOM: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 NUMBER_BYTES: Final = 8
-FILE_BYTES: Final = JOURNAL_BYTES + NUMBER_BYTES
+NUMBER_AT: Final = (0, BLOCK_BYTES + JOURNAL_BYTES)
+FILE_BYTES: Final = NUMBER_AT[-1] + NUMBER_BYTES
+_PLACE: Final = struct.Struct(">I")
 GIVEN_UP: Final = "lost"  # an operator writes it into the file; an empty one may be the work of a full disk
 
 logger = logging.getLogger("penstock.store")
@@ -47,7 +51,7 @@ class JournalFile:
         if int(txn.get(b"format", db=state)) < FIRST_FORMAT or (self._descriptor < 0 and not self._make()):
             return None
         run = self._number + secrets.token_bytes(RUN_BYTES - NUMBER_BYTES)
-        put(txn, state, RUN, run + FILE_BYTES.to_bytes(4))
+        put(txn, state, RUN, run + b"".join(map(_PLACE.pack, NUMBER_AT)))
         return Journal(self, run)
 
     def _make(self) -> bool:
@@ -58,15 +62,17 @@ class JournalFile:
                 raise
             return False
         self._number = secrets.token_bytes(NUMBER_BYTES)
-        if not self.write(self._number, JOURNAL_BYTES):
-            self.path.unlink(missing_ok=True)
-            self.close()
+        if not all(self._write(self._number, at) for at in NUMBER_AT):
+            self.remove()
             return False
         self.sync()
         sync_folder(self.path.parent)
         return True
 
     def write(self, data: bytes, at: int) -> bool:
+        return self._write(data, BLOCK_BYTES + at)
+
+    def _write(self, data: bytes, at: int) -> bool:
         try:
             return os.pwrite(self._descriptor, data, at) == len(data)
         except OSError as fault:
@@ -79,23 +85,23 @@ class JournalFile:
 
     def is_in_place(self) -> bool:
         """False: the file that is written has no name any more, or another one, or somebody has changed its size."""
-        if self._descriptor < 0:
-            return True
+        return self._descriptor < 0 or (self._has_its_name() and os.fstat(self._descriptor).st_size == FILE_BYTES)
+
+    def _has_its_name(self) -> bool:
         try:
-            named = self.path.stat()
+            return self.path.stat().st_ino == os.fstat(self._descriptor).st_ino
         except FileNotFoundError:
             return False
-        return (named.st_ino, named.st_size) == (os.fstat(self._descriptor).st_ino, FILE_BYTES)
 
     def remove(self) -> None:
         """The data file names no run any more."""
-        if self.is_in_place():  # else the name may be that of another daemon's journal
+        if self._descriptor < 0 or self._has_its_name():  # else the name may be that of another daemon's journal
             self.path.unlink(missing_ok=True)
         self.close()
 
     def set_aside(self) -> None:
         """The data file names no run. If there is a journal, it may be that of a file which somebody will put back."""
-        if (content_of(self.path.parent) or b"")[:JOURNAL_BYTES].strip(b"\0"):
+        if (content_of(self.path.parent) or b"")[BLOCK_BYTES : NUMBER_AT[-1]].strip(b"\0"):
             unused = self.path.replace(self.path.with_name(f"{JOURNAL}.unused"))
             logger.warning("%s does not belong to this %s: it is %s now", self.path, DATA, unused.name)
 
@@ -127,7 +133,7 @@ def missing(folder: Path) -> JournalMissing:
     return JournalMissing(
         f"{path} {fault}. The daemon was not stopped cleanly, or its data was copied while it ran, "
         "so the latest changes are in its journal only",
-        f"{way}. If it is lost, a single daemon goes on without these changes after: "
+        f"{way}. If it is lost, a single daemon gives these changes up for good at its next start after: "
         f"echo {GIVEN_UP} > {quote(str(path))}",
     )
 
@@ -138,19 +144,21 @@ def journaled(txn: Any, state: Any, folder: Path, content: bytes | None) -> Jour
     row = txn.get(RUN, db=state)
     if row is None:
         return Journaled(0, {})
-    named = bytes(unseal(RUN, row, "state"))
-    run, size_bytes = named[:RUN_BYTES], int.from_bytes(named[RUN_BYTES:])
-    if content is not None and content.rstrip(b"\0").strip() == GIVEN_UP.encode():
-        logger.warning("%s was given up: the changes that only it had are lost", folder / JOURNAL)
+    if warn_if_given_up(folder, content):
         return Journaled(0, {})
-    if content is None or len(content) < size_bytes or _is_foreign(content, run[:NUMBER_BYTES]):
+    named = bytes(unseal(RUN, row, "state"))
+    run, places = named[:RUN_BYTES], _PLACE.iter_unpack(named[RUN_BYTES:])
+    if content is None or not all(content.startswith(run[:NUMBER_BYTES], at) for (at,) in places):
         raise missing(folder)
     return read(content, run)
 
 
-def _is_foreign(content: bytes, number: bytes) -> bool:
-    """A record with the number will do, too, so that damage to the end of the file costs nothing."""
-    return bool(content) and not any(content.startswith(number, at) for at in range(0, len(content), BLOCK_BYTES))
+def warn_if_given_up(folder: Path, content: bytes | None) -> bool:
+    """Returns whether it was."""
+    is_given_up = content is not None and content.rstrip(b"\0").strip() == GIVEN_UP.encode()
+    if is_given_up:
+        logger.warning("%s was given up: the changes that only it had are lost", folder / JOURNAL)
+    return is_given_up
 
 
 def entries_behind(txn: Any, state: Any, folder: Path) -> dict[int, bytes]:

@@ -37,6 +37,7 @@ def check(options: Options, config: str | None, data: str | None, set_aside: boo
     If a damaged entry is newer than the last checkpoint, all later log entries are lost, too.
     """
     from ...broker.offline.check import check_folder  # lmdb: not for --help
+    from ...broker.storage.data_folder import give_up_damage
 
     _, settings = of_existing_data(config, data)
     if set_aside:
@@ -52,7 +53,7 @@ def check(options: Options, config: str | None, data: str | None, set_aside: boo
         output.note(
             "the next start fetches the damaged entries from the other nodes"
             if settings.cluster.peers
-            else "restore a backup, or continue without the damaged data: penstock check --set-aside"
+            else give_up_damage(Path(settings.node.data))
         )
     return FAILED if report.damaged else OK
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import shlex
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -20,7 +21,7 @@ from penstock.broker.offline.stored_data import StoredData
 from penstock.broker.storage import journal
 from penstock.broker.storage.data_folder import DATA, JOURNAL, StartError
 from penstock.broker.storage.journal import BLOCK_BYTES, JOURNAL_BYTES, RECORD_BYTES
-from penstock.broker.storage.journal_file import FILE_BYTES, content_of
+from penstock.broker.storage.journal_file import FILE_BYTES, NUMBER_AT, content_of
 from penstock.broker.storage.store import Store
 from penstock.peers.commands import Noop, SetProtocol
 from penstock.peers.entry import CorruptEntry, Entry, HardState
@@ -121,7 +122,7 @@ def test_a_message_cannot_pass_for_a_record(node: Node) -> None:
     """Here it is the journal of another node, at all places at which a block may begin."""
     other = Node(node.store.folder.with_name("other"))
     other.write(b"one", b"two", b"planted")
-    records = (other.store.folder / JOURNAL).read_bytes()[: 3 * BLOCK_BYTES]
+    records = (other.store.folder / JOURNAL).read_bytes()[BLOCK_BYTES : 4 * BLOCK_BYTES]
     other.store.close()
     for padding in range(BLOCK_BYTES - 98, BLOCK_BYTES - 48):
         node.write(bytes(padding) + records)
@@ -178,8 +179,10 @@ def test_a_foreign_journal_is_refused_and_nothing_changes(node: Node, tmp_path: 
 
 SPOILED = {
     "emptied": lambda own: b"",
-    "cut in a record": lambda own: own[: BLOCK_BYTES + 30],
-    "cut between records": lambda own: own[:BLOCK_BYTES],
+    "cut in a record": lambda own: own[: 2 * BLOCK_BYTES + 30],
+    "cut between records": lambda own: own[: 2 * BLOCK_BYTES],
+    "copied in part into a file of its size": lambda own: own[: 2 * BLOCK_BYTES].ljust(len(own), b"\0"),
+    "overwritten from its start": lambda own: bytes(JOURNAL_BYTES) + own[JOURNAL_BYTES:],
     "cut behind its records": lambda own: own[:JOURNAL_BYTES],
     "a line of text": lambda own: b"rotated\n",
     "text of its size": lambda own: b"x" * len(own),
@@ -200,17 +203,28 @@ def test_a_journal_that_is_not_whole_is_refused_and_nothing_changes(node: Node, 
     assert payloads(crashed) == node.confirmed
 
 
-def test_damage_to_the_number_of_the_file_costs_nothing(node: Node) -> None:
+def test_a_backup_says_that_the_journal_was_given_up(node: Node, tmp_path: Path) -> None:
     node.write(b"one")
-    file = (crashed := node.crashed()) / JOURNAL
-    file.write_bytes(file.read_bytes()[:JOURNAL_BYTES].ljust(FILE_BYTES, b"\0"))
-    assert payloads(crashed) == node.confirmed
+    ((crashed := node.crashed()) / JOURNAL).write_text("lost\n")
+    words = ["backup", str(tmp_path / "copy"), "--data", str(crashed)]
+    done = subprocess.run([sys.executable, "-m", "penstock.cli", *words], check=True, capture_output=True, text=True)
+    assert done.stderr.count("was given up: the changes that only it had are lost") == 1
+
+
+def test_the_hint_for_damage_leads_to_this_folder(node: Node, tmp_path: Path) -> None:
+    node.write(b"first", b"second")
+    flip((damaged := node.crashed().rename(tmp_path / "my data")) / JOURNAL, b"first")
+    penstock = [sys.executable, "-m", "penstock.cli"]
+    found = subprocess.run([*penstock, "check", "--data", damaged], check=False, capture_output=True, text=True)
+    hinted = shlex.split(found.stderr.rpartition(": penstock ")[2])
+    subprocess.run([*penstock, *hinted, "--yes"], check=True, capture_output=True, cwd=tmp_path)
+    assert check_folder(damaged, in_cluster=False).damaged == []
 
 
 def test_the_data_file_says_how_large_its_journal_has_to_be(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     """A later release may give the file another size."""
     node.write(b"one")
-    monkeypatch.setattr("penstock.broker.storage.journal_file.FILE_BYTES", 2 * FILE_BYTES)
+    monkeypatch.setattr("penstock.broker.storage.journal_file.NUMBER_AT", (0, 2 * NUMBER_AT[-1]))
     assert payloads(node.crashed()) == node.confirmed
 
 
@@ -253,6 +267,7 @@ def test_a_journal_that_is_spoiled_under_a_daemon_stops_it_and_loses_nothing(nod
         node.store.check_in_place()
     node.store.close()
     assert payloads(node.store.folder) == node.confirmed
+    assert not list(node.store.folder.glob(f"{JOURNAL}*"))
 
 
 def test_after_a_clean_stop_the_data_file_has_everything(node: Node, tmp_path: Path) -> None:
