@@ -160,10 +160,10 @@ class Checks:
 
     def _held(self, host: Any, raft: Any, node: int, match: int) -> None:
         """What the primary counts for another is there, durably, unless it has gone on to a later term."""
-        disk = self.hosts[node].promised_disk
-        if disk.hard.term <= raft.term and match >= raft.log.floor:
-            held = disk.hard.term == raft.term and disk.term_at(match) is not None
-            if not held or disk.term_at(match) != raft.log.term_at(match):
+        disks = self.hosts[node].promised_disks
+        if all(disk.hard.term <= raft.term for disk in disks) and match >= raft.log.floor:
+            terms = {disk.term_at(match) for disk in disks if disk.hard.term == raft.term} - {None}
+            if raft.log.term_at(match) not in terms:
                 what = f"primary {host.node} counts entry {match} for node {node}, which does not hold it (rules 1, 13)"
                 raise Broken("false match", what)
 
@@ -315,7 +315,7 @@ class Checks:
         elif kind is FetchEntries:
             self._fetch(host, message)
         elif kind is TimeoutNow:
-            raft, ends = host.machine.raft, self.hosts[to].promised_disk.last
+            raft, ends = host.machine.raft, max(disk.last for disk in self.hosts[to].promised_disks)
             if raft.is_primary and raft.term == message.term and ends < raft.log.last:
                 what = f"primary {host.node} to {to}, which ends at {ends} of {raft.log.last} (rule 8)"
                 raise Broken("hasty transfer", what)
@@ -381,7 +381,8 @@ class Checks:
         raft = host.machine.raft
         term = raft.log.term_at(index) or host.disk.term_at(index)
         for _, members in raft.member_history[-2:]:
-            held = sum(1 for node in members.voters if self.hosts[node].promised_disk.term_at(index) == term)
+            voters = (self.hosts[node] for node in members.voters)
+            held = sum(any(disk.term_at(index) == term for disk in voter.promised_disks) for voter in voters)
             if term is not None and held >= quorum.size(members.voters):
                 self.proven = index
                 return

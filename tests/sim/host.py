@@ -45,9 +45,10 @@ class Host:
         self.matches: dict[int, int] = {}
 
     @property
-    def promised_disk(self) -> Disk:
-        """What the others rely on: they count what it acknowledged, also if it has forgotten that."""
-        return self.lost_disk or self.disk
+    def promised_disks(self) -> list[Disk]:
+        """What the others rely on: they count what it acknowledged, also if it has forgotten that. An older copy
+        acknowledges, too, until it hears from a node that knows better; that one may be no member yet."""
+        return [self.disk] if self.lost_disk is None else [self.lost_disk, self.disk]
 
     @property
     def primary(self) -> Machine | None:

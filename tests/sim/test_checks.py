@@ -66,9 +66,36 @@ def hand_over(ends: int, ended_before: int | None = None) -> None:
 def test_only_who_has_said_that_it_has_everything_is_handed_the_role() -> None:
     hand_over(ends=235)
     hand_over(ends=81, ended_before=235)
+    hand_over(ends=235, ended_before=81)
     for ends, ended_before in ((81, None), (81, 234)):
         with pytest.raises(Broken, match="hasty transfer"):
             hand_over(ends, ended_before)
+
+
+def disk_up_to(last: int) -> SimpleNamespace:
+    return SimpleNamespace(hard=SimpleNamespace(term=TERM), term_at=lambda index: TERM if index <= last else None)
+
+
+@pytest.mark.parametrize("check", ["false match", "commit without a majority"])
+def test_an_older_copy_that_is_not_refused_yet_counts_with_what_it_has_fetched(check: str) -> None:
+    """Only a node that was no member had heard of the later writes, so the members went on with the copy."""
+
+    def count_entry_69(ends: int, ended_before: int) -> None:
+        primary, copied = (Host(SimpleNamespace(node=node)) for node in (1, 2))
+        primary.disk, copied.disk, copied.lost_disk = map(disk_up_to, (75, ends, ended_before))
+        log = SimpleNamespace(floor=0, term_at=primary.disk.term_at)
+        raft = SimpleNamespace(term=TERM, log=log, member_history=[(0, SimpleNamespace(voters=(1, 2)))])
+        primary.machine = SimpleNamespace(raft=raft)
+        checks = Checks({1: primary, 2: copied})
+        if check == "false match":
+            checks._held(primary, raft, 2, 69)
+        else:
+            checks._durable(primary, 69, "the primary says")
+
+    count_entry_69(ends=69, ended_before=59)
+    count_entry_69(ends=59, ended_before=69)
+    with pytest.raises(Broken, match=check):
+        count_entry_69(ends=68, ended_before=59)
 
 
 def test_jobs_from_before_protocol_2_keep_only_their_task() -> None:
