@@ -410,7 +410,12 @@ class Nemesis:
         self.world.at(self.world.now_ms + 300, self.replace_dead)
 
     def _tell(self, host: Host, members: set[int]) -> None:
-        """A member that was away while the others changed may know none of them: it gets a daemon.toml of today."""
+        """A member that was away while the others changed may know none of them: it gets a daemon.toml of today.
+
+        Not while an older copy of a disk has to be refused: a restart forgets the latest writes of the others."""
+        is_copy_around = any(it.lost_disk is not None and not it.is_dead for it in self.world.hosts.values())
+        if is_copy_around and self.world.now_ms < self._calm_until_ms:
+            return
         if host.machine is not None and not self.world.is_calm and not members <= {*host.config.peers}:
             host.config.peers = {node: address_of(node) for node in {*members, host.node}}
             self.world.crash(host, "to take its new configuration", restart_ms=50)

@@ -116,13 +116,26 @@ def test_jobs_from_before_protocol_2_keep_only_their_task() -> None:
     ]
 
 
-@pytest.mark.parametrize("is_calm", [False, True])
-def test_operators_restart_no_node_for_a_late_member_while_the_primary_has_to_stay(is_calm: bool) -> None:
+def is_restarted_for_a_late_member(is_calm: bool = False, now_ms: int = 0, **other) -> bool:
     restarted = []
-    world = SimpleNamespace(is_calm=is_calm, crash=lambda host, why, restart_ms: restarted.append(host.node))
+    hosts = {3: SimpleNamespace(**{"lost_disk": None, "is_dead": False} | other)}
+    world = SimpleNamespace(
+        is_calm=is_calm, now_ms=now_ms, hosts=hosts, crash=lambda host, why, restart_ms: restarted.append(host.node)
+    )
     host = SimpleNamespace(node=1, machine=object(), config=SimpleNamespace(peers={1: "", 3: ""}))
-    Nemesis._tell(SimpleNamespace(world=world), host, {1, 3, 4})
-    assert restarted == ([] if is_calm else [1])
+    Nemesis._tell(SimpleNamespace(world=world, _calm_until_ms=1500), host, {1, 3, 4})
+    return restarted == [1]
+
+
+def test_operators_restart_no_node_for_a_late_member_while_the_primary_has_to_stay() -> None:
+    assert is_restarted_for_a_late_member()
+    assert not is_restarted_for_a_late_member(is_calm=True)
+
+
+def test_operators_restart_no_node_while_an_older_copy_has_to_be_refused() -> None:
+    assert not is_restarted_for_a_late_member(lost_disk=object())
+    assert is_restarted_for_a_late_member(lost_disk=object(), is_dead=True)
+    assert is_restarted_for_a_late_member(lost_disk=object(), now_ms=1500)
 
 
 @pytest.mark.parametrize(("due_ms", "faults"), [(0, 0), (30, 1)])
