@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-VERSION = "0.3.0"  # package metadata, daemon and command line report it
+VERSION = "0.4.0"  # package metadata, daemon and command line report it
 
 
 class Protocol(NamedTuple):

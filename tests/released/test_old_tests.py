@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from upgrade.old_release import FIRST, LAST, PREVIEW, unpack_release
+from upgrade.old_release import FIRST, PREVIEW, SECOND, unpack_release
 
 pytestmark = pytest.mark.slow
 
@@ -40,10 +40,10 @@ CHOSEN = (
         "examples/job_results",
     ),
     (
-        LAST, "tests/client/test_client.py", "tests/client/test_executor.py", "tests/client/test_schedules.py",
+        SECOND, "tests/client/test_client.py", "tests/client/test_executor.py", "tests/client/test_schedules.py",
         "tests/client/test_several_queues.py", "tests/client/test_topics.py",
     ),
-    (LAST, "examples/data_service", "examples/food_orders", "examples/forecast_office"),
+    (SECOND, "examples/data_service", "examples/food_orders", "examples/forecast_office"),
 )  # fmt: skip
 ACKED_IS_DONE = "a job that was acked is done, and not expired"
 SMALLEST_RIGHT = "a refusal names the smallest right that helps"
@@ -77,7 +77,7 @@ EXCLUDED = {
         "examples/job_results/test_job_results.py::test_roles[jobs]": SMALLEST_RIGHT,
         "examples/job_results/test_job_results.py::test_roles[results]": SMALLEST_RIGHT,
     },
-    LAST: {
+    SECOND: {
         "examples/data_service/test_database.py::test_strangers_can_only_read[WITH RECURSIVE n(i) AS (SELECT 1 UNION "
         "ALL SELECT i + 1 FROM n) SELECT i FROM n-add a LIMIT]": "it gives SQLite 50 ms, too few on a busy machine",
         "tests/client/test_client.py::test_jobs_that_were_acked_plainly_are_ended_too": ACKED_IS_DONE,

@@ -24,6 +24,7 @@ LISTS = {  # the SHA-256 of each, since the list of a release never changes
     "preview": "3def3a8135a86ec2ef8f191fdfe37b641dfb8838980ea700273590af9df200ad",
     "0.1.0": "6d8e9862b8d01144befbf45ff21c250df0f39bf87b8be374690f1430a04b4ada",
     "0.2.0": "89cac3dfb0dfd45e3905517c23e501dfa3a03f4656a2c33872526f9d7de89592",
+    "0.3.0": "fd978e6eb821173c0040969c1298b3715cb1093c4aee0b28bd98f9a6231dd91a",
 }
 
 

@@ -11,12 +11,13 @@ from typing import Final
 import pytest
 
 ROOT = Path(__file__).parents[2]
-# Each release, oldest first. A release has one disk format: 5, 6, 7. Programs and data of all of them keep working.
-PREVIEW, FIRST, LAST = "preview", "0.1.0", "0.2.0"
+# The releases, oldest first. Their disk formats are 5, 6, 7 and 8. Programs and data of all of them keep working.
+PREVIEW, FIRST, SECOND, LAST = "preview", "0.1.0", "0.2.0", "0.3.0"
 RELEASES: Final = {
     PREVIEW: "4962d58879a43d9cb514c9919e16b16cd24ecec4",
     FIRST: "b930a650d562170f641744357b3f918b32b55a68",
-    LAST: "098e4cbf4b21d02f482e02dfdf0158f40a1827d7",
+    SECOND: "098e4cbf4b21d02f482e02dfdf0158f40a1827d7",
+    LAST: "65c4f22ae8c72c015e4256895f0eb71ff05c59c0",
 }
 
 

@@ -25,7 +25,7 @@ from penstock.peers.commands import KINDS
 from penstock.peers.raft.messages import Members
 from penstock.peers.version import PROTOCOL, PROTOCOLS
 
-from .old_release import FIRST, LAST, PREVIEW, OldRelease, unpack_release
+from .old_release import FIRST, LAST, PREVIEW, SECOND, OldRelease, unpack_release
 
 pytestmark = pytest.mark.slow
 
@@ -33,8 +33,8 @@ OLD_CLIENTS = (("produce", "p1"), ("complete", "w1"))
 NEW_CLIENTS = (("submit", "s2"), ("consume", "c2"), ("complete", "w2"))
 # Commands of the log that a release does not know. A new one, or a new field, needs a new protocol, and must not be
 # written before the cluster speaks that: see docs/decisions/0039-upgrades.md.
-NEW_COMMANDS: dict[str, set[str]] = {LAST: {"GiveSchedule"}}
-NEW_COMMANDS[FIRST] = NEW_COMMANDS[LAST] | {"SetProtocol", "CreateBound", "Restore", "RestoreAnswers"}
+NEW_COMMANDS: dict[str, set[str]] = {LAST: set(), SECOND: {"GiveSchedule"}}
+NEW_COMMANDS[FIRST] = NEW_COMMANDS[SECOND] | {"SetProtocol", "CreateBound", "Restore", "RestoreAnswers"}
 
 
 class MixedCluster(Cluster):
@@ -58,7 +58,7 @@ class MixedCluster(Cluster):
         return {info.protocol for node in NODES if (info := self.info(node)) is not None}
 
 
-@pytest.fixture(params=[LAST, FIRST])
+@pytest.fixture(params=[LAST, SECOND, FIRST])
 def old(request: pytest.FixtureRequest, tmp_path: Path) -> OldRelease:
     return unpack_release(tmp_path, request.param)
 
