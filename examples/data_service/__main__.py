@@ -7,10 +7,10 @@ import signal
 import sqlite3
 from contextlib import suppress
 from pathlib import Path
-from shlex import quote
 
 import click
-from shared.local import Local, seen_from_here
+from shared.advice import Application
+from shared.local import Local, for_shell, seen_from_here
 from shared.options import up_options
 from shared.web import serve
 
@@ -30,7 +30,7 @@ most_option = click.option(
 )
 
 
-@click.group()
+@click.group(cls=Application)
 def cli() -> None:
     """An SQL database as a service. Start with `up`."""
 
@@ -53,7 +53,7 @@ def up(nodes: int, folder: Path | None, port: int, window: float, most: int) -> 
         names = [name for name in ("rita", "wilma", "otto") if local.has(name)]
         file.write_text(f"URL={url}\n" + "".join(f"{name.upper()}={name}:{local.token(name)}\n" for name in names))
         click.echo("In another terminal, be $RITA, who reads, $WILMA, who writes, or $OTTO, who crashes workers:\n")
-        click.echo(f"    . {quote(str(file))}")
+        click.echo(f"    . {for_shell(file)}")
         click.echo("    curl -u $WILMA $URL/write --json '{\"sql\": \"INSERT INTO riders (name) VALUES (?)\", "
                    "\"values\": [\"ana\"]}'")  # fmt: skip
         click.echo(f"\nREADME.md goes on from here, and http://{url} has a page to try things. {local.ending}")

@@ -14,6 +14,7 @@ from kit.applications import started_twice
 from kit.waiting import wait_until
 from shared.caller import WebCaller
 from shared.local import Local
+from shared.testing import AWKWARD, another_daemon
 
 from . import drill
 from .__main__ import cli
@@ -185,8 +186,17 @@ def test_one_worker_is_too_few() -> None:
     assert "not in the range x>=2" in CliRunner().invoke(cli, ["up", "--temporary", "--most", "1"]).output
 
 
-def test_up_goes_on_with_what_was_there(tmp_path: Path) -> None:
-    for start, names in enumerate(started_twice("data_service", tmp_path / "my data")):
+@pytest.fixture
+def variables_of_another_daemon(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    with another_daemon(tmp_path) as variables:
+        for name, value in variables.items():
+            monkeypatch.setenv(name, value)
+        yield
+
+
+@pytest.mark.usefixtures("variables_of_another_daemon")
+def test_up_uses_its_own_broker_and_goes_on_with_what_was_there(tmp_path: Path) -> None:
+    for start, names in enumerate(started_twice("data_service", tmp_path / AWKWARD)):
         rita, wilma = (WebCaller(f"http://{names['URL']}", names[it].partition(":")[2]) for it in ("RITA", "WILMA"))
         if start == 0:
             wilma.ask("POST", "write", {"sql": ADD, "values": ["ana"]})

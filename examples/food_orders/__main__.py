@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import os
-import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import click
+from shared.advice import Application
 from shared.errors import Refused, told
-from shared.local import Local, User, seen_from_here
+from shared.local import Local, User, for_shell, python_command, seen_from_here
 from shared.options import up_options
 from shared.shells import patience, silent_client
 
@@ -23,7 +23,8 @@ from .shell import Shell, money
 from .shop import REGRET_S, ROLES, change_menu, open_shop
 
 NODES = 3
-PYTHON = os.path.relpath(sys.executable)
+# These variables take precedence over a token file, so the printed commands clear them.
+CLEARED = "PENSTOCK_TOKEN= PENSTOCK_ENDPOINT="
 USERS = [User("owner", "admin"), User("shop", "shop"), User("ana", "customer"), User("bob", "customer")]
 
 regret_option = click.option(
@@ -40,7 +41,7 @@ def connect(role: str, patience: str = "1d") -> penstock.Client:
     return penstock.connect(retry_for=patience, name=role)
 
 
-@click.group()
+@click.group(cls=Application)
 def cli() -> None:
     """A shop that sells food. Start with `up`."""
 
@@ -56,15 +57,16 @@ def up(nodes: int, folder: Path | None, servers: int, regret: float) -> None:
         for number in range(1, servers + 1):
             local.run("shop", "food_orders", "server", f"server-{number}", "--regret", str(regret))
         local.run("shop", "food_orders", "kitchen")
-        click.echo("The shop is open. Be a customer in another terminal, in this folder, and another one in a third:\n")
+        shop = python_command("food_orders")
+        click.echo("The shop is open. To be a customer, run one of these in another terminal, in this directory:\n")
         for user in filter(local.has, ("ana", "bob")):
-            click.echo(
-                f"    PENSTOCK_TOKEN_FILE={seen_from_here(local.token_file(user))} {PYTHON} -m food_orders order"
-            )
+            file = for_shell(seen_from_here(local.token_file(user)))
+            click.echo(f"    PENSTOCK_TOKEN_FILE={file} {CLEARED} {shop} order")
         if local.has("owner"):
             click.echo("\nOr be the owner:\n")
-            click.echo(f"    export PENSTOCK_TOKEN_FILE={local.token_file('owner').absolute()}")
-            click.echo(f"    {PYTHON} -m food_orders change margherita --price 900 --more 5")
+            file = for_shell(local.token_file("owner").absolute())
+            click.echo(f"    export PENSTOCK_TOKEN_FILE={file} {CLEARED} PENSTOCK_USER=")  # for `penstock`, too
+            click.echo(f"    {shop} change margherita --price 900 --more 5")
         click.echo(f"\n{local.ending}")
         local.wait()
 
@@ -90,7 +92,7 @@ def visiting(role: str) -> Iterator[penstock.Client]:
     """Somebody comes to the shop, and reads what is wrong in words that he knows."""
     closed = "the shop does not answer: it is closed, or in trouble. Try again later"
     unknown = "the shop does not know you: begin with PENSTOCK_TOKEN_FILE=..., as `up` has printed it"
-    if not contexts.load().tokens and not {"PENSTOCK_TOKEN", "PENSTOCK_TOKEN_FILE"} & os.environ.keys():
+    if not contexts.load().tokens and not any(map(os.environ.get, ("PENSTOCK_TOKEN", "PENSTOCK_TOKEN_FILE"))):
         raise click.ClickException(unknown)
     try:
         with ExitStack() as stack:

@@ -3,6 +3,7 @@
 import re
 from collections.abc import Callable, Iterator
 from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
 from threading import Thread
 from typing import Any
 
@@ -11,6 +12,7 @@ from click.testing import CliRunner
 from pydantic import ValidationError
 from shared.errors import Refused
 from shared.local import Local, User
+from shared.testing import running_up
 
 import penstock
 from food_orders import drill, shop
@@ -288,6 +290,15 @@ def test_a_service_may_check_postal_codes(monkeypatch: pytest.MonkeyPatch) -> No
             thread.join()
     with pytest.raises(ValidationError, match="try again later"):  # nobody listens there any more
         Contact(**drill.CONTACT)
+
+
+def test_the_printed_commands_work_with_awkward_paths_and_the_variables_of_another_daemon(tmp_path: Path) -> None:
+    with running_up("food_orders", tmp_path, "--servers", "1") as up:
+        assert "Welcome! Who are you" in up.paste(up.line("food_orders order"))
+        penstock_command = up.line("food_orders change").partition(" -m ")[0] + " -m penstock.cli user list"
+        seen = up.paste(up.line("export "), up.line("food_orders change"), penstock_command)
+        assert "margherita costs 9.00, and 25 are left." in seen
+        assert "customer" in seen
 
 
 def test_the_books_balance_after_kills() -> None:

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from pathlib import Path
-from shlex import quote
 
 import click
-from shared.local import Local
+from shared.advice import Application
+from shared.local import Local, for_shell
 from shared.options import up_options
 from shared.web import serve
 
@@ -20,7 +20,7 @@ from .service import job_results, read_settings
 port_option = click.option("--port", type=int, help="Instead of the one in config.ini.")
 
 
-@click.group()
+@click.group(cls=Application)
 def cli() -> None:
     """Queues of jobs and of results over HTTP. Start with `up`."""
 
@@ -38,7 +38,7 @@ def up(nodes: int, folder: Path | None, port: int | None) -> None:
         names = [user.name for user in PEOPLE if local.has(user.name)]
         file.write_text(f"URL={url}\n" + "".join(f"{name.upper()}={name}:{local.token(name)}\n" for name in names))
         click.echo("In another terminal, be $ADA, an administrator, $MAX, a manager, or $OLGA, who may do nothing:\n")
-        click.echo(f"    . {quote(str(file))}")
+        click.echo(f"    . {for_shell(file)}")
         click.echo('    curl -u $ADA $URL/jobs --json \'{"queue": "risk"}\'')
         click.echo(f"\nREADME.md goes on from here, and http://{url}/docs has all requests. {local.ending}")
         local.wait()

@@ -12,6 +12,7 @@ from pydantic import ValidationError
 from shared.caller import WebCaller
 from shared.errors import Refused
 from shared.local import Local
+from shared.testing import AWKWARD, another_daemon
 
 import penstock
 from job_results import drill
@@ -235,8 +236,17 @@ def test_the_configuration(tmp_path: Path) -> None:
     assert {each["loc"][0] for each in wrong.value.errors()} == {"port", "limit"}
 
 
-def test_up_goes_on_with_what_was_there(tmp_path: Path) -> None:
-    for start, names in enumerate(started_twice("job_results", tmp_path / "my data")):
+@pytest.fixture
+def variables_of_another_daemon(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    with another_daemon(tmp_path) as variables:
+        for name, value in variables.items():
+            monkeypatch.setenv(name, value)
+        yield
+
+
+@pytest.mark.usefixtures("variables_of_another_daemon")
+def test_up_uses_its_own_broker_and_goes_on_with_what_was_there(tmp_path: Path) -> None:
+    for start, names in enumerate(started_twice("job_results", tmp_path / AWKWARD)):
         ada, max_ = (WebCaller(f"http://{names['URL']}", names[it].partition(":")[2]) for it in ("ADA", "MAX"))
         if start == 0:
             ada.ask("POST", "jobs", {"queue": "risk"})

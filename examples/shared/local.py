@@ -6,14 +6,16 @@
 from __future__ import annotations
 
 import os
+import shlex
 import signal
 import socket
 import subprocess
 import sys
 import time
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
+from types import TracebackType
 from typing import Self
 from urllib.parse import quote
 
@@ -24,6 +26,8 @@ from penstock.cli.local.private_daemon import START_S
 from penstock.cli.local.processes import Started, stop
 from penstock.peers.durable_file import write_durably
 
+from .advice import without_pool_advice
+from .environment import without_penstock_variables
 from .program import UP_PID
 from .shells import patience
 
@@ -65,9 +69,21 @@ class Program:
 
 
 def seen_from_here(path: Path) -> str:
-    """For commands that people copy: short, if the path lies below the current folder."""
+    """Return the path for a message: relative if it is below the current directory. For commands, use `for_shell`."""
     path, here = path.absolute(), Path.cwd()
     return str(path.relative_to(here) if path.is_relative_to(here) else path)
+
+
+def for_shell(path: str | Path) -> str:
+    """Quote a path for a command that people paste into a shell."""
+    word = str(path)
+    # A shell searches PATH for a bare name, and a leading dash would start an option.
+    return shlex.quote(f"./{word}" if "/" not in word or word.startswith("-") else word)
+
+
+def python_command(application: str) -> str:
+    """Return the shell command that runs the application with this Python, from the current directory."""
+    return f"{for_shell(os.path.relpath(sys.executable))} -m {application}"
 
 
 def check_port(port: int) -> None:
@@ -91,7 +107,10 @@ def _end(number: int, _frame: object) -> None:
 
 class Unguarded(Started):
     """A context manager: a broker without users, and programs. `folder`: keeps the data, also for the next start;
-    without one they are gone at the end. `nodes`: of the broker, for a new folder."""
+    without one they are gone at the end. `nodes`: of the broker, for a new folder.
+
+    Within the block, the PENSTOCK_* variables for another daemon are hidden, and so is the advice to start a pool.
+    """
 
     def __init__(self, nodes: int = 1, folder: Path | None = None, settings: str = "") -> None:
         try:
@@ -103,8 +122,19 @@ class Unguarded(Started):
         self.programs: list[Program] = []
 
     def __enter__(self) -> Self:
-        with patience("Starting. On a busy machine that takes a while ..."):
-            return super().__enter__()
+        with ExitStack() as stack:
+            stack.enter_context(without_penstock_variables())
+            stack.enter_context(without_pool_advice())
+            with patience("Starting. On a busy machine that takes a while ..."):
+                super().__enter__()
+            stack.callback(self.close)
+            self._stack = stack.pop_all()
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self._stack.__exit__(kind, error, trace)
 
     def start(self) -> None:
         self.cluster.start()

@@ -31,6 +31,8 @@ from starlette.routing import Match
 
 import penstock
 
+from .advice import drop_pool_advice
+from .environment import without_penstock_variables
 from .errors import Refused, in_words, told, wrong_arguments
 
 CONNECTIONS_MAX = 200  # the one that was used longest ago is closed
@@ -132,6 +134,7 @@ def new_service(title: str, address: str | None = None) -> FastAPI:
     def failed(request: Request, error: penstock.PenstockError) -> JSONResponse:
         reason = told(error)
         if reason.code >= 500:  # whoever runs the service wants to know more
+            drop_pool_advice(error)
             log.warning("%s %s: %s", request.method, request.url.path, error)
         return refused(request, reason)
 
@@ -186,4 +189,5 @@ def answer(code: int, message: str, **more: Any) -> JSONResponse:
 def serve(app: FastAPI, port: int) -> None:
     """Run a service on this machine until it is told to end."""
     print(f"{app.title}: http://127.0.0.1:{port}", file=sys.stderr)
-    uvicorn.run(app, host="127.0.0.1", port=port, log_level="warning", timeout_graceful_shutdown=2)
+    with without_penstock_variables():  # PENSTOCK_ENDPOINT would override the address in each caller's token
+        uvicorn.run(app, host="127.0.0.1", port=port, log_level="warning", timeout_graceful_shutdown=2)
