@@ -3,6 +3,7 @@
 from pathlib import Path
 
 import click
+from shared.advice import Application
 from shared.local import Unguarded
 from shared.options import up_options
 from shared.web import serve
@@ -13,7 +14,7 @@ from .client import Client
 from .service import log_queue
 
 
-@click.group()
+@click.group(cls=Application)
 def cli() -> None:
     """A log queue over HTTP. Start with `up`."""
 
@@ -43,7 +44,12 @@ def up(port: int, nodes: int, folder: Path | None) -> None:
     """Serve the log queue until Ctrl-C."""
     with Unguarded(nodes, folder) as local:
         local.run_service(port, "log_queue", "up", "--port", str(port), "--broker", ",".join(local.cluster.endpoints))
-        click.echo(f"README.md goes on from here, and http://127.0.0.1:{port}/docs has all requests. {local.ending}")
+        url = f"http://127.0.0.1:{port}"
+        click.echo(f"The log queue is at {url}, for HTTP requests and for the SDK. In Python, in this directory:\n")
+        click.echo("    from log_queue import Consumer, Producer")
+        click.echo(f'    Producer("{url}", "debug").send("debug", "it works")')
+        click.echo(f'    print(Consumer("{url}", "debug").get_next())')
+        click.echo(f"\nREADME.md goes on from here, and {url}/docs has all requests. {local.ending}")
         local.wait()
 
 

@@ -9,10 +9,10 @@ from typing import Concatenate, ParamSpec, Self, TypeVar
 
 import penstock
 
+from .address import BROKER, HOW_TO_START, HOW_TO_WRITE, endpoints_of
 from .errors import Invalid, LogQueueError, NoBroker, NoSuchConsumer, NoSuchProducer, NoSuchTopic, Stopped
 from .registry import RESERVED, Registry
 
-BROKER = "127.0.0.1:7470"  # where `penstock up` starts one
 LEASE = "10s"  # `dequeue` acks at once
 DELIVERY_S = 30.0  # the longest wait for a message that the broker has, or that a killed consumer still has
 ODD = "backslashreplace"  # what is no text: other programs may send bytes to the same topic
@@ -32,7 +32,7 @@ def asking(method: Callable[Concatenate[ClientT, P], R]) -> Callable[Concatenate
         except LogQueueError:
             raise
         except penstock.Timeout as error:
-            raise NoBroker(f"no broker answers at {self.broker}", "`penstock up` starts one") from error
+            raise NoBroker(f"no broker answers at {self.broker}", HOW_TO_START) from error
         except penstock.Closed as error:
             raise Stopped(f"this {type(self).__name__.lower()} was stopped", "make a new one") from error
 
@@ -40,17 +40,25 @@ def asking(method: Callable[Concatenate[ClientT, P], R]) -> Callable[Concatenate
 
 
 class Client:
-    """A connection to the broker. `broker`: "host:port", or an endpoint of Penstock ("tcp://...", "ipc://...")."""
+    """A connection to the broker.
+
+    `broker` is the URL that `python -m log_queue up` prints, the "host:port" of that service or of a broker, or a
+    Penstock endpoint ("tcp://...", "ipc://..."). The attribute `endpoints` lists where the broker itself listens.
+    """
 
     stopped = False
 
     @asking
     def __init__(self, broker: str = BROKER) -> None:
         self.broker = broker
+        endpoints = endpoints_of(broker)
+        self.endpoints = endpoints.split(",")
         try:
-            self._client = penstock.connect(broker if "://" in broker else f"tcp://{broker}")
+            self._client = penstock.connect(endpoints)
         except penstock.InvalidArgument as error:
-            raise Invalid(f"{broker!r} is no address of a broker", f"give HOST:PORT, such as {BROKER}") from error
+            if not error.message.startswith("endpoint"):  # such as a PENSTOCK_TOKEN_FILE that cannot be read
+                raise Invalid(error.message, error.hint) from error
+            raise Invalid(f"{broker!r} is not the address of a broker", HOW_TO_WRITE) from error
         self._producer_ids = Registry(self._client, "producer", NoSuchProducer)
         self._consumer_ids = Registry(self._client, "consumer", NoSuchConsumer)
         self._producers: dict[str, penstock.Producer] = {}

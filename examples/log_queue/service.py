@@ -39,6 +39,11 @@ def log_queue(client: Client) -> FastAPI:
     def status() -> dict[str, Any]:
         return {"status": "success"}
 
+    @app.get("/broker")
+    def broker() -> dict[str, Any]:
+        """Return the broker's endpoints. The SDK asks for them when you give it the address of this service."""
+        return {"status": "success", "endpoints": client.endpoints}
+
     @app.post("/topics", response_model=None)
     def create_topic(new: Topic) -> dict[str, Any] | JSONResponse:
         if not client.create_topic(new.topic):

@@ -2,9 +2,13 @@
 
 from collections.abc import Iterator
 from functools import partial
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from itertools import count
+from pathlib import Path
+from threading import Thread
 
 import pytest
+from shared.testing import free_port
 
 import penstock
 from log_queue import (
@@ -210,9 +214,33 @@ def test_a_broker_that_is_gone_is_named(monkeypatch: pytest.MonkeyPatch) -> None
                 use()
 
 
-@pytest.mark.parametrize("broker", ["127.0.0.1", "http://127.0.0.1:8001"])
+@pytest.mark.parametrize("broker", ["127.0.0.1", "http://127.0.0.1", "127.0.0.1:99999"])
 def test_a_wrong_address_is_explained(broker: str) -> None:
     with pytest.raises(Invalid, match="give HOST:PORT, such as 127"):
+        Client(broker)
+
+
+def test_another_web_server_is_not_taken_for_a_log_queue() -> None:
+    with HTTPServer(("127.0.0.1", 0), BaseHTTPRequestHandler) as server:
+        thread = Thread(target=server.handle_request, daemon=True)
+        thread.start()
+        with pytest.raises(Invalid, match="is not a log queue"):
+            Client(f"http://127.0.0.1:{server.server_port}")
+        thread.join()
+
+
+@pytest.mark.parametrize("scheme", ["", "http://"])
+def test_an_address_where_nothing_listens_is_named(scheme: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("log_queue.address.PATIENCE_S", 0)
+    with free_port() as port, pytest.raises(NoBroker, match=f"no broker answers at {scheme}127.0.0.1:{port}"):
+        Client(f"{scheme}127.0.0.1:{port}")
+
+
+def test_a_missing_token_file_is_not_blamed_on_the_address(
+    broker: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PENSTOCK_TOKEN_FILE", str(tmp_path / "missing"))
+    with pytest.raises(Invalid, match="cannot read PENSTOCK_TOKEN_FILE"):
         Client(broker)
 
 

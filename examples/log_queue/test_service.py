@@ -1,5 +1,6 @@
 """The SDK's conformance cases once more, over HTTP, and what happens to the processes of `up`."""
 
+import shlex
 import signal
 import subprocess
 import sys
@@ -13,8 +14,9 @@ import pytest
 from fastapi.testclient import TestClient
 from shared.caller import WebCaller
 from shared.local import EXAMPLES
+from shared.testing import free_port, running_up
 
-from log_queue import Client
+from log_queue import Client, Consumer
 from log_queue.service import log_queue
 from penstock.cli.local.ports import ReservedPorts
 from penstock.cli.local.private_cluster import wait_until
@@ -107,6 +109,19 @@ def test_up_keeps_the_data_however_it_ends_and_leaves_no_process(tmp_path: Path)
                 up.send_signal(number)
             assert up.wait(30) == code
             wait_until(lambda started=started: not any(map(runs, started)), f"a process of {started} stays", 30)
+
+
+@pytest.mark.slow
+def test_the_sdk_uses_the_address_that_up_prints(tmp_path: Path) -> None:
+    with free_port() as port, running_up("log_queue", tmp_path, "--port", port) as up:
+        program = "\n".join(map(up.line, ("from log_queue", "Producer(", "Consumer(")))
+        assert up.paste(shlex.join([sys.executable, "-"]), typed=program) == "it works\n"
+        url = f"http://127.0.0.1:{port}"
+        assert WebCaller(url, "").ask("GET", "topics")["topics"] == ["debug"]
+        for address in (f"127.0.0.1:{port}", f"{url}/", f"{url}/docs"):
+            with Consumer(address, "debug") as consumer:
+                assert consumer.get_next() == "it works"
+        assert up.output.rstrip().endswith("/data.")  # the service has complained about none of these requests
 
 
 def runs(process: psutil.Process) -> bool:
