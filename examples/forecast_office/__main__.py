@@ -2,20 +2,20 @@
 
 from __future__ import annotations
 
-import os
-import sys
 from pathlib import Path
 from typing import TextIO
 
 import click
+from shared.advice import Application
 from shared.errors import told
-from shared.local import seen_from_here
+from shared.local import for_shell, python_command, seen_from_here
 from shared.options import up_options
 from shared.shells import patience, silent_client
 from shared.web import serve
 
 import penstock
 
+from . import directory as directory_service
 from . import drill as drills
 from . import masterdata as masterdata_service
 from . import queueing as queueing_service
@@ -25,7 +25,7 @@ from .shell import Shell, sign_in
 from .web import forecast_office
 
 
-@click.group()
+@click.group(cls=Application)
 def cli() -> None:
     """An office that forecasts time series. Start with `up`."""
 
@@ -36,8 +36,8 @@ def cli() -> None:
 def up(nodes: int, folder: Path | None, port: int) -> None:
     """Start the office on this machine."""
     with Office(nodes=nodes, folder=folder, port=port) as office:
-        shell = f"{os.path.relpath(sys.executable)} -m forecast_office shell {seen_from_here(office.address_file)}"
-        click.echo("The office is open. In another terminal, in this folder, sign in as the administrator:\n")
+        shell = f"{python_command('forecast_office')} shell {for_shell(seen_from_here(office.address_file))}"
+        click.echo("The office is open. In another terminal, in this directory, sign in as the administrator:\n")
         click.echo(f"    {shell} --user admin")
         if office.first_password is not None:
             click.echo(f"\nThe password is\n\n    {office.first_password}")
@@ -93,6 +93,13 @@ def queueing() -> None:
     """The service that has the queues of jobs."""
     with penstock.connect(name="queueing", retry_for="1d") as client:
         queueing_service.run(client)
+
+
+@cli.command()
+def directory() -> None:
+    """Run the service that looks up colleagues. It needs the rights of an administrator."""
+    with penstock.connect(name="directory", retry_for="1d") as client:
+        directory_service.run(client)
 
 
 @cli.command()

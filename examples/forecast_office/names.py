@@ -5,6 +5,7 @@ from pathlib import Path
 
 # Queues of requests. Whoever may push to one of them may use that service.
 MASTERDATA, QUEUEING, ADMINISTRATION = "masterdata", "queueing", "administration"
+DIRECTORY = "directory"  # every colleague may use this service
 # The MPI ranks take jobs from the first queue, and the broker appends their results to the second one.
 FORECASTS, FORECASTS_DONE = "forecasts", "forecasts-done"
 WAITING = "waiting."  # and the index of a queue: the ids of the jobs that nobody has pulled

@@ -6,8 +6,19 @@ from pathlib import Path
 
 from shared.local import Local, Program, User, check_port
 
-from .names import ADMINISTRATION, FORECASTS, FORECASTS_DONE, JOBS, MASTERDATA, NUMBERS, QUEUEING, RANKS, RESULTS
-from .people import ROLE_NAMES, ROLES, SERVICE
+from .names import (
+    ADMINISTRATION,
+    DIRECTORY,
+    FORECASTS,
+    FORECASTS_DONE,
+    JOBS,
+    MASTERDATA,
+    NUMBERS,
+    QUEUEING,
+    RANKS,
+    RESULTS,
+)
+from .people import ROLE_NAMES, ROLES, SERVICE, upgrade_roles
 
 __all__ = ["ROLES", "ROLE_NAMES", "Office"]
 
@@ -25,7 +36,8 @@ class Office(Local):
         if self._port is not None:
             check_port(self._port)  # the broker takes seconds
         super().start()
-        for queue in (MASTERDATA, QUEUEING, ADMINISTRATION):
+        upgrade_roles(self.admin)
+        for queue in (MASTERDATA, QUEUEING, ADMINISTRATION, DIRECTORY):
             self.admin.create_queue(queue, exist_ok=True)
         # No forecast is given up, however often its processes are killed.
         stubborn = {"max_failures": None, "retry_delay": "100ms", "exist_ok": True}
@@ -38,6 +50,8 @@ class Office(Local):
             "masterdata": self.run(SERVICE, "forecast_office", "masterdata"),
             "queueing": self.run(SERVICE, "forecast_office", "queueing"),
             "forecasts": self.run(SERVICE, "penstock.cli", *pool),
+            # It uses the node's key. An account would count as an administrator, so the last real one could be deleted.
+            "directory": self._run(self._admin_token(), "forecast_office", "directory"),
         }
         if self._port is not None:
             port = "--port", str(self._port)

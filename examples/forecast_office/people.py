@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from typing import Literal
 
 from shared.errors import Refused, in_words
@@ -9,25 +10,39 @@ from shared.errors import Refused, in_words
 import penstock
 from penstock.peers.kinds import Name
 
-from .names import JOBS, MASTERDATA, QUEUEING, RESULTS
+from .names import DIRECTORY, JOBS, MASTERDATA, QUEUEING, RESULTS
 
 SERVICE = "service"  # the account of the office itself: without it, nothing works
+EVERYONE = [f"push:{DIRECTORY}"]
 ROLES = {
-    "office-manager": [f"push:{MASTERDATA}", f"push:{QUEUEING}", f"pull:{JOBS}", f"pull:{RESULTS}"],
+    "office-other": EVERYONE,
+    "office-manager": [*EVERYONE, f"push:{MASTERDATA}", f"push:{QUEUEING}", f"pull:{JOBS}", f"pull:{RESULTS}"],
     "office-service": ["push:*", "pull:*", "manage:*"],
 }
-ROLE_NAMES = {"admin": "admin", "manager": "office-manager", "other": "other"}  # the last one may only sign in
+ROLE_NAMES = {"admin": "admin", "manager": "office-manager", "other": "office-other"}
 Role = Literal["admin", "manager", "other"]
 
 
 def colleagues(client: penstock.Client) -> dict[str, str]:
     """The role of each, by name. Administrators see all, and others themselves."""
-    who, names = client.whoami(), {role: name for name, role in ROLE_NAMES.items()}
+    who = client.whoami()
     users = client.users.list() if "admin" in who.grants else []
-    found = {user.name: user.roles for user in users} or {who.user or "": who.roles}
+    return roles_by_name({user.name: user.roles for user in users} or {who.user or "": who.roles})
+
+
+def roles_by_name(found: Mapping[str, Sequence[str]]) -> dict[str, str]:
+    """Translate each user's roles at the broker into the office's names, and leave out the office's own account."""
+    names = {role: name for name, role in ROLE_NAMES.items()}
     return {
         name: ", ".join(names.get(role, role) for role in roles) for name, roles in found.items() if name != SERVICE
     }
+
+
+def upgrade_roles(client: penstock.Client) -> None:
+    """Replace the broker's built-in role `other`, which older data has, since it may not look up colleagues."""
+    for user in client.users.list():
+        if "other" in user.roles:
+            client.users.set_roles(user.name, sorted({*user.roles, ROLE_NAMES["other"]} - {"other"}))
 
 
 def check_new(client: penstock.Client, name: str, role: str) -> None:
@@ -67,7 +82,12 @@ def check_known(client: penstock.Client, name: str) -> None:
     """Whether this caller may change this colleague."""
     only_administrators(client)
     if name not in colleagues(client):
-        raise Refused(f"there is no {name} in this office", "look at the list of colleagues", 404)
+        raise unknown(name)
+
+
+def unknown(name: str) -> Refused:
+    """Return the error for a name that no colleague has."""
+    return Refused(f"there is no {name} in this office", "look at the list of colleagues", 404)
 
 
 def role_of(role: str) -> str:

@@ -19,7 +19,7 @@ from penstock.peers.users.passwords import LENGTH_MIN, check_password
 
 from . import people
 from .masterdata import Status
-from .names import ADMINISTRATION, JOBS, MASTERDATA, QUEUEING, RESULTS
+from .names import ADMINISTRATION, DIRECTORY, JOBS, MASTERDATA, QUEUEING, RESULTS
 
 STATUSES: tuple[str, ...] = get_args(Status)
 OTHER_NAMES = {"?": "help", "quit": "exit"}
@@ -107,6 +107,10 @@ class Shell(Cmd):
         """get_users: administrators see all, and others themselves"""
         for name, role in people.colleagues(self.client).items():
             click.echo(f"  {name:<11} {role}")
+
+    def do_get_user(self, name: str) -> None:
+        """get_user NAME: look up the role of a colleague"""
+        click.echo(f"  {name:<11} {ask(self.client, DIRECTORY, 'get_user', name=name)['role']}")
 
     def do_set_role(self, name: str, role: str) -> None:
         """set_role NAME admin|manager|other: for administrators"""

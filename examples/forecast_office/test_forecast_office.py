@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from shlex import quote
 from typing import Any
 
 import pytest
@@ -11,6 +13,7 @@ from click.testing import CliRunner
 from fastapi.testclient import TestClient
 from shared.local import User
 from shared.requests import Refused, ask
+from shared.testing import free_port, running_up
 
 import penstock
 from penstock.cli.local.private_cluster import wait_until
@@ -323,10 +326,25 @@ def test_users_log_in_and_out_over_http(office: Office, callers: dict[str, Calle
     assert web.post("/login", json={"user": "eve", "password": PASSWORD}).status_code == 401
     admin("PUT /users/eve", {"role": "other", "password": PASSWORD})
     admin("PUT /users/eve", {}, 400)
+    assert callers["ana"]("GET /users/eve")["role"] == "other"
+    eve = Caller(web, office.token("eve"))
+    assert eve("GET /users/ana")["role"] == "manager"
     for request in ("DELETE /users/eve", "POST /queues", "DELETE /queues/1"):
         assert callers["ana"](request, code=403)["message"] == "ana may not do this"
     admin("DELETE /users/eve")
     admin("DELETE /users/service", code=404)
+    callers["ana"]("GET /users/eve", code=404)
+
+
+def test_every_user_can_look_up_another_one(callers: dict[str, Caller], say: Say) -> None:
+    """Olga was added with the broker's built-in role `other`, as in data from earlier versions."""
+    for caller in callers.values():
+        for user, role in (("admin", "admin"), ("ana", "manager"), ("olga", "other")):
+            assert caller(f"GET /users/{user}") == {"status": "success", "user": user, "role": role}
+        for user in ("nobody", "service", "jörg"):
+            assert caller(f"GET /users/{user}", code=404)["message"] == f"there is no {user} in this office"
+    assert callers["ana"].web.get("/users/ana").status_code == 401
+    assert say("olga", "get_user ana").split() == ["ana", "manager"]
 
 
 def test_jobs_wait_in_queues_and_are_forecast_over_http(callers: dict[str, Caller]) -> None:
@@ -353,6 +371,14 @@ def test_jobs_wait_in_queues_and_are_forecast_over_http(callers: dict[str, Calle
     for request in (f"DELETE /queues/{queue}", f"POST /queues/{queue}/pull"):
         assert admin(request, code=404)["message"] == f"there is no queue {queue}"
     assert callers["olga"]("GET /jobs", code=403)["message"] == "olga may not do this"
+
+
+def test_the_printed_command_works_with_awkward_paths_and_the_variables_of_another_daemon(tmp_path: Path) -> None:
+    with free_port() as port, running_up("forecast_office", tmp_path, "--port", port) as up:
+        password = up.output.partition("The password is")[2].split()[0]
+        typed = "create_queue\nadd_job 3 1\npull_job 1\nexit\n"
+        seen = up.paste(f"OFFICE_PASSWORD={quote(password)} {up.line('forecast_office shell')}", typed=typed)
+        assert "asset   3: " in seen
 
 
 @pytest.mark.long

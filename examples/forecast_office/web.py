@@ -16,7 +16,7 @@ from penstock.peers.access import PUSH, Grant, rights_on
 
 from . import people
 from .masterdata import Assets, Status
-from .names import ADMINISTRATION, JOBS, MASTERDATA, QUEUEING, RESULTS
+from .names import ADMINISTRATION, DIRECTORY, JOBS, MASTERDATA, QUEUEING, RESULTS
 from .people import Role
 
 Service = Literal["masterdata", "queueing", "administration"]
@@ -68,6 +68,11 @@ def add_users(app: FastAPI, address: str) -> None:
     def get_users(client: Caller) -> Success:
         """The role of each colleague. Administrators see all, and others themselves."""
         return {"status": "success", "users": people.colleagues(client)}
+
+    @app.get("/users/{user}", tags=["User"])
+    def get_user(user: str, client: Caller) -> Success:
+        """Look up a colleague's name and role. Any user who is logged in may do this."""
+        return {"status": "success", **ask(client, DIRECTORY, "get_user", name=user)}
 
     @app.post("/users", tags=["User"], status_code=201)
     def add_user(new: NewUser, client: Caller) -> Success:
