@@ -1,10 +1,13 @@
 """A broker with users that keeps its data, a service in front of it, and what people read."""
 
 import logging
+import os
 import shutil
 import socket
+import subprocess
 from collections.abc import Iterator
 from contextlib import redirect_stderr
+from importlib import import_module
 from io import StringIO
 from pathlib import Path
 from threading import Thread
@@ -18,11 +21,13 @@ from fastapi.testclient import TestClient
 from kit.waiting import wait_until
 
 import penstock
+from shared.advice import Application
 from shared.errors import told
-from shared.local import Local, Unguarded, User, check_port
+from shared.local import Local, Unguarded, User, check_port, for_shell
 from shared.options import up_options
 from shared.shells import patience, silent_client
-from shared.web import Caller, new_service
+from shared.testing import AWKWARD, another_daemon
+from shared.web import Caller, new_service, serve
 
 ROLES = {"clerk": ["push:letters"]}
 
@@ -126,6 +131,24 @@ def test_the_data_and_their_users_are_there_after_a_restart(tmp_path: Path) -> N
         assert local.ending.startswith("Ctrl-C ends everything. The next `up` goes on")
 
 
+def test_the_variables_of_another_daemon_are_hidden_and_come_back(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    seen: list[set[str]] = []
+    monkeypatch.setattr(Unguarded, "start", lambda _: seen.append({*os.environ}))
+    monkeypatch.setattr("uvicorn.run", lambda *_, **__: seen.append({*os.environ}))
+    with another_daemon(tmp_path) as variables:
+        for name, value in (variables | {"PENSTOCK_TRACING": "0"}).items():
+            monkeypatch.setenv(name, value)
+        with Unguarded():
+            pass
+        serve(new_service("letters"), 0)
+    for names in seen:
+        assert {*variables, "PENSTOCK_TRACING"} & names == {"PENSTOCK_TRACING"}
+    assert len(seen) == 2
+    assert variables.items() <= os.environ.items()
+
+
 @pytest.mark.parametrize("port", [0, 99999])
 def test_a_port_that_no_machine_has_is_refused(port: int) -> None:
     with pytest.raises(SystemExit, match="choose one from 1 to 65535"):
@@ -175,6 +198,47 @@ def test_people_at_a_shell_read_nothing_of_the_client(
         wait_until(lambda: "The shop does not answer yet." in seen.getvalue(), "the note")
     log.warning("others read it")
     assert [record.message for record in caplog.records] == ["others read it"]
+
+
+@pytest.mark.slow
+def test_a_request_that_no_service_takes_brings_no_advice_about_pools(
+    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("penstock.client.jobs.idle.PATIENCE_S", 0.01)
+    app = new_service("letters")
+
+    def ask_nobody() -> None:
+        with Unguarded() as local, penstock.connect(local.cluster.endpoints) as client:
+            client.create_queue("unserved")
+            app.add_api_route("/", lambda: client.submit("unserved", "hello").result(0.3))
+            answer = TestClient(app).get("/")
+            assert (answer.status_code, answer.json()["message"]) == (503, "nobody answers now")
+            client.submit("unserved", "hello").result(0.3)
+
+    with pytest.raises(penstock.Timeout) as late:
+        ask_nobody()
+    assert "GET /: " in caplog.text  # the operator still learns of the timeout
+    assert "pool" not in caplog.text + str(late.value)
+
+
+@pytest.mark.parametrize("name", ["data_service", "food_orders", "forecast_office", "job_results", "log_queue"])
+def test_no_command_of_an_application_advises_starting_a_pool(
+    name: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def wait() -> None:
+        logging.getLogger("penstock.idle").warning("no pool runs jobs of letters")
+        raise penstock.Timeout("the job did not end", "no pool runs jobs of letters")
+
+    cli: Application = import_module(f"{name}.__main__").cli
+    monkeypatch.setitem(cli.commands, "wait", click.Command("wait", callback=wait))
+    error = CliRunner().invoke(cli, ["wait"]).exception
+    assert str(error) == "the job did not end (the service that handles this request is not running)"
+    assert caplog.messages == []
+
+
+@pytest.mark.parametrize(("path", "word"), [(f"/{AWKWARD}", f"/{AWKWARD}"), ("-d/x", "./-d/x"), ("names", "./names")])
+def test_a_shell_reads_a_printed_path_as_one_path(path: str, word: str) -> None:
+    assert subprocess.check_output(["sh", "-c", f"printf '[%s]' {for_shell(path)}"], text=True) == f"[{word}]"
 
 
 def test_who_waits_for_a_slow_start_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
