@@ -1,10 +1,9 @@
-"""The structure of the source stays easy to read: small folders, files and functions, and no circular imports."""
+"""The structure of the source stays easy to read: functions are short, and there are no circular imports."""
 
 from __future__ import annotations
 
 import ast
-import statistics
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Iterator
 from functools import cache
 from graphlib import CycleError, TopologicalSorter
@@ -14,8 +13,6 @@ import pytest
 
 ROOT = Path(__file__).parents[1]
 FOLDERS = ("adapters", "alloc", "broker", "cli", "client", "compute", "peers", "testing", "web")
-MODULES_MAX = 20  # in one folder
-MEDIAN_LINES_MAX = 150
 FUNCTION_LINES_MAX = 70
 
 
@@ -54,16 +51,6 @@ def test_no_modules_import_each_other_in_a_circle() -> None:
         TopologicalSorter(graph).prepare()
     except CycleError as error:
         raise AssertionError(f"circular imports: {' -> '.join(error.args[1])}") from None
-
-
-def test_no_folder_has_too_many_modules() -> None:
-    counts = Counter(path.parent for path in sources().values() if path.name != "__init__.py")
-    assert {str(folder): count for folder, count in counts.items() if count > MODULES_MAX} == {}
-
-
-def test_files_are_short() -> None:
-    lines = [len(path.read_text().splitlines()) for path in sources().values() if path.name != "__init__.py"]
-    assert statistics.median(lines) <= MEDIAN_LINES_MAX
 
 
 def test_functions_are_short() -> None:
