@@ -1,4 +1,4 @@
-"""An MPI communicator of one rank, for testing collective tasks without MPI."""
+"""An MPI communicator of one rank, for testing tasks with `ranks` without MPI."""
 
 from __future__ import annotations
 

@@ -17,17 +17,21 @@ A **wide** job needs several free ranks at once: a collective one, or one that n
 wait in a line of their own, the widest first. Other jobs may overtake them for `AGEING_MS`. As they would never leave
 enough ranks free by themselves, ranks are then held for the next wide one. Until the last of these ranks is free, the
 others still run jobs that are likely to have ended by then.
+
+The jobs of an MPI batch task are wide, too, but many of them start together. While a short batch runs, the next one
+already goes to the same ranks. A stream of batches would never leave a rank free, so a batch waits while jobs of
+another kind are older.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from math import inf
+from math import ceil, inf
 from typing import NamedTuple
 
 from .concurrent_load import ConcurrentLoad
-from .job_times import CHUNK_SECONDS, FIRST_CHUNK, JobTimes, chunk_size, most_by_size
+from .job_times import CHUNK_SECONDS, FIRST_CHUNK, JobTimes, chunk_size, most_by_size, mpi_batch_size
 from .placement import ONE_RANK, Shape
 from .waiting_jobs import Span, Waiting, WaitingJobs
 
@@ -37,8 +41,9 @@ PATIENCE_MS = 60_000  # a wide job that has waited for so long goes before wider
 
 
 class Assignment(NamedTuple):
-    """Jobs `first` to `first + size` of a batch for one rank, or one job for several ranks. `single`: one of these
-    jobs may have ended a process, so each job of a batch task gets a call of its own. `each`: see `Shape`."""
+    """Jobs `first` to `first + size` of a batch, and the ranks that run them. `single`: one of these jobs may have
+    ended a process, so they are not mixed with others, and a worker process gives each job a call of its own. `each`:
+    see `Shape`."""
 
     chunk: int
     ranks: tuple[int, ...]
@@ -75,6 +80,7 @@ class _Running:
     weight: int  # how many of the CHUNKS_IN_FLIGHT of its ranks it counts for
     ended: int = 0
     seconds: float = 0.0
+    is_long: bool = False
 
 
 @dataclass(slots=True)
@@ -111,6 +117,10 @@ class ChunkScheduler:
         """`count` jobs of this kind, together `size_bytes` long, wait from now on. `limit_s`: their time limit."""
         each_s = inf if limit_s is None else limit_s
         self._waiting.add(Waiting(batch, kind, 0, count, size_bytes / count, now_ms, shape, each_s))
+
+    def take_joinable(self, kind: str, limit_s: float | None) -> Waiting | None:
+        """See `WaitingJobs.take_joinable`."""
+        return self._waiting.take_joinable(kind, inf if limit_s is None else limit_s)
 
     @property
     def waiting(self) -> int:
@@ -173,14 +183,17 @@ class ChunkScheduler:
         # The widest first: all ranks have to become free for them, and each time some wait for the last one.
         wide = sorted(self._waiting.wide, key=lambda each: (now_ms - each.since_ms < PATIENCE_MS, -each.shape.ranks))
         for jobs in wide:
+            if jobs.shape.is_batch and self._waiting.has_older(jobs):
+                continue
             while jobs.count and self._may_begin(jobs, collective, one_collective):
                 held = self._held.ranks if self._ends_late(jobs.kind, jobs.limit_s, now_ms) else ()
                 free = [rank for rank in range(self.ranks) if self._load[rank] == 0 and rank not in held]
-                if len(free) < jobs.shape.ranks:
+                ranks = tuple(free[: jobs.shape.ranks]) if len(free) >= jobs.shape.ranks else self._behind(jobs)
+                if not ranks:
                     if not self._held.ranks:
                         self._hold(jobs, now_ms)
                     break
-                assigned.append(self._start(jobs, 1, tuple(free[: jobs.shape.ranks]), now_ms))
+                assigned.append(self._start(jobs, self._batch_size(jobs) if jobs.shape.is_batch else 1, ranks, now_ms))
         while self._waiting.narrow:
             jobs = self._waiting.narrow[0]
             held_ranks = self._held_against(jobs.kind, jobs.limit_s, now_ms)
@@ -190,6 +203,27 @@ class ChunkScheduler:
                 break
             assigned.append(self._start(jobs, size or self._chunk_size(), (rank,), now_ms))
         return assigned
+
+    def _behind(self, jobs: Waiting) -> tuple[int, ...]:
+        """Return the ranks of a short MPI batch behind which these jobs can wait, or () if there is none."""
+        seconds_each, shape = self._times.lately_s(jobs.kind), jobs.shape
+        if not shape.is_batch or self._held.ranks or seconds_each is None:
+            return ()
+        if seconds_each * shape.jobs >= CHUNK_SECONDS or self._waiting.count_of(jobs.kind) < shape.jobs:
+            return ()
+        for running in self._running_collective():
+            ranks = running.assignment.ranks
+            is_alike = (running.waiting.kind, running.waiting.shape) == (jobs.kind, shape)
+            if is_alike and not running.is_long and self._load[ranks[0]] == running.weight and ranks[-1] < self.ranks:
+                return ranks
+        return ()
+
+    def _batch_size(self, jobs: Waiting) -> int:
+        shape = jobs.shape
+        # Other ranks that can run such a batch at the same time get their part of the jobs.
+        fair = ceil(self._waiting.count_of(jobs.kind) / (self.ranks // shape.ranks * shape.jobs)) * shape.jobs
+        seconds_each = self._times.lately_s(jobs.kind)
+        return mpi_batch_size(min(jobs.count, fair), shape.jobs, seconds_each, jobs.bytes_each, jobs.limit_s)
 
     def _may_begin(self, jobs: Waiting, collective: bool, one_collective: bool) -> bool:
         return not jobs.shape.is_collective or (collective and not (one_collective and any(self._running_collective())))
@@ -250,7 +284,9 @@ class ChunkScheduler:
 
     def take_surplus(self, keep_s: float) -> list[Span]:
         """Forget the jobs that wait but for the first `keep_s` seconds of work, and return them."""
-        return self._waiting.take_surplus(keep_s, self._work_s)
+        # The ranks of an MPI batch become free together, so the next batch need not stay here to have them held.
+        holds_batch = self.free_ranks > 0 or not any(each.waiting.shape.is_batch for each in self._running.values())
+        return self._waiting.take_surplus(keep_s, self._work_s, holds_batch)
 
     def chunks_of(self, rank: int) -> list[Assignment]:
         """What the worker process of this rank has, in the order in which it runs that."""
@@ -305,6 +341,13 @@ class ChunkScheduler:
         if not running.left:
             self._remove(running)
 
+    def expected_s(self, chunk: int) -> float | None:
+        """Return how long a chunk is likely to take, or None if no job of its kind has ended."""
+        running = self._running[chunk]
+        seconds_each = self._times.lately_s(running.waiting.kind)
+        jobs = max(running.assignment.size, running.waiting.shape.jobs)
+        return None if seconds_each is None else seconds_each * jobs
+
     def seconds_of(self, chunk: int) -> float:
         """How long those jobs of a chunk took that have ended."""
         return self._running[chunk].seconds
@@ -316,7 +359,7 @@ class ChunkScheduler:
         self._times.found_long(running.waiting.kind, max(seconds_each, running.seconds / max(1, running.ended)))
         for rank in running.assignment.ranks:
             self._load[rank] += CHUNKS_IN_FLIGHT - running.weight
-        running.weight = CHUNKS_IN_FLIGHT
+        running.weight, running.is_long = CHUNKS_IN_FLIGHT, True
 
     def _remove(self, running: _Running) -> None:
         assignment = running.assignment

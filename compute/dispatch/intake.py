@@ -52,7 +52,8 @@ class Intake:
 
     def shape_of(self, group: Group) -> Shape:
         task = self._tasks[group.queue][group.task]
-        return shape_of(task.ranks, group.needs, self._jobs.scheduler.ranks, self._resources)
+        shape = shape_of(task.ranks, group.needs, self._jobs.scheduler.ranks, self._resources)
+        return shape._replace(is_batch=True) if task.batch and task.collective else shape
 
     def sort(self, messages: Sequence[Any]) -> list[Group]:
         """Those that this pool runs."""

@@ -33,10 +33,12 @@ from ..tasks.task_module import Tasks
 from .chunks import Assignment, ChunkScheduler
 from .collective_jobs import CollectiveJobs
 from .concurrent_jobs import ConcurrentJobs
-from .in_flight import Call
+from .in_flight import Call, Group
 from .intake import Intake
 from .job_source import JobSource, Prefetcher
 from .leasing import AHEAD_S, QueueShares
+from .mpi_batches import MpiBatches
+from .mpi_calls import MpiCalls
 from .plain_jobs import PlainJobs
 from .pool_jobs import PoolJobs
 from .processes import Death, VisibleGpus, WorkerProcesses
@@ -78,8 +80,10 @@ class JobDispatcher:
         self._intake = Intake(jobs, tasks, resources, ending)
         self._gpus = VisibleGpus(resources, scheduler)
         self._last_narrow: tuple[str, float | None] = "", None  # kind and time limit of the latest jobs for one rank
-        self.collective = CollectiveJobs(jobs)
-        self._ways: tuple[Way, ...] = (self.collective, ConcurrentJobs(jobs), PlainJobs(jobs))  # see `Way.runs`
+        self._jobs_at_once = 1  # how many of the latest jobs it takes to fill the ranks of one call
+        self.mpi = MpiCalls()
+        self._mpi_ways = (MpiBatches(jobs, self.mpi), CollectiveJobs(jobs, self.mpi))
+        self._ways: tuple[Way, ...] = (*self._mpi_ways, ConcurrentJobs(jobs), PlainJobs(jobs))  # see `Way.runs`
         self.reports = 0
         self.counters = jobs.settlement.counters
 
@@ -109,11 +113,24 @@ class JobDispatcher:
             self.counters.taken += len(messages)
             bytes_each = ahead.bytes_each = sum([len(message.body) for message in messages]) / len(messages)
             for group in self._intake.sort(messages):
-                kind, shape, size = group.kind, self._intake.shape_of(group), len(group.messages)
-                if not shape.is_wide:
-                    self._last_narrow = kind, group.time_limit_s
-                batch, size_bytes = self._in_flight.add(group), int(bytes_each * size)
-                self._scheduler.add(batch, kind, size, size_bytes, now_ms, shape, group.time_limit_s)
+                self._add(group, bytes_each * len(group.messages), now_ms)
+
+    def _add(self, group: Group, size_bytes: float, since_ms: int) -> None:
+        """Let leased jobs wait for ranks."""
+        kind, shape, limit_s = group.kind, self._intake.shape_of(group), group.time_limit_s
+        self._jobs_at_once = shape.jobs
+        if not shape.is_wide:
+            self._last_narrow = kind, limit_s
+        # Jobs that are leased one by one would each get a call, and leave all other ranks idle. So they join the jobs
+        # that wait. That gives those new places, which is not possible while cancel flags name the old ones.
+        may_join = shape.is_batch and not self._settlement.cancelled
+        if may_join and (earlier := self._scheduler.take_joinable(kind, limit_s)):
+            messages = self._in_flight.settle(earlier.batch, earlier.first, earlier.count)
+            group = group._replace(messages=[*messages, *group.messages])
+            size_bytes, since_ms = size_bytes + earlier.count * earlier.bytes_each, earlier.since_ms
+        self._scheduler.add(
+            self._in_flight.add(group), kind, len(group.messages), int(size_bytes), since_ms, shape, limit_s
+        )
 
     def dispatch(self) -> None:
         """Start the jobs that can start now, and set how many more may be leased."""
@@ -207,10 +224,14 @@ class JobDispatcher:
     # -- what runs ---------------------------------------------------------------------------------------------------
 
     def calls(self) -> list[dict[str, Any]]:
-        """For the state file: see `describe`."""
-        return self.describe(self._running_calls())
+        """For the state file: see `_describe`."""
+        return self._describe(self._running_calls())
 
-    def describe(self, running: Iterable[Call]) -> list[dict[str, Any]]:
+    def mpi_calls(self) -> list[dict[str, Any]]:
+        """Return the same for the MPI ranks alone."""
+        return self._describe(call for way in self._mpi_ways for call in way.running())
+
+    def _describe(self, running: Iterable[Call]) -> list[dict[str, Any]]:
         """The calls of each rank and task together, with their `ranks` and `queue`, the `offset` of the first job, the
         number of `jobs`, `task`, `since_ms`, `progress` and its `text`."""
         together: dict[tuple[tuple[int, ...], str], Call] = {}
@@ -269,7 +290,7 @@ class JobDispatcher:
         """Start the jobs for which there are ranks."""
         for span in self._scheduler.take_too_wide():
             self._intake.postpone(self._in_flight.settle(*span))
-        while assignments := self._scheduler.assign(_now_ms(), self.collective.ranks is not None):
+        while assignments := self._scheduler.assign(_now_ms(), self.mpi.ranks is not None):
             for assignment in assignments:
                 self._start(assignment)
 
@@ -298,7 +319,8 @@ class JobDispatcher:
         free = self._scheduler.open_ranks(kind, limit_s, now_ms)
         if free and self._scheduler.has_wide:  # which waits for more ranks than are free
             free += 1
-        return max(self.running + free, target), max(1, ahead // 4)
+        calls = math.ceil(max(free, target - self.running) / self._jobs_at_once)  # no MPI batch should be half full
+        return self.running + calls * self._jobs_at_once, max(1, ahead // 4)
 
 
 def _now_ms() -> int:

@@ -8,7 +8,9 @@ from math import ceil, inf
 
 CHUNK_MAX = 4096  # bounds the work that is repeated when a worker process dies
 CHUNK_BYTES_MAX = 8 << 20  # bounds what waits for ranks that are still busy
+MPI_BATCH_BYTES_MAX = 128 << 20  # an MPI batch may grow to this size to give each rank one job
 CHUNK_SECONDS = 0.05  # results return often, and the last chunks end at about the same time
+MPI_BATCH_SECONDS = 0.1  # longer, because all ranks wait for each other after each batch; half of what is leased ahead
 CHUNK_SECONDS_MIN = 0.002  # a shorter chunk costs more for the way to the rank and back than for the work
 FIRST_CHUNK = 4  # jobs of a task whose speed is not known yet
 
@@ -56,6 +58,21 @@ def chunk_size(waiting: int, ranks: int, seconds_each: float | None, bytes_each:
         size = max(size, int(CHUNK_SECONDS_MIN / seconds_each))
         size = min(size, int(CHUNK_SECONDS / seconds_each))
     return max(1, min(size, CHUNK_MAX, most_by_size(bytes_each)))
+
+
+def mpi_batch_size(
+    available: int, processes: int, seconds_each: float | None, bytes_each: float, limit_s: float
+) -> int:
+    """Return how many of the `available` jobs make the next MPI batch. `seconds_each` is the time that a job adds to a
+    batch, or None if that is not known yet. Then the jobs may be long, and every process gets only one.
+
+    A batch takes as long as its largest share, so every process gets the same number of jobs if there are enough. The
+    time limit applies to the whole batch, which therefore stays well below it.
+    """
+    one_each = min(processes, max(1, int(MPI_BATCH_BYTES_MAX / max(bytes_each, 1))))
+    by_time = 0 if seconds_each is None else int(min(MPI_BATCH_SECONDS, limit_s / 4) / max(seconds_each, 1e-9))
+    size = min(available, max(one_each, min(by_time, CHUNK_MAX, most_by_size(bytes_each))))
+    return size - size % processes if size > processes else size
 
 
 def most_by_size(bytes_each: float) -> int:

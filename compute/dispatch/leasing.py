@@ -44,6 +44,10 @@ class LeaseAhead:
         known = self.seconds_each
         self.seconds_each = seconds_each if known is None else 0.8 * known + 0.2 * seconds_each
 
+    def found_short(self, seconds_each: float) -> None:
+        """A whole MPI batch has ended whose jobs took so long. Batches are too few for the average to follow them."""
+        self.seconds_each = min(self.seconds_each or seconds_each, seconds_each)
+
     def found_long(self, seconds_each: float) -> None:
         """A job has been running for so long."""
         self.seconds_each = max(self.seconds_each or 0.0, seconds_each)

@@ -16,15 +16,21 @@ NEVER_FITS = 1 << 30  # ranks
 
 class Shape(NamedTuple):
     """The ranks that a job takes: `processes` call its task, and each of them takes `each` ranks. `is_collective`: they
-    are MPI processes."""
+    are MPI processes. `is_batch`: these MPI processes divide many jobs among themselves."""
 
     processes: int = 1
     each: int = 1
     is_collective: bool = False
+    is_batch: bool = False
 
     @property
     def ranks(self) -> int:
         return self.processes * self.each
+
+    @property
+    def jobs(self) -> int:
+        """How many jobs it takes to give each process something to do."""
+        return self.processes if self.is_batch else 1
 
     @property
     def is_wide(self) -> bool:

@@ -94,7 +94,7 @@ class PoolJobs:
     def measure(self, batch: int, count: int, seconds: float, ranks: int = 1) -> None:
         """So many jobs have kept `ranks` busy for `seconds`."""
         self.shares.add(self.in_flight.group(batch).queue, count, seconds * ranks, time.monotonic())
-        self.ahead.ended(seconds / count)
+        self.ahead.ended(seconds * ranks / count)
 
     def fail(self, batch: int, fault: Fault) -> None:
         """A job has ended its process."""

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
+from .job_times import CHUNK_MAX, MPI_BATCH_BYTES_MAX
 from .placement import Shape
 
 
@@ -59,6 +60,27 @@ class WaitingJobs:
     def _line(self, jobs: Waiting) -> deque[Waiting]:
         return self.wide if jobs.shape.is_wide else self.narrow
 
+    def count_of(self, kind: str) -> int:
+        return sum(each.count for each in self if each.kind == kind)
+
+    def has_older(self, jobs: Waiting) -> bool:
+        """Return whether jobs of another kind have waited longer than these."""
+        return any(each.since_ms < jobs.since_ms and each.kind != jobs.kind for each in self)
+
+    def take_joinable(self, kind: str, limit_s: float) -> Waiting | None:
+        """Remove and return the latest waiting jobs of this kind, if new jobs may join them in one MPI batch.
+
+        New jobs do not overtake jobs of another kind in this way, and stay apart from jobs that may have failed a call.
+        """
+        last = self.wide[-1] if self.wide else None
+        if last is None or (last.kind, last.limit_s) != (kind, limit_s) or last.single or last.suspects:
+            return None
+        if last.count >= CHUNK_MAX or last.count * last.bytes_each >= MPI_BATCH_BYTES_MAX:
+            return None
+        if any(each.since_ms >= last.since_ms and each.kind != kind for each in self):
+            return None
+        return self.wide.pop()
+
     def take_all(self) -> list[Waiting]:
         taken = [*self]
         self.wide.clear()
@@ -72,12 +94,13 @@ class WaitingJobs:
             self.wide.remove(each)
         return [Span(each.batch, each.first, each.count) for each in found]
 
-    def take_surplus(self, keep_s: float, work_s: Callable[[Waiting], float]) -> list[Span]:
+    def take_surplus(self, keep_s: float, work_s: Callable[[Waiting], float], holds_batch: bool) -> list[Span]:
         """Forget all jobs but for the first `keep_s` seconds of work, and return them. `work_s`: how much one of these
         jobs is.
 
         The widest job stays, since ranks may be held for it, and so do jobs that may have ended a process: another pool
-        would not know that, and mix them with others."""
+        would not know that, and mix them with others. If the widest job belongs to an MPI batch, one job for each of
+        its ranks stays, but only with `holds_batch`."""
         surplus = []
         for line in (self.wide, self.narrow):
             every = sorted(line, key=lambda each: -each.shape.ranks)
@@ -85,8 +108,8 @@ class WaitingJobs:
             for each in every:
                 each_s = work_s(each)
                 count = each.count if each.single or each.suspects else min(each.count, int(keep_s / each_s))
-                if line is self.wide and not line:
-                    count = max(count, 1)
+                if line is self.wide and not line and (holds_batch or not each.shape.is_batch):
+                    count = max(count, min(each.count, each.shape.jobs))
                 keep_s = max(0.0, keep_s - count * each_s)
                 if count:
                     line.append(each.part(each.first, count))

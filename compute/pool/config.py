@@ -20,7 +20,7 @@ from ..process.resources import Resources, cores_of, gpus_of, memory_of
 from ..protocol.pool_settings import PoolSettings
 from ..tasks.ending import NEVER, Ending
 from ..tasks.functions import check_allowed
-from ..tasks.task import Task
+from ..tasks.task import Task, without_mpi
 from ..tasks.task_module import Tasks, default_task, tasks_by_queue
 from .hosts import check_hosts, count_of, own_address
 from .launcher import command_of
@@ -38,7 +38,7 @@ class PoolConfig:
     to run; several as ("a=3", "b"): while both have jobs, "a" then gets three times as much time. (): all queues of the
     tasks. tasks: the module of the tasks. allow: modules whose plain functions the pool runs for everybody who may push
     to its queues; with "*" any function, also pickled ones. allow_commands: also any program. With one of the two,
-    `tasks` may be "". ranks: how many jobs run at once. mpi: False leaves collective tasks to other pools; then MPI is
+    `tasks` may be "". ranks: how many jobs run at once. mpi: False leaves MPI tasks to other pools; then MPI is
     not needed. launcher: the command template that starts MPI, with {bin} (the folder of mpiexec), {ranks} and
     {python}; default "{bin}/mpiexec -n {ranks}". lease: after how long other consumers get the jobs of a pool that has
     died (a live pool renews its leases). grace_s: how long a stop waits for running jobs. cancel_grace_s: how long a
@@ -50,7 +50,7 @@ class PoolConfig:
     state. A quarter of it remains for the pool itself. memory: what all jobs together may use on a host, in bytes or as
     "64GiB" (default: the limit of the cgroup or of Slurm, or all). gpus: how many GPUs they may use there (default:
     those that the environment names). hosts: where the MPI ranks run, such as "n1,n2", or "auto" for
-    all hosts of the allocation (default: on this host). Such a pool runs collective tasks only. address: at which these
+    all hosts of the allocation (default: on this host). Such a pool runs MPI tasks only. address: at which these
     hosts reach this one (default: that from which it reaches them). host_timeout_s: a host that is not heard of
     for so long is lost. jobs_per_process: after so many jobs, a rank gets a new worker process (default: never).
     """
@@ -191,9 +191,10 @@ class PoolPlan:
         return command_of(self.config.launcher, self.config.ranks)
 
     def without_mpi(self) -> PoolPlan:
-        """The same pool, but it leaves collective tasks to others. It may have no tasks then."""
-        some = {queue: {n: t for n, t in tasks.items() if not t.collective} for queue, tasks in self.tasks.items()}
-        collective = {name: task for name, task in self.all_tasks.items() if task.collective}
+        """Return the same pool, but leave the tasks that need MPI to other pools. It may have no tasks then."""
+        every = _without_mpi(self.tasks)
+        some = {queue: {n: t for n, t in tasks.items() if not t.collective} for queue, tasks in every.items()}
+        collective = {name: task for tasks in every.values() for name, task in tasks.items() if task.collective}
         return replace(
             self,
             config=replace(self.config, mpi=False, name=self.name),
@@ -250,6 +251,8 @@ def plan_of(config: PoolConfig) -> PoolPlan:
 def plan_of_tasks(config: PoolConfig) -> PoolPlan:
     """The same, but MPI may be missing."""
     found = tasks_by_queue(config.tasks, tuple(config.weights), config.allow, config.allow_commands)
+    if not config.mpi:
+        found = _without_mpi(found)
     check_allowed(config.allow)
     left_out = {name: task for tasks in found.values() for name, task in tasks.items() if _why_not(task, config)}
     chosen = {
@@ -269,10 +272,14 @@ def plan_of_tasks(config: PoolConfig) -> PoolPlan:
     return plan
 
 
+def _without_mpi(by_queue: Mapping[str, Tasks]) -> dict[str, Tasks]:
+    return {queue: {name: without_mpi(task) for name, task in tasks.items()} for queue, tasks in by_queue.items()}
+
+
 def _why_not(task: Task[..., Any], config: PoolConfig) -> str:
     """Why the pool cannot run this task; "" if it can."""
     if config.hosts and not task.collective:
-        return "it runs on one host, and this pool has only tasks for several"
+        return "it has no `ranks`, and a pool with --hosts runs only MPI tasks"
     if task.collective and not config.mpi:
         return "it needs MPI, which is switched off"
     if isinstance(task.ranks, int) and task.ranks > config.ranks:

@@ -40,7 +40,7 @@ def placement(hosts: str, folder: Path) -> dict[str, str]:
         return {}
     file = folder / "hosts"
     file.write_text("".join(f"{each.strip()}\n" for each in hosts.split(",")))
-    slots = folder / "slots"
+    slots = folder / "hosts-of-open-mpi"
     places = [each.strip().partition(":") for each in hosts.split(",")]
     slots.write_text("".join(f"{name} slots={count or 1}\n" for name, _, count in places))
     mpich = {"HYDRA_RMK": "user", "HYDRA_HOST_FILE": str(file)}

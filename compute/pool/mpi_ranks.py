@@ -31,6 +31,7 @@ QUICK_DEATHS_MAX = 3
 LOSSES_MAX = 3  # hosts that are lost in a row: then the job that runs may be the cause, such as by using all memory
 START_S = 120.0  # a world that does not start within this time hangs
 BACK_OFF_S = (0.0, 0.2, 1.0)  # the pause before the next world, by the number of quick deaths
+JOBS_NAMED = 3  # in the log line about the end of a world
 CHECK_S = 0.5  # between two looks whether the world lives
 
 
@@ -56,12 +57,12 @@ class MpiRanks:
         self.output = output
         selector.register(output.read_end, EVENT_READ, output.copy)
         self._dispatcher = dispatcher
-        self._jobs = dispatcher.collective
+        self._calls = dispatcher.mpi
         self._quick_deaths = 0
         self._losses = 0
         self._done = 0  # jobs, when the last world lost a host
         self._start_s = 0.0  # when the next world starts
-        self._is_old = False  # the world has not as many ranks as it shall have
+        self._is_old = False  # the world is to be replaced as soon as it is idle
         self.world: MpiWorld | None = None
         self.restarts = 0
         self.error = ""
@@ -71,17 +72,21 @@ class MpiRanks:
         return self.world is not None and self.world.ready_s is not None
 
     def resize(self, size: int) -> None:
-        """Start a world of this size once the collective jobs have ended that run now."""
+        """Start a world of this size once the calls that run now have ended."""
         self._size, self._is_old = size, True
-        self._jobs.ranks = None
+        self._calls.ranks = None
 
     def check(self) -> None:
         """Start a world if there is none, and end one that is dead, or that a job makes end. Raises NoMpi."""
         world = self.world
         if world is not None and world.foreign_library:
             raise no_common_world(self._command, self._size, world.foreign_library)
-        if self._is_old and not self._jobs.is_running:
+        if self._calls.is_worn_out and not self._is_old:
+            log.info("many calls on the MPI ranks have failed, and MPI keeps memory for each: starting new ranks")
+            self.resize(self._size)
+        if self._is_old and not self._calls.is_running:
             self._is_old = False
+            self._calls.ranks_ending()
             if world is not None:
                 self.world = None
                 world.end()
@@ -93,7 +98,7 @@ class MpiRanks:
             self.output.show()  # it may say what they wait for
             log.warning("the %d MPI ranks did not start within %g s: starting them again", self._size, START_S)
             self._end(world)
-        elif world.dead() or self._jobs.overdue_ranks():
+        elif world.dead() or self._calls.overdue_ranks():
             self._end(world)
 
     def wait_s(self) -> float:
@@ -101,6 +106,7 @@ class MpiRanks:
         return self._start_s - time.monotonic() if self.world is None else CHECK_S
 
     def close(self, at_once: bool) -> None:
+        self._calls.ranks_ending()
         if self.world is not None:
             self.world.end() if at_once else self.world.stop()
             self.world = None
@@ -115,15 +121,16 @@ class MpiRanks:
 
     def _handle(self, frame: Frame) -> None:
         if frame.kind is Kind.READY and self.ready and not self._is_old:
-            self._jobs.ranks = self.world
+            self._calls.ranks = self.world
         self._dispatcher.handle(frame)
 
     def _end(self, world: MpiWorld) -> None:
-        running = self._dispatcher.describe(self._jobs.running())
+        running, overdue = self._dispatcher.mpi_calls(), self._calls.overdue_ranks()
         self.world = None
-        cause = world.end(self._jobs.overdue_ranks())
+        self._calls.ranks_ending()
+        cause = world.end(overdue)
         is_outside = cause.is_outside and self._count_loss() <= LOSSES_MAX
-        blamed = self._jobs.ranks_died(cause.rank, cause.text, cause.stacks, is_outside)
+        blamed = self._calls.ranks_died(cause.rank, cause.text, cause.stacks, is_outside, on_purpose=bool(overdue))
         quick = not blamed and (world.ready_s is None or time.monotonic() - world.ready_s < QUICK_S)
         self._quick_deaths = self._quick_deaths + 1 if quick else 0
         if self._quick_deaths >= QUICK_DEATHS_MAX:
@@ -145,7 +152,9 @@ class MpiRanks:
         """Name the jobs that ran, and what the reader can do: this is often read hours later."""
         jobs = "no job ran there"
         if running:
-            jobs = ", ".join(f"{call['queue']}/{call['offset']} ({call['task']})" for call in running)
+            jobs = ", ".join(f"{call['queue']}/{call['offset']} ({call['task']})" for call in running[:JOBS_NAMED])
+            if others := sum(call["jobs"] for call in running) - len(running[:JOBS_NAMED]):
+                jobs += f" and {others} more"
             first = f"{running[0]['queue']}/{running[0]['offset']}"
             jobs = f"they ran {jobs}; `penstock job show {first}` shows what became of that job"
         log.warning("the MPI ranks have ended: %s; %s. The pool starts new ones", cause, jobs)

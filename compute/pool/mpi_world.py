@@ -1,4 +1,4 @@
-"""One start of `mpiexec`, with all the MPI ranks that it creates, for the collective jobs of a pool.
+"""One start of `mpiexec`, with all the MPI ranks that it creates, for the MPI tasks of a pool.
 
 If a rank dies, MPI cannot go on, so a world is never repaired: the supervisor ends it and starts the next one. The
 worker processes do not belong to it and go on.

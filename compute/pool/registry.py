@@ -255,6 +255,8 @@ def _find_pool(name_or_pid: str | int, state_dir: Path | None = None) -> tuple[P
     """The pool with this name or pid, and its file. Raises NotFound, and InvalidArgument if several have this name."""
     pools = _running(state_dir)
     found = [(path, pool) for path, pool in pools.items() if str(name_or_pid) in (pool.name, str(pool.pid))]
+    if not found:  # the pool of `up --allow-commands` was named after its queues until 0.3.0
+        found = [(path, pool) for path, pool in pools.items() if name_or_pid == "+".join(pool.queues)]
     if not found:
         known = ", ".join(f"{pool.name} (pid {pool.pid})" for pool in pools.values()) or "none"
         raise NotFound(f"no pool {name_or_pid!r} runs here", f"running: {known}")

@@ -8,7 +8,7 @@ a daemon that is away does not stop the processes.
     Supervisor     this loop
     JobDispatcher  which jobs run where, and what becomes of them
     Workers        a worker process for each rank: they call plain and batch tasks
-    MpiRanks       the MPI ranks, for collective tasks; None if the pool has no such task
+    MpiRanks       the MPI ranks, for tasks with `ranks`; None if the pool has no such task
     StateWriter    the state file, which tells others how the pool is
 """
 
@@ -288,7 +288,7 @@ class Supervisor:
         return MpiRanks(command, start, config.ranks, connect, self._selector, output, self._dispatcher)
 
     def _add_workers(self) -> None:
-        """Collective tasks need none."""
+        """Start the missing worker processes. A pool on several hosts runs only MPI tasks, and needs none."""
         if not self._plan.config.hosts:
             self._workers.add(set(range(self.ranks)) - self._workers.pids.keys())
 

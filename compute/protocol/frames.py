@@ -23,10 +23,10 @@ LENGTH = struct.Struct("<I")
 class Kind(IntEnum):
     JOBS = 1  # run these jobs. Payload: Jobs. A batch task gets all in one call
     ONE_BY_ONE = 2  # the same, but a batch task gets each job in a call of its own
-    COLLECTIVE = 3  # run this job together with other ranks. Payload: [*Jobs, ranks, keep the communicator]
+    COLLECTIVE = 3  # run this job together with other ranks. Payload: [*Jobs, ranks]
     RESULTS = 4  # `size` jobs from `first` on have ended. Payload: [results, faults]
-    MEMBER_RESULT = 5  # a rank has ended its part of a collective job. Payload: [results, faults]
-    FREE_COMMUNICATOR = 6  # a collective job failed, and all of its ranks have ended it. Payload: ranks
+    MEMBER_RESULT = 5  # the task has returned or raised on this MPI rank. Payload: [results, faults]
+    FREE_COMMUNICATOR = 6  # these ranks do not keep their communicators. Payload: ranks
     STOPPED = 7  # the process leaves out the jobs of this chunk from `first` on, see `running_slots.py`
     READY = 8  # the process has imported the tasks. `size`: its pid. Payload of an MPI rank: [ranks, MPI library]
     REPORTS = 9  # progress and log lines of running jobs
@@ -39,6 +39,11 @@ class Kind(IntEnum):
     CLOSE = 15  # close the connection to the rank, so that it ends
     KILL = 16  # kill the rank. `size` 1: first find out where its Python code is
     RANK_ENDED = 17  # the rank has ended. Payload: see `RankEnd`
+    # Only for MPI ranks:
+    ABANDON_COMMUNICATOR = 18  # a collective job has failed, so its communicator is unsafe. Payload: ranks
+    MPI_BATCH = 19  # run these jobs with other ranks. Payload: [ranks, the packed Jobs of each, or [] after the first]
+    GATHERED = 20  # results of an MPI batch. Payload: see `GatheredResults`
+    TAKE_BACK = 21  # do not begin this MPI batch. The first rank sends the frame back if it was in time
 
 
 class Frame(NamedTuple):

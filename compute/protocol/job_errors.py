@@ -14,7 +14,7 @@ from types import FrameType, MappingProxyType
 from ...client.types.job_errors import MESSAGE_MAX, arguments_of, fitted, pickle_of, shortened, words_of
 from ...peers.errors import CommandFailed, PenstockError
 from ..tasks.import_faults import missing_module_hint
-from .frames import pack
+from .frames import pack, unpack
 
 Stacks = Mapping[int, str]  # where the Python code of processes was, by rank; see process/stacks.py
 
@@ -58,6 +58,12 @@ def pack_error(
     text = text or f"{kind}: {shortened(message, MESSAGE_MAX)}\n"
     error = {"type": kind, "message": message, "traceback": text, "rank": rank, "arguments": arguments}
     return pack(fitted(error if pickled is None else error | {"pickle": pickled}))
+
+
+def with_remark(error: bytes, remark: str) -> bytes:
+    """Return a packed error whose message ends with a remark."""
+    fields = unpack(error)
+    return pack(fields | {"message": f"{fields['message']} ({remark})"})
 
 
 def worker_died(how: str, rank: int | None, stacks: Stacks = MappingProxyType({})) -> bytes:

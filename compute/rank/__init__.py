@@ -3,7 +3,7 @@
 | program | calls | module to start with |
 |---|---|---|
 | worker process | plain and batch tasks | `worker_process.py`; for many jobs at once `concurrent_runner.py` |
-| MPI process | collective tasks, only if the pool has some | `rank.py`; on several hosts also `watcher.py` |
+| MPI process | tasks with `ranks`, if the pool has some | `rank.py`; on several hosts also `watcher.py` |
 
 This folder imports from `protocol/`, `tasks/`, `process/` and `peers/`, never from `pool/`: the two run in different
 processes and meet in frames only.

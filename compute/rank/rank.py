@@ -1,7 +1,7 @@
-"""The program of each MPI process: `python -m mpi4py -m penstock.compute.rank`. It runs collective jobs.
+"""The program of each MPI process: `python -m mpi4py -m penstock.compute.rank`.
 
-A rank waits for a frame of the supervisor, runs its part of one job, and sends the result. Nothing but the jobs
-themselves uses MPI: a rank that waits in an MPI call needs a whole core.
+A rank waits for a frame of the supervisor, and then runs its part of a collective job (`collective.py`) or its share of
+a batch (`mpi_batch.py`). An idle rank waits on its socket and never in MPI, where it would use a whole core.
 
 `python -m mpi4py` ends all ranks if one of them raises. The supervisor would notice the end of one by itself, but not
 every launcher would then end the others.
@@ -11,17 +11,22 @@ from __future__ import annotations
 
 import os
 import sys
+from typing import Any
 
+from ...client.trace_choice import tracing_of_pool
 from ..process.mpi_files import unlink_names
 from ..process.open_files import close_foreign_pipes, socket_that_closes_first
 from ..process.process_state import ProcessState
 from ..process.resources import gpus_of_mpi_process
 from ..process.startup import prepare_process
 from ..protocol.cancel_flags import CancelFlags
-from ..protocol.frames import Frame, Kind, pack, read, write
+from ..protocol.frames import Frame, Kind, pack, unpack
 from ..protocol.pool_settings import PoolSettings
 from ..protocol.watcher_link import LinkSettings
 from .collective import CollectiveMember
+from .communicators import Communicators
+from .mpi_batch import BatchMember
+from .supervisor_link import SupervisorLink
 from .watcher import become_rank
 
 
@@ -40,16 +45,32 @@ def main() -> None:
     # The supervisor has to hear of the end of this process before the launcher does, which then ends all others.
     with socket_that_closes_first() as stream:
         stream.connect(settings.ranks_socket)
-        member = CollectiveMember(MPI, settings, CancelFlags(settings.cancel_file), stream)
-        state = ProcessState()
-        rank, world = MPI.COMM_WORLD.Get_rank(), pack((MPI.COMM_WORLD.Get_size(), MPI.Get_library_version()))
-        write(stream, Frame(Kind.READY, rank=rank, size=os.getpid(), payload=world))
-        while (frame := read(stream)) is not None:
-            if frame.kind is Kind.COLLECTIVE:
-                write(stream, member.run(frame))
-                state.restore()
-            else:
+        _serve(MPI, settings, SupervisorLink(stream, CancelFlags(settings.cancel_file)))
+
+
+def _serve(mpi: Any, settings: PoolSettings, link: SupervisorLink) -> None:
+    """Import the tasks, and run calls until the supervisor closes the connection."""
+    tasks, rank = settings.load_tasks(), mpi.COMM_WORLD.Get_rank()
+    tracing = tracing_of_pool()
+    if tracing is not None:
+        tracing.rank = rank
+    communicators = Communicators(mpi)
+    collective = CollectiveMember(tasks, settings.origin(), tracing, communicators, link)
+    batches = BatchMember(tasks, settings.origin(tracing), communicators, link)
+    state = ProcessState()
+    world = pack((mpi.COMM_WORLD.Get_size(), mpi.Get_library_version()))
+    link.send(Frame(Kind.READY, rank=rank, size=os.getpid(), payload=world))
+    for frame in link:
+        match frame.kind:
+            case Kind.COLLECTIVE:
+                collective.run(frame)
+            case Kind.MPI_BATCH:
+                batches.run(frame)
+            case Kind.ABANDON_COMMUNICATOR:
+                communicators.abandon(tuple(unpack(frame.payload)))
+            case _:
                 assert frame.kind is Kind.FREE_COMMUNICATOR, frame
-                member.free(frame)
-        if member.tracing is not None:
-            member.tracing.flush()
+                communicators.free(tuple(unpack(frame.payload)))
+        state.restore()
+    if tracing is not None:
+        tracing.flush()

@@ -18,7 +18,7 @@ import sys
 import threading
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextvars import copy_context
 from typing import Any
 
@@ -128,19 +128,10 @@ class TaskCaller(ABC):
         raises."""
         arguments = [arguments_of(body) for body in bodies]
         with OnlyParent():
-            answers = task.function(arguments)
+            answers = task.function(*self.leading_arguments(task), arguments)
             if task.is_coroutine:
                 answers = self._awaited(answers)
-        answers = _answers_of(task, answers, len(bodies))
-        outcomes: list[bytes | Fault] = []
-        for place, answer in enumerate(answers, first):
-            try:
-                if isinstance(answer, BaseException):
-                    raise answer
-                outcomes.append(pack_result(answer, self._origin))
-            except BaseException as error:
-                outcomes.append(self.fault(place, error))
-        return outcomes
+        return batch_outcomes(task, answers, range(first, first + len(bodies)), self._origin, self.fault)
 
     def _awaited(self, result: Any) -> Any:
         """What a coroutine returns. It finds the current job in its context. A decorator may have run it already."""
@@ -195,18 +186,10 @@ class TaskCaller(ABC):
         return any(self.cancelled(frame.batch, place) for place in range(frame.first, frame.first + frame.size))
 
     def fault(self, place: int, error: BaseException) -> Fault:
-        """Wrong arguments stay wrong: such a job is not tried again."""
-        final = isinstance(error, InvalidArgument | FinalError)
-        if isinstance(error, FinalError) and error.__cause__ is not None:
-            error = error.__cause__
-        if self._origin.tracing is not None:
-            self._origin.tracing.failed(error)
-        return Fault(place, pack_exception(error, self._rank), final, isinstance(error, Interrupted))
+        return fault_of(place, error, self._rank, self._origin)
 
     def send(self, frame: Frame, first: int, outcomes: Sequence[bytes | Fault], seconds: float) -> None:
-        faults = [each for each in outcomes if isinstance(each, Fault)]
-        results = [None if isinstance(each, Fault) else each for each in outcomes]
-        payload = pack_results(results, faults)
+        payload = pack_outcomes(outcomes)
         size = len(outcomes)
         self.send_results(Frame(Kind.RESULTS, frame.chunk, frame.batch, first, size, self._rank, seconds, payload))
 
@@ -281,10 +264,43 @@ def pack_result(result: Any, origin: JobOrigin) -> bytes:
     return data
 
 
-def _answers_of(task: Task[..., Any], answers: Any, count: int) -> list[Any]:
-    if not isinstance(answers, list | tuple) or len(answers) != count:
+def pack_outcomes(outcomes: Sequence[bytes | Fault]) -> bytes:
+    faults = [each for each in outcomes if isinstance(each, Fault)]
+    return pack_results([None if isinstance(each, Fault) else each for each in outcomes], faults)
+
+
+def fault_of(place: int, error: BaseException, rank: int, origin: JobOrigin) -> Fault:
+    """Turn the exception of a job into a fault. A job with wrong arguments is not tried again."""
+    final = isinstance(error, InvalidArgument | FinalError)
+    if isinstance(error, FinalError) and error.__cause__ is not None:
+        error = error.__cause__
+    if origin.tracing is not None:
+        origin.tracing.failed(error)
+    return Fault(place, pack_exception(error, rank), final, isinstance(error, Interrupted))
+
+
+def batch_outcomes(
+    task: Task[..., Any],
+    answers: Any,
+    places: Sequence[int],
+    origin: JobOrigin,
+    fault: Callable[[int, BaseException], Fault],
+) -> list[bytes | Fault]:
+    """Pack what a batch task has returned for the jobs at `places`. An exception among the answers fails its job.
+
+    Raises ValueError unless there is one answer for each job.
+    """
+    if not isinstance(answers, list | tuple) or len(answers) != len(places):
         got = f"{len(answers)} results" if isinstance(answers, list | tuple) else f"a {type(answers).__name__}"
         raise ValueError(
-            f"batch task {task.name!r} returned {got} for {count} jobs: return a list as long as its input"
+            f"batch task {task.name!r} returned {got} for {len(places)} jobs: return a list as long as its input"
         )
-    return list(answers)
+    outcomes: list[bytes | Fault] = []
+    for place, answer in zip(places, answers, strict=True):
+        try:
+            if isinstance(answer, BaseException):
+                raise answer
+            outcomes.append(pack_result(answer, origin))
+        except BaseException as error:
+            outcomes.append(fault(place, error))
+    return outcomes

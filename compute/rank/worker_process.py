@@ -37,7 +37,7 @@ from ..protocol.pool_settings import PoolSettings
 from ..protocol.running_slots import CONCURRENT, RENEWED, RunningSlots
 from ..tasks.current_job import Reporter
 from ..tasks.saved_values import JobOrigin
-from ..tasks.task import Task
+from ..tasks.task import Task, without_mpi
 from ..tasks.task_module import allow_mpi_start
 from .concurrent_runner import ConcurrentRunner
 from .lender import Lender
@@ -137,7 +137,7 @@ def main(stream: int, parent: int) -> None:
     sys.path[:] = settings.sys_path
     allow_mpi_start(False)  # also later: a task may import MPI as late as in its first call
     slots, cancel_flags = RunningSlots(settings.slots_file), CancelFlags(settings.cancel_file)
-    tasks = settings.load_tasks()
+    tasks = {name: without_mpi(task) for name, task in settings.load_tasks().items()}
     tracing = tracing_of_pool()
     lender = Lender(settings)
     idle.lend_rank = lender.lend

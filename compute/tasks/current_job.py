@@ -272,9 +272,9 @@ class Running:
 
     def __enter__(self) -> None:
         origin, metadata = self._call[:2]
-        headers = metadata[0].headers
+        headers = metadata[0].headers if metadata else None  # a rank's share of an MPI batch may be empty
         cores = needs_of(headers).cores if headers and NEEDS in headers else 0
-        if cores or origin.tracing is not None:
+        if cores or (origin.tracing is not None and metadata):
             with ExitStack() as stack:
                 if cores:
                     stack.enter_context(computing_with(cores))
@@ -319,6 +319,9 @@ def current_job() -> CurrentJob:
 
 
 def current_jobs() -> list[CurrentJob]:
-    """All jobs of this call of a batch task, in the order of its argument maps. [] where no job runs."""
+    """Return the jobs of this call of a batch task, in the order of the list that the task has got.
+
+    In an MPI batch task, these are the jobs of this rank's share. Outside a task, the list is empty.
+    """
     running = _running.get()
     return [] if running is None else running.jobs()

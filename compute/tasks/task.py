@@ -13,6 +13,7 @@ runs, which may be hours later.
 
 from __future__ import annotations
 
+import copy
 import inspect
 import re
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
@@ -84,6 +85,7 @@ class Task(Generic[P, R]):
         self.concurrency = concurrency
         self.is_coroutine = inspect.iscoroutinefunction(inspect.unwrap(function))
         self.validate = validate
+        self._is_mpi_optional = False  # see `without_mpi`
         _refuse_impossible(self)
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
@@ -94,6 +96,7 @@ class Task(Generic[P, R]):
 
     @property
     def collective(self) -> bool:
+        """Whether the task runs on MPI ranks, as a collective task or as an MPI batch task."""
         return self.ranks is not None
 
     def by_name(self, values: Sequence[Any], arguments: Mapping[str, Any]) -> dict[str, Any]:
@@ -161,7 +164,7 @@ class Task(Generic[P, R]):
     def _signature(self) -> Signature | None:
         """The arguments of a job. A batch function takes a list of maps, so there the validator's signature counts."""
         source = self.validate if self.batch else self.function
-        return None if source is None else Signature(self.name, source, skip=1 if self.collective else 0)
+        return None if source is None else Signature(self.name, source, skip=int(self.collective and not self.batch))
 
 
 class Submits(Protocol[J, A]):
@@ -245,6 +248,7 @@ def task(
     queue: str | None = None,
     name: str | None = None,
     time_limit: Duration | None = None,
+    ranks: Ranks = None,
     validate: Callable[..., None] | None = None,
     **policy: Unpack[Policy],
 ) -> Callable[[Callable[..., Any]], Task[..., Any]]: ...
@@ -269,25 +273,37 @@ def task(
     **policy: Unpack[Policy],
 ) -> Callable[[Callable[P, R]], Task[P, R]]: ...
 def task(function: Callable[P, R] | None = None, **options: Any) -> Any:
-    """Make a function a task: `@task` or `@task(queue=..., ...)`. Of a function with `async def`, the pool awaits the
-    result.
+    """Turn a function into a task: `@task` or `@task(queue=..., ...)`. The function may be defined with `async def`.
 
-    queue: the queue of its jobs (default: the function's name). name: needed when several tasks share a queue,
-    also if they run in different pools.
-    priority, max_failures, the options for retries, and cores, gpus and memory (see Policy): for each job that is
-    submitted through the task. A pool that creates the queue gives it the same max_failures.
-    time_limit: how long one job (of a batch task: one call) may run (seconds, "10m", a timedelta); then it fails.
-    batch: the function gets a list of argument maps and returns a list of results of the same length; an exception in
-    that list fails that job. ranks: "all" or a number makes the task collective: that many MPI ranks call it, with
-    their communicator as first argument, and what rank 0 returns is the result. concurrency: how many jobs each worker
-    process runs at once, for functions that mostly wait for the network: coroutines in one event loop, others in
-    threads. validate: called with the arguments of a job before it is sent and before it runs (of a batch task: only
-    before it is sent); it raises ValueError or InvalidArgument. The signature of a batch task is that of its
-    `validate`.
+    queue: the queue of its jobs. The default is the name of the function.
+    name: needed when several tasks share a queue, even if they run in different pools.
+    time_limit: how long one job, or one call of a batch task, may run (seconds, "10m" or a timedelta).
+    batch: the function gets a list with the arguments of many jobs, and returns a list of results of the same length.
+    An exception in that list fails its job alone.
+    ranks: "all" or a number. That many MPI ranks call the function, with their communicator as the first argument.
+    Without `batch`, they run one job together, and rank 0 returns its result. With `batch`, each rank gets its share of
+    the jobs, which may be empty, and returns their results.
+    concurrency: how many jobs each worker process runs at once, for functions that mostly wait for the network.
+    validate: a function that checks the arguments of a job and raises ValueError or InvalidArgument. It is called
+    before the job is sent and, unless the task is a batch task, again before it runs. Its signature is also the
+    signature of a batch task's jobs.
+
+    The other options are defaults for the jobs that are submitted through the task: priority, max_failures, the options
+    for retries, cores, gpus and memory. A pool that creates the queue gives it the same max_failures.
     """
     if function is not None:
         return Task(function, **options)
     return lambda function: Task(function, **options)
+
+
+def without_mpi(task: Task[..., Any]) -> Task[..., Any]:
+    """Return the task as a worker process runs it. That is the task itself, except for the demo's `forecast`, whose
+    function also works without a communicator."""
+    if not task._is_mpi_optional:
+        return task
+    plain = copy.copy(task)
+    plain.ranks = None
+    return plain
 
 
 def _refuse_no_function(function: Any, name: str | None) -> None:
@@ -316,8 +332,12 @@ def _refuse_impossible(task: Task[..., Any]) -> None:
             f"task {task.name!r} is a coroutine and has ranks={task.ranks!r}",
             "give a plain function, or leave out ranks",
         )
-    if task.batch and task.collective:
-        raise InvalidArgument(f"task {task.name!r} has batch=True and ranks={task.ranks!r}", "choose one of them")
+    if task.batch and task.collective and not _takes_two_arguments(task.function):
+        raise InvalidArgument(
+            f"task {task.name!r} has batch=True and ranks={task.ranks!r}, so it is called with a communicator and a "
+            "list of jobs",
+            f"define it as `def {getattr(function, '__name__', 'run')}(comm, jobs)`",
+        )
     if task.ranks is not None and task.ranks != "all" and (not isinstance(task.ranks, int) or task.ranks < 1):
         raise InvalidArgument(f"task {task.name!r} has ranks={task.ranks!r}", 'give "all" or a number from 1 on')
     if type(task.concurrency) is not int or not 1 <= task.concurrency <= CONCURRENCY_MAX:
@@ -341,6 +361,16 @@ def _refuse_impossible(task: Task[..., Any]) -> None:
             raise _wrong(task, name, value, fault.hint) from fault
     if task.time_limit_s is not None and task.time_limit_s <= 0:
         raise InvalidArgument(f"task {task.name!r} has a time_limit of 0", "give a positive time, or None for no limit")
+
+
+def _takes_two_arguments(function: Callable[..., Any]) -> bool:
+    try:
+        inspect.signature(function, follow_wrapped=False).bind(None, None)
+    except TypeError:
+        return False
+    except ValueError:  # some compiled functions have no signature
+        return True
+    return True
 
 
 def _wrong(task: Task[..., Any], name: str, value: Any, hint: str) -> InvalidArgument:

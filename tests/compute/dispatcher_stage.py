@@ -138,6 +138,8 @@ class Stage:
         self.flags = CancelFlags.create(folder / "cancelled")
         tasks = {"t": Task(lambda n: n, queue="q"), "wide": Task(lambda comm: 1, queue="q", name="wide", ranks=2)}
         tasks["fetch"] = Task(lambda n: n, queue="q", name="fetch", concurrency=50, time_limit=60)
+        tasks["spread"] = Task(lambda comm, jobs: jobs, queue="q", name="spread", batch=True, ranks="all")
+        tasks["pairs"] = Task(lambda comm, jobs: jobs, queue="q", name="pairs", batch=True, ranks=2)
         tasks[COMMAND] = Task(lambda n: n, queue="q", name=COMMAND, time_limit=60)
         self.scheduler = ChunkScheduler(ranks, {"fetch": 50})
         resources = Resources(2 * ranks, ranks << 30, tuple(map(str, range(gpus))))
@@ -147,8 +149,8 @@ class Stage:
         )  # fmt: skip
         self.workers, self.ranks = FakeProcesses(), FakeProcesses()
         self.dispatcher.begin(self.workers)
-        self.collective = self.dispatcher.collective
-        self.collective.ranks = self.ranks
+        self.mpi = self.dispatcher.mpi
+        self.mpi.ranks = self.ranks
         self.messages = self.prefetcher.give(range(JOBS))
         self.turn()
 

@@ -11,6 +11,7 @@ import pytest
 
 from penstock.compute.pool import hosts
 from penstock.compute.pool.config import PoolConfig, plan_of
+from penstock.compute.protocol.pool_settings import PoolSettings
 from penstock.peers.errors import InvalidArgument
 
 
@@ -18,6 +19,12 @@ def test_the_launcher_gets_the_hosts_in_a_file_or_finds_those_of_the_allocation(
     variables = hosts.placement("n1:2, n2", tmp_path)
     assert Path(variables["HYDRA_HOST_FILE"]).read_text() == "n1:2\nn2\n"
     assert hosts.placement("auto", tmp_path) == {}
+
+
+def test_the_files_for_the_launcher_replace_no_file_that_the_pool_has_mapped(tmp_path: Path) -> None:
+    settings = PoolSettings(str(tmp_path), (), "", [], (), 1)
+    hosts.placement("n1,n2", tmp_path)
+    assert not {settings.slots_file, settings.cancel_file, Path(settings.ranks_socket)} & {*tmp_path.iterdir()}
 
 
 def test_the_pool_is_reached_at_the_address_from_which_it_reaches_others(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -44,8 +51,8 @@ def test_a_launcher_that_reaches_no_other_hosts_is_refused(tmp_path: Path) -> No
 def test_a_pool_with_hosts_leaves_plain_tasks_to_others() -> None:
     plan = plan_of(PoolConfig("", "work", "sample_tasks", hosts="localhost"))
     assert all(task.collective for task in plan.all_tasks.values())
-    assert "one host" in plan.reasons()["square"]
-    with pytest.raises(InvalidArgument, match="one host"):
+    assert "only MPI tasks" in plan.reasons()["square"]
+    with pytest.raises(InvalidArgument, match="only MPI tasks"):
         plan_of(PoolConfig("", "commands", "", hosts="localhost", allow_commands=True))
 
 

@@ -67,7 +67,7 @@ def test_jobs_that_would_not_end_in_time_are_left_to_other_pools(tmp_path: Path)
 
 def test_a_pool_knows_when_none_of_its_tasks_has_time(tmp_path: Path) -> None:
     stage = Stage(tmp_path, ending=Ending(time.monotonic(), math.inf))
-    for name in ("wide", "fetch", COMMAND):
+    for name in ("wide", "spread", "pairs", "fetch", COMMAND):
         assert not stage.dispatcher.leaves_all
         stage.prefetcher.give([50], name)
         stage.turn()

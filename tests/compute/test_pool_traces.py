@@ -84,6 +84,8 @@ def test_the_spans_of_a_pool(
     assert client.job(submit(client, "parent").result(WAIT_S)).result(WAIT_S) == 1
     assert submit(client, "pair").result(WAIT_S) == 2
     ended = {"process batch", "process parent", "process flaky", "rank 0", "rank 1", "process pair"}
+    assert submit(client, "spread").result(WAIT_S) == 2
+    ended.add("process spread")
 
     def are_exported() -> bool:
         """Each worker process exports at its own time, and may have some of the spans of one name."""
@@ -118,6 +120,9 @@ def test_the_spans_of_a_pool(
     ranks = [*spans["rank 0"], *spans["rank 1"]]
     assert (process.parent, {rank.parent for rank in ranks}) == (SENDER, {process.id})
     assert {spans["part 0"][0].parent, spans["part 1"][0].parent} == {rank.id for rank in ranks}
+
+    (share,) = spans["process spread"]  # the rank without a job has none
+    assert (share.parent, share.attributes["penstock.rank"]) == (SENDER, 0)
 
     # The processes of these jobs could not tell it any more.
     (crash,), (crash_pair,), (ended,) = spans["process crash"], spans["process crash_pair"], spans["process nap"]

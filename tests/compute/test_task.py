@@ -155,6 +155,14 @@ def test_the_validator_is_called_before_anything_is_sent() -> None:
         half.check({"n": 3})
 
 
+def test_an_mpi_batch_task_without_a_communicator_is_refused_when_it_is_defined() -> None:
+    def spread(jobs: list[Any]) -> list[Any]:
+        return jobs
+
+    with pytest.raises(InvalidArgument, match=r"def spread\(comm, jobs\)"):
+        task(batch=True, ranks="all")(spread)
+
+
 def test_the_validator_of_a_batch_task_is_its_signature() -> None:
     def fields(n: int, m: int = 1) -> None:
         del n, m
@@ -181,7 +189,7 @@ def test_the_communicator_of_a_collective_task_is_no_argument_of_a_job() -> None
 @pytest.mark.parametrize(
     "options",
     [
-        {"batch": True, "ranks": "all"},
+        {"batch": True, "ranks": 0},
         {"ranks": 0},
         {"ranks": "some"},
         {"max_failures": 0},

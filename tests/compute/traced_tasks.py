@@ -33,6 +33,11 @@ def batch(jobs: list[dict[str, Any]]) -> list[int]:
     return [len(jobs)] * len(jobs)
 
 
+@task(queue=QUEUE, name="spread", batch=True, ranks=2)
+def spread(comm: Any, jobs: list[dict[str, Any]]) -> list[int]:
+    return [comm.size] * len(jobs)
+
+
 @task(queue=QUEUE, name="pair", ranks=2)
 def pair(comm: Any) -> int:
     with tracer.start_as_current_span(f"part {comm.rank}"):

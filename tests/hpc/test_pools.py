@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import json
 import re
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -12,7 +13,7 @@ from pathlib import Path
 import pytest
 from hpc.gated import collective, plain, saving
 from hpc.site import Site
-from hpc.wide import fails, hosts, listens, slow
+from hpc.wide import fails, hosts, listens, slow, spread
 from kit.waiting import wait_until
 
 from penstock.client import Job, connect
@@ -257,3 +258,23 @@ def test_a_job_runs_again_without_a_failure_if_a_host_of_its_pool_loses_its_netw
             desk.site.plug("n2", "up")
         assert job.result(LIMIT_S) == 1
         assert failures([job]) == 0
+
+
+def test_one_pool_spreads_batches_over_two_hosts_and_loses_no_job_with_a_host(desk: Desk) -> None:
+    with world(desk) as log:
+        many = spread.submit_many(desk.client, [{"n": n, "size": 3_000_000 * (n % 999 == 0)} for n in range(3000)])
+        results = many.results(LIMIT_S)
+        assert [(n, len(data)) for n, _, data in results] == [(2 * n, 3_000_000 * (n % 999 == 0)) for n in range(3000)]
+        assert min(Counter(host for _, host, _ in results)[host] for host in ("n1", "n2")) > 1000
+
+        desk.gate.unlink(missing_ok=True)
+        jobs = spread.submit_many(desk.client, [{"n": n, "gate": str(desk.gate)} for n in range(2)])
+        wait_for(jobs, "running")
+        desk.site.plug("n2", "down")
+        try:
+            wait_until(lambda: "nothing was heard of n2" in log.read_text(), "the loss of n2", LIMIT_S)
+        finally:
+            desk.site.plug("n2", "up")
+            desk.gate.touch()
+        assert [result[:2] for result in jobs.results(LIMIT_S)] == [[0, "n1"], [2, "n2"]]
+        assert failures(jobs) == 0

@@ -6,6 +6,7 @@ import ctypes
 import socket
 import sys
 import time
+from pathlib import Path
 from typing import Any
 
 import penstock
@@ -43,3 +44,12 @@ def fails(comm: Any, how: str) -> None:
 def slow(comm: Any, seconds: float) -> int:
     time.sleep(seconds)
     return penstock.current_job().attempt
+
+
+@task(queue="waves", name="spread", batch=True, ranks="all", max_failures=1)
+def spread(comm: Any, jobs: list[dict[str, Any]]) -> list[Any]:
+    """Jobs that wait for a file to exist, if they name one."""
+    comm.Barrier()
+    while not all(Path(job.get("gate", "/")).exists() for job in jobs):
+        time.sleep(0.01)
+    return [[job["n"] * 2, socket.gethostname(), bytes(job.get("size", 0))] for job in jobs]

@@ -89,6 +89,18 @@ def test_a_batch_task_gets_its_jobs_together(broker: Broker, client: Client) -> 
         jobs[2].result(LIMIT_S)
 
 
+def test_an_mpi_batch_task_gets_all_jobs_as_the_share_of_one_rank(broker: Broker, client: Client) -> None:
+    @penstock.task(queue="spread", batch=True, ranks=4, max_failures=1, validate=lambda n: None)
+    def spread(comm: Any, jobs: list[dict[str, Any]]) -> list[Any]:
+        return [[comm.size, 12 // job["n"]] for job in jobs]
+
+    jobs = [spread.submit(client, n) for n in (1, 0, 4)]
+    assert broker.run_tasks("spread", spread) == Ran(done=2, failed=1)
+    assert [job.result(LIMIT_S) for job in jobs[::2]] == [[1, 12], [1, 3]]
+    with pytest.raises(penstock.JobFailed, match="ZeroDivisionError"):
+        jobs[1].result(LIMIT_S)
+
+
 def test_a_task_for_all_ranks_gets_a_communicator_of_one(
     broker: Broker, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -38,6 +38,28 @@ def holds():
 """
 
 
+SPREAD = """
+done = []
+
+@penstock.task(queue="spread", batch=True, ranks="all")
+def spread(comm, jobs):
+    return [comm.allreduce(job["n"]) for job in jobs]
+
+@process
+def submit():
+    with penstock.connect() as client:
+        done.append(spread.options(id="one", if_exists="return").submit(client, n=3).result())
+
+@invariant
+def is_computed():
+    assert set(done) == {3}
+"""
+
+
+def test_an_mpi_batch_task_is_simulated_on_one_rank(tmp_path: Path) -> None:
+    simulate(write(tmp_path, SPREAD), seeds=2)
+
+
 def write(folder: Path, text: str) -> Path:
     file = folder / "shop.py"
     file.write_text(SHOP.format(text))

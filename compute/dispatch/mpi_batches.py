@@ -1,0 +1,184 @@
+"""The jobs of MPI batch tasks: the ranks divide a batch among themselves with MPI.
+
+The first rank gets all jobs, already packed share by share. The other ranks get a short frame that wakes them, so that
+no rank has to wait in MPI while it is idle. Every rank answers when the task has ended there, and the first rank then
+sends the gathered results. `rank/mpi_batch.py` is the other side.
+
+If the task raises, crashes or hangs on any rank, no result of the call counts. The ranks may have exchanged jobs, so
+the culprit can be in any share. The jobs run again as two halves, until the culprit is alone and fails.
+
+While a short batch runs, the next one already waits at the same ranks. If the running batch turns out to be long, the
+first rank is asked to give the next one back, so that other ranks or other pools can run it.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import Any
+
+from ...client.types.job_errors import reason_of
+from ...peers.job_needs import Needs
+from ..protocol.frames import Fault, Frame, Jobs, Kind, pack, pack_jobs, unpack, unpack_results
+from ..protocol.job_errors import pack_error
+from ..protocol.shares import GatheredResults, share_of
+from ..tasks.task import Task
+from .chunks import Assignment
+from .in_flight import Call, Group
+from .mpi_calls import MEMBERS_END_S, MpiCall, MpiCalls, MpiWay
+from .pool_jobs import PoolJobs
+from .settlement import LOG_S
+
+log = logging.getLogger("penstock")
+
+PATIENCE_MIN_S = 0.25  # for the other ranks of a short call to end after one has raised
+
+
+@dataclass(slots=True)
+class _Batch(MpiCall):
+    gathered: GatheredResults = field(default_factory=GatheredResults)
+
+    def shares(self) -> Iterator[tuple[int, range]]:
+        """Yield each rank that calls the task, with the places of its jobs."""
+        members = self.assignment.processes
+        for index, rank in enumerate(members):
+            yield rank, share_of(self.assignment.first, self.assignment.size, index, len(members))
+
+
+class MpiBatches(MpiWay):
+    def __init__(self, jobs: PoolJobs, calls: MpiCalls) -> None:
+        super().__init__(jobs, calls)
+        self._logged_s = -math.inf
+
+    @staticmethod
+    def runs(task: Task[..., Any], needs: Needs) -> bool:
+        return task.collective and task.batch
+
+    def start(self, assignment: Assignment, group: Group, jobs: Jobs) -> None:
+        chunk, _, batch, first, size, *_ = assignment
+        members = assignment.processes
+        call = _Batch(self, assignment, group.time_limit_s, set(members))
+        self._calls.add(call)
+        shares = [pack_jobs(jobs.cut(places.start - first, places.stop - first)) for _, places in call.shares()]
+        frame = Frame(Kind.MPI_BATCH, chunk, batch, first, size, members[0], payload=pack([members, shares]))
+        self._calls.send(frame)
+        wake_up = pack([members, []])
+        for rank in members[1:]:
+            self._calls.send(frame._replace(rank=rank, payload=wake_up))
+
+    def ended(self, frame: Frame) -> None:
+        """Handle the answer of a member, gathered results, or a batch that was given back."""
+        call = self._calls[frame.chunk]
+        assert isinstance(call, _Batch)
+        if frame.kind is Kind.TAKE_BACK:
+            self._calls.remove(call)
+            self._jobs.scheduler.cut(frame.chunk, call.assignment.first)
+            self._jobs.look_again(0.0)  # the jobs may have to go back to the queue
+            return
+        if frame.kind is Kind.GATHERED:
+            call.gathered.add(frame.payload)
+        else:
+            _, faults = unpack_results(frame.payload)
+            self._answered(call, frame, faults, self._patience_s(call, faults))
+        if not call.waiting and (call.faults or len(call.gathered.results) == call.assignment.size):
+            self._end(call)
+
+    def _patience_s(self, call: MpiCall, faults: list[Fault]) -> float:
+        """Return how long to wait for the other ranks after one has raised. They may be blocked in MPI, and the search
+        for a culprit among thousands of jobs waits for them a dozen times."""
+        expected_s = self._jobs.scheduler.expected_s(call.assignment.chunk) if faults else None
+        if expected_s is None or faults[0].interrupted:  # the other ranks may be saving their state
+            return MEMBERS_END_S
+        return min(MEMBERS_END_S, PATIENCE_MIN_S + 2 * expected_s)
+
+    def _end(self, call: _Batch) -> None:
+        chunk, ranks, batch, first, size, *_ = call.assignment
+        self._calls.remove(call)
+        if (following := self._calls.next_on(ranks)) is not None and following.limit_s is not None:
+            self._jobs.look_again(following.limit_s)
+        if call.fault is None:
+            self._jobs.ended(chunk, batch, first, call.seconds, call.gathered.results, call.gathered.faults)
+            self._jobs.ahead.found_short(call.seconds * len(ranks) / size)
+        else:
+            self._failed(call, call.fault)
+
+    def _failed(self, call: MpiCall, fault: Fault) -> None:
+        """Handle a call that has raised, crashed or hung."""
+        chunk, _, batch, first, size, *_ = call.assignment
+        if size > 1 and not fault.interrupted:
+            self._log_split(call, fault)
+            self._split(call)
+            return
+        self._jobs.scheduler.requeue(chunk, [])
+        for place in range(first, first + size):
+            self._jobs.fail(batch, fault._replace(place=place))
+
+    def _split(self, call: MpiCall, is_suspect: bool = False) -> None:
+        chunk, _, _, first, size, *_ = call.assignment
+        half = (size + 1) // 2
+        halves = [(first, half), (first + half, size - half)] if size > 1 else [(first, 1)]
+        self._jobs.scheduler.requeue(chunk, halves, single=True, is_suspect=is_suspect)
+
+    def _log_split(self, call: MpiCall, fault: Fault) -> None:
+        """Log the error, which no job will show if both halves succeed."""
+        if not call.assignment.single and time.monotonic() - self._logged_s >= LOG_S:
+            self._logged_s = time.monotonic()
+            log.warning(
+                "a call of the task %s with %d jobs has failed, so they run again in smaller batches: %s",
+                self._jobs.in_flight.group(call.assignment.batch).task,
+                call.assignment.size,
+                reason_of(unpack(fault.error)),
+            )
+
+    def broken_off(self, call: MpiCall, fault: Fault | None, cause: str, is_suspect: bool) -> None:
+        assert isinstance(call, _Batch)
+        error = pack_error("Interrupted", f"the MPI ranks have ended: {cause}", None) if fault is None else fault.error
+        self._jobs.spans.broken_off(self._running_shares(call), error)
+        if fault is not None:
+            self._failed(call, fault)
+        elif is_suspect:
+            self._split(call, is_suspect=True)
+        else:
+            chunk, _, _, first, size, single, _ = call.assignment
+            self._jobs.scheduler.requeue(chunk, [(first, size)], single)
+
+    def running(self) -> Iterator[Call]:
+        for call in self._own():
+            assert isinstance(call, _Batch)
+            yield from self._running_shares(call)
+
+    def _running_shares(self, call: _Batch) -> Iterator[Call]:
+        for rank, places in call.shares() if call.has_begun else ():
+            if places and rank in call.waiting:
+                yield Call((rank,), call.assignment.batch, places.start, len(places), call.since_s)
+
+    def _found_long(self, call: MpiCall, took_s: float) -> None:
+        super()._found_long(call, took_s)
+        chunk, ranks, _, _, size, *_ = call.assignment
+        self._jobs.scheduler.found_long(chunk, took_s / size)
+        self._jobs.ahead.found_long(took_s * len(ranks) / size)
+        self._ask_back([each for each in self._own() if each.assignment.ranks == ranks])
+
+    def take_back(self) -> None:
+        self._ask_back(self._own())
+
+    def _ask_back(self, calls: list[MpiCall]) -> None:
+        for call in calls:
+            if not call.has_begun:
+                chunk, ranks, batch, *_ = call.assignment
+                self._calls.send(Frame(Kind.TAKE_BACK, chunk, batch, rank=ranks[0]))
+
+    def stop(self, batch: int, place: int) -> None:
+        """End a call only if all ranks that still run have nothing but cancelled jobs. Its other jobs run again."""
+        for call in self._own():
+            assert isinstance(call, _Batch)
+            _, _, its_batch, first, size, *_ = call.assignment
+            if its_batch != batch or not first <= place < first + size or not call.has_begun or not call.waiting:
+                continue
+            shares = [*self._running_shares(call)]
+            places = [each for share in shares for each in range(share.first, share.first + share.size)]
+            if all(self._jobs.cancel_flags.holds(batch, each) for each in places or range(first, first + size)):
+                call.deadline_s = 0.0

@@ -1,0 +1,45 @@
+"""The communicators of an MPI rank. Creating one takes time, so each set of ranks keeps its own for the next call."""
+
+from __future__ import annotations
+
+from typing import Any
+
+_GROUP_TAG = 2
+
+Members = tuple[int, ...]
+
+
+class Communicators:
+    """All members of a set must make the same calls here, in the same order."""
+
+    def __init__(self, mpi: Any) -> None:
+        self._world = mpi.COMM_WORLD
+        self._for_tasks: dict[Members, Any] = {}
+        self._for_batches: dict[Members, Any] = {}
+
+    def for_task(self, members: Members) -> Any:
+        """Return the communicator that tasks get as `comm`."""
+        return self._get(self._for_tasks, members)
+
+    def for_batches(self, members: Members) -> Any:
+        """Return the communicator that carries jobs and results. Tasks never see it, so a rank that has raised can use
+        it while other ranks still wait in a collective call of the task."""
+        return self._get(self._for_batches, members)
+
+    def abandon(self, members: Members) -> None:
+        """Never use the communicator of a failed call again. It must not be freed: see `dispatch/mpi_calls.py`."""
+        self._for_tasks.pop(members, None)
+
+    def free(self, members: Members) -> None:
+        for kept in (self._for_tasks, self._for_batches):
+            if members in kept:
+                kept.pop(members).Free()
+
+    def _get(self, kept: dict[Members, Any], members: Members) -> Any:
+        if members not in kept:
+            everyone = self._world.Get_group()
+            group = everyone.Incl(members)
+            kept[members] = self._world.Create_group(group, _GROUP_TAG)
+            group.Free()
+            everyone.Free()
+        return kept[members]

@@ -1,0 +1,165 @@
+"""Runs this rank's share of an MPI batch. `compute/dispatch/mpi_batches.py` is the supervisor's side.
+
+1. The first rank scatters the size of each share, and then the packed shares (`Scatterv`).
+2. Each rank decodes its share, calls the task, packs the results, and tells the supervisor that it is done.
+3. The ranks exchange the sizes of their results. The first rank gathers the results (`Gatherv`) and sends them on.
+
+A rank that waits in a blocking MPI call uses a whole core. So the sizes travel in nonblocking calls, for which a rank
+waits asleep. Once the sizes have arrived, the other side is ready, and the blocking calls only move bytes.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from array import array
+from collections.abc import Sequence
+from itertools import accumulate, pairwise
+from typing import Any
+
+from ..protocol.frames import Fault, Frame, Jobs, Kind, pack_results, unpack, unpack_jobs
+from ..protocol.job_errors import job_cancelled, with_remark
+from ..protocol.shares import share_of
+from ..tasks.current_job import Running
+from ..tasks.forks import OnlyParent
+from ..tasks.saved_values import JobOrigin
+from ..tasks.task_module import Tasks
+from .communicators import Communicators
+from .progress_reporter import JobReporter
+from .supervisor_link import SupervisorLink
+from .task_caller import arguments_of, batch_outcomes, fault_of, pack_outcomes
+
+NO_BYTES = -1  # instead of a size: the batch was taken back, or the task has raised
+GATHER_BYTES_MAX = 64 << 20  # in one call of Gatherv, which counts bytes in 32 bits
+SPIN_S = 0.0002  # a rank that has waited for so long begins to sleep
+SLEEP_SHARE = 1 / 64  # of the time that it has waited, so that a sleeping rank delays a batch only a little
+SLEEP_MAX_S = 0.02
+EMPTY_SHARE = "this rank had no jobs, and an MPI batch task must accept an empty list"
+
+
+class BatchMember:
+    """This rank's part in the calls of MPI batch tasks."""
+
+    def __init__(self, tasks: Tasks, origin: JobOrigin, communicators: Communicators, link: SupervisorLink) -> None:
+        self._tasks = tasks
+        self._origin = origin
+        self._communicators = communicators
+        self._link = link
+
+    def run(self, frame: Frame) -> None:
+        ranks, shares = unpack(frame.payload)
+        members = tuple(ranks)
+        carrier = self._communicators.for_batches(members)
+        share = _scatter(carrier, shares if self._link.claim(frame.chunk) else [])
+        if share is None:
+            return
+        comm = self._communicators.for_task(members)
+        places = share_of(frame.first, frame.size, carrier.Get_rank(), len(members))
+        began = time.perf_counter()
+        outcomes = self._call(comm, frame, unpack_jobs(memoryview(share)), places)
+        faults = [outcomes] if isinstance(outcomes, Fault) else []
+        packed = None if isinstance(outcomes, Fault) else pack_outcomes(outcomes) if outcomes else b""
+        seconds = time.perf_counter() - began
+        self._link.send(frame._replace(kind=Kind.MEMBER_RESULT, seconds=seconds, payload=pack_results([], faults)))
+        if not self._gather(carrier, frame, packed):
+            self._communicators.abandon(members)
+
+    def _call(self, comm: Any, frame: Frame, jobs: Jobs, places: range) -> list[bytes | Fault] | Fault:
+        """Return how each job of the share ended, or a single fault if the task raised."""
+
+        def fault(place: int, error: BaseException) -> Fault:
+            return fault_of(place, error, frame.rank, self._origin)
+
+        arguments, left_out = self._decode(frame, jobs, places)
+        chosen: Sequence[int] = places
+        metadata = tuple(jobs.metadata.each())
+        if left_out:
+            chosen = [place for place in places if place not in left_out]
+            metadata = tuple(metadata[place - places.start] for place in chosen)
+        task, reporter = self._tasks[jobs.task], _ShareReporter(self._link, frame.batch, chosen)
+        with Running(self._origin, metadata, reporter):
+            try:
+                with OnlyParent():
+                    answers = task.function(comm, arguments)
+                outcomes = batch_outcomes(task, answers, chosen, self._origin, fault)
+            except BaseException as error:  # SystemExit too: it ends the call and not this process
+                raised = fault(frame.first, error)
+                return raised if chosen else raised._replace(error=with_remark(raised.error, EMPTY_SHARE))
+        if not left_out:
+            return outcomes
+        called = iter(outcomes)
+        return [left_out.get(place) or next(called) for place in places]
+
+    def _decode(self, frame: Frame, jobs: Jobs, places: range) -> tuple[list[dict[str, Any]], dict[int, Fault]]:
+        """Return the arguments for the task, and the faults of the jobs that are cancelled or have no valid body."""
+        flags = self._link.reports.cancel_flags
+        any_cancelled = not flags.empty
+        arguments, left_out = [], {}
+        for place, body in zip(places, jobs.bodies, strict=True):
+            if any_cancelled and flags.holds(frame.batch, place):
+                left_out[place] = Fault(place, job_cancelled(frame.rank))
+                continue
+            try:
+                arguments.append(arguments_of(body))
+            except Exception as error:  # such as a table whose library is not installed here
+                left_out[place] = fault_of(place, error, frame.rank, self._origin)
+        return arguments, left_out
+
+    def _gather(self, carrier: Any, frame: Frame, packed: bytes | None) -> bool:
+        """Bring the packed results of all ranks to the supervisor. Return False if the task raised on any rank."""
+        sizes = array("q", [0] * carrier.Get_size())
+        own = array("q", [NO_BYTES if packed is None else len(packed)])
+        _wait(carrier.Iallgather(own, sizes))
+        if packed is None or NO_BYTES in sizes:
+            return False
+        index, bounds = carrier.Get_rank(), [0, *accumulate(sizes)]
+        for start in range(0, bounds[-1], GATHER_BYTES_MAX):
+            end = start + GATHER_BYTES_MAX
+            counts = [max(0, min(high, end) - max(low, start)) for low, high in pairwise(bounds)]
+            sent = max(0, start - bounds[index])
+            piece = bytearray(sum(counts) if index == 0 else 0)
+            carrier.Gatherv(memoryview(packed)[sent : sent + counts[index]], (piece, counts) if index == 0 else None)
+            if index == 0:
+                self._link.send(frame._replace(kind=Kind.GATHERED, payload=memoryview(piece)))
+        return True
+
+
+class _ShareReporter(JobReporter):
+    """Reports for the jobs that the task has got. It numbers them from 0, because some places may be left out."""
+
+    def __init__(self, link: SupervisorLink, batch: int, places: Sequence[int]) -> None:
+        super().__init__(link.reports, batch)
+        self._places = places
+
+    def progress(self, place: int, fraction: float, text: str) -> None:
+        super().progress(self._places[place], fraction, text)
+
+    def log(self, place: int, lines: Sequence[str]) -> None:
+        super().log(self._places[place], lines)
+
+    def cancelled(self, place: int) -> bool:
+        return super().cancelled(self._places[place])
+
+
+def _scatter(carrier: Any, shares: list[bytes]) -> bytearray | None:
+    """Return this rank's packed share. Only the first rank has `shares`; if it has none, all ranks get None."""
+    sizes = [len(share) for share in shares] or [NO_BYTES] * carrier.Get_size()
+    all_sizes, own = array("q", sizes), array("q", [0])
+    _wait(carrier.Iscatter(all_sizes, own))
+    if own[0] == NO_BYTES:
+        return None
+    share = bytearray(own[0])
+    carrier.Scatterv((b"".join(shares), sizes) if shares else None, share)
+    return share
+
+
+def _wait(request: Any) -> None:
+    """Wait for a nonblocking MPI call without keeping a core busy."""
+    began = time.perf_counter()
+    # Each test advances a collective call by one step at most, so one test is not enough after a sleep.
+    while not (request.Test() or request.Test() or request.Test()):
+        waited_s = time.perf_counter() - began
+        if waited_s < SPIN_S:
+            os.sched_yield()
+        else:
+            time.sleep(min(SLEEP_SHARE * waited_s, SLEEP_MAX_S))
