@@ -43,9 +43,61 @@ COLUMNS: Final = (
     "per_commit",
     "durability",
 )
+CASES_HELP: Final = """
+\b
+Cases:
+  disk             bare LMDB commits of one message each, with fsync: no daemon
+  publish          send() in a loop; the client makes the batches
+  publish_batches  send_many() with batches of 1,000
+  consume          receive_many() and ack_many()
+  pipeline         publish_batches and consume at the same time
+  senders          16 clients; each sends a message and waits for its receipt
+  latency          one such client. floor_ms is what such a message takes
+                   here without Penstock: a bare ZeroMQ round trip plus a
+                   bare LMDB commit with fsync
+  delivery         time from send() to receive(), at 100 messages a second
+  backlog          5 million waiting messages: memory, restart, consume rate
+  queues           10,000 queues: memory, and the rate of one of them
+  groups           1,000 groups of a topic: memory, and the publish rate
+  parked           time to one of 1,000 waiting consumers
+  restarts         time to restart with 10,000 and with 60,000 idle queues
+  overview         processor time to show 10,000 queues again and again
+  demand           processor time to say what a million jobs of 60 kinds need
+  delayed          a million delayed messages: memory, and how late they come
+  scattered        like delayed, with due times in random order
+  tables           a table with a million rows: memory, restart, and the
+                   longest wait of a publish while random rows change,
+                   compared with a bare LMDB commit of as many rows
+  study            300,000 jobs with large results: processor time and memory
+
+\b
+Cases with pools of two ranks each. `jobs` runs all of them:
+  plain_jobs       100,000 tiny jobs
+  batch_jobs       the same with a batch task
+  millisecond_jobs jobs of 1 ms. over_loop is their rate over that of a loop
+                   in two MPI processes
+  mpi_batches      tiny jobs of an MPI batch task, beside a plain batch task
+                   (batch_rate, over_batch) and mpi4py.futures with its best
+                   chunk size. Then jobs of 1 ms (ms_rate), beside a bare MPI
+                   loop that sleeps (over_loop) or computes (over_busy_loop)
+  calls            call() through an idle pool, and through a plain consumer
+  long_jobs        16 jobs of 3 s on two pools. over_ideal is their time over
+                   that of ranks which are never idle
+  wide_jobs        12 such jobs, which need two or four ranks, among 48 of
+                   1 s that need one, on two pools of four ranks
+  mixed_jobs       40 jobs of 2 s behind 3,000 quick ones, on two pools
+  late_pool        12 such jobs; the second pool starts after the first has
+                   leased some of them
+  crashes          1,000 random samples; 2 % of the jobs kill their process
+
+\b
+Example:
+  penstock bench --cases publish,latency
+  penstock bench --cases publish_batches,latency --secure
+"""
 
 
-@click.command(cls=Command)
+@click.command(cls=Command, epilog=CASES_HELP)
 @click.option(
     "--cases",
     metavar="CASE,...",
@@ -73,53 +125,6 @@ def bench(
     Starts a temporary daemon for each case, or a cluster with --nodes. With --endpoint, it measures a running daemon.
     `rate` is messages per second, from the first send to the last confirmation; p50_ms, p99_ms and worst_ms are
     latencies, and per_commit is how many messages share one fsync. A case fails if messages are missing.
-
-    \b
-    Cases:
-      disk             bare LMDB commits of one message each, with fsync: no daemon
-      publish          send() in a loop; the client makes the batches
-      publish_batches  send_many() with batches of 1,000
-      consume          receive_many() and ack_many()
-      pipeline         publish_batches and consume at the same time
-      senders          16 clients; each sends a message and waits for its receipt
-      latency          one such client. floor_ms is what such a message takes
-                       here without Penstock: a bare ZeroMQ round trip plus a
-                       bare LMDB commit with fsync
-      delivery         time from send() to receive(), at 100 messages a second
-      backlog          5 million waiting messages: memory, restart, consume rate
-      queues           10,000 queues: memory, and the rate of one of them
-      groups           1,000 groups of a topic: memory, and the publish rate
-      parked           time to one of 1,000 waiting consumers
-      restarts         time to restart with 10,000 and with 60,000 idle queues
-      overview         processor time to show 10,000 queues again and again
-      demand           processor time to say what a million jobs of 60 kinds need
-      delayed          a million delayed messages: memory, and how late they come
-      scattered        like delayed, with due times in random order
-      tables           a table with a million rows: memory, restart, and the
-                       longest wait of a publish while random rows change,
-                       compared with a bare LMDB commit of as many rows
-      study            300,000 jobs with large results: processor time and memory
-
-    \b
-    Cases with pools of two ranks each. `jobs` runs all of them:
-      plain_jobs       100,000 tiny jobs
-      batch_jobs       the same with a batch task
-      millisecond_jobs jobs of 1 ms. over_loop is their rate over that of a loop
-                       in two MPI processes
-      calls            call() through an idle pool, and through a plain consumer
-      long_jobs        16 jobs of 3 s on two pools. over_ideal is their time over
-                       that of ranks which are never idle
-      wide_jobs        12 such jobs, which need two or four ranks, among 48 of
-                       1 s that need one, on two pools of four ranks
-      mixed_jobs       40 jobs of 2 s behind 3,000 quick ones, on two pools
-      late_pool        12 such jobs; the second pool starts after the first has
-                       leased some of them
-      crashes          1,000 random samples; 2 % of the jobs kill their process
-
-    \b
-    Example:
-      penstock bench --cases publish,latency
-      penstock bench --cases publish_batches,latency --secure
     """
     _check_options(options, nodes, secure, rounds)
     chosen, columns = _chosen(cases, nodes, secure, own=not options.endpoint)

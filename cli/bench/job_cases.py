@@ -7,8 +7,12 @@ jobs are there, so that the time of the client that submits them does not count.
 
 from __future__ import annotations
 
+import json
+import subprocess
+import sys
 import tempfile
 import time
+from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from heapq import heapreplace
@@ -19,7 +23,9 @@ from typing import Any, Final
 
 from ...client import Client, connect
 from ...compute.pool.config import PoolConfig
+from ...compute.pool.launcher import command_of, environment, start_mpi
 from ...compute.pool.pool import PoolProcess, spawn_pool
+from ...compute.tasks.commands import ON_THIS_HOST
 from ...peers import values
 from ...peers.errors import NotFound
 from ..common.exit_codes import Refused
@@ -33,7 +39,7 @@ RANKS: Final = 2  # of each pool
 TINY_JOBS: Final = 100_000
 QUICK_JOBS: Final = 3_000  # of `mixed_jobs`, before the long ones
 MILLISECOND_JOBS: Final = 2_000
-TURNS: Final = 3  # of `millisecond_jobs`
+TURNS: Final = 3  # of `millisecond_jobs` and `mpi_batches`
 LONG_S: Final = 2.0
 ROUND_S: Final = 3.0  # of `long_jobs` and `wide_jobs`
 SAMPLES: Final = 1_000
@@ -62,6 +68,16 @@ class Pools:
     def stop(self) -> None:
         for pool in self._pools:
             pool.stop()
+
+    def time_jobs(self, task: str, arguments: list[dict[str, Any]]) -> float:
+        """Run these jobs, and return how many seconds they took."""
+        done = self._client.describe(QUEUE).done
+        self._client.pause(QUEUE)
+        jobs = self._client.submit_many(QUEUE, arguments, task=task)
+        began_s = monotonic()
+        self._client.resume(QUEUE)
+        jobs[-1].result(PATIENCE_S)  # asking for the count all along would take processor time from the ranks
+        return self.await_jobs(done + len(arguments)) - began_s
 
     def await_jobs(self, done: int, dead: int = 0) -> float:
         """Wait until so many jobs are done, and so many have failed. Returns when that was. Raises Refused if they do
@@ -120,6 +136,51 @@ def millisecond_jobs(setting: Setting) -> Row:
             took_s += pools.await_jobs(turn * (jobs + 1)) - began_s  # the loop is a job, too
     row = _row(setting, "millisecond_jobs", TURNS * jobs)
     return row | {"rate": round(TURNS * jobs / took_s), "over_loop": round(loop_s / took_s, 3)}
+
+
+def mpi_batches(setting: Setting) -> Row:
+    """An MPI batch task, in turns with a plain batch task and with a bare MPI loop; and then `mpi4py.futures`."""
+    tiny = [{"n": n} for n in range(setting.messages or TINY_JOBS)]
+    count = min(len(tiny), MILLISECOND_JOBS)
+    took_s: defaultdict[str, float] = defaultdict(float)  # of all turns together
+    with _pools(setting, 1, "mpi_tasks") as pools:
+        for _ in range(TURNS):
+            for name, is_busy in (("sleep", False), ("busy", True)):
+                job = {"seconds": 0.001, "is_busy": is_busy}
+                loop = job | {"jobs": count}
+                took_s[f"{name} loop"] += setting.client.call(QUEUE, loop, task="loop", timeout=PATIENCE_S)
+                took_s[name] += pools.time_jobs("mpi_work", [job] * count)
+        for task in ("batch", "mpi_batch") * TURNS:  # last, because the daemon still stores their results afterwards
+            took_s[task] += pools.time_jobs(task, tiny)
+    return _row(setting, "mpi_batches", TURNS * len(tiny)) | {
+        "rate": round(TURNS * len(tiny) / took_s["mpi_batch"]),
+        "batch_rate": round(TURNS * len(tiny) / took_s["batch"]),
+        "over_batch": round(took_s["batch"] / took_s["mpi_batch"], 3),
+        "ms_rate": round(TURNS * count / took_s["sleep"]),
+        "over_loop": round(took_s["sleep loop"] / took_s["sleep"], 3),
+        "over_busy_loop": round(took_s["busy loop"] / took_s["busy"], 3),
+        **_futures_rates(len(tiny), count),
+    }
+
+
+def _futures_rates(tiny_jobs: int, millisecond_jobs: int) -> Row:
+    """Run `mpi_futures.py` with as many workers as a pool has ranks. Raises Refused if it fails."""
+    launcher, *_ = command_of(None, RANKS)
+    with tempfile.TemporaryDirectory(prefix="penstock-bench-") as folder, open(f"{folder}/log", "w+b") as log:
+        file = Path(folder, "rates.json")
+        program = [sys.executable, "-P", "-m", "mpi4py.futures", "-m", f"{__package__}.mpi_futures"]
+        command = [launcher, "-n", str(RANKS + 1), *program, str(tiny_jobs), str(millisecond_jobs), str(file)]
+        with start_mpi(command, environment(ON_THIS_HOST, RANKS), log.fileno()) as process:
+            try:
+                process.wait(PATIENCE_S)
+            except subprocess.TimeoutExpired:
+                process.kill()
+        if process.returncode != 0:
+            log.seek(0)
+            last = "; ".join(log.read().decode(errors="replace").splitlines()[-3:])
+            raise Refused(f"mpi4py.futures has failed with exit code {process.returncode}", last)
+        rates: Row = json.loads(file.read_text())
+    return rates
 
 
 def calls(setting: Setting) -> Row:
@@ -211,6 +272,7 @@ JOB_CASES: Final[dict[str, Case]] = {
     "plain_jobs": plain_jobs,
     "batch_jobs": batch_jobs,
     "millisecond_jobs": millisecond_jobs,
+    "mpi_batches": mpi_batches,
     "calls": calls,
     "long_jobs": long_jobs,
     "wide_jobs": wide_jobs,
@@ -223,13 +285,17 @@ COLUMNS: Final[dict[str, tuple[str, ...]]] = {
     "plain_jobs": ("jobs",),
     "batch_jobs": ("jobs",),
     "millisecond_jobs": ("jobs", "over_loop"),
+    "mpi_batches": (
+        "jobs", "batch_rate", "over_batch", "futures_rate", "futures_chunk", "ms_rate", "futures_ms_rate", "over_loop",
+        "over_busy_loop",
+    ),
     "calls": ("jobs", "consumer_p50_ms", "p50_over_consumer"),
     "long_jobs": MAKESPAN,
     "wide_jobs": MAKESPAN,
     "mixed_jobs": MAKESPAN,
     "late_pool": MAKESPAN,
     "crashes": ("jobs", "done", "distinct"),
-}
+}  # fmt: skip
 
 
 def ideal_s(jobs: int, seconds: float, ready_s: list[float]) -> float:

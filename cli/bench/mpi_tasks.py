@@ -1,22 +1,47 @@
-"""The tasks of the case `millisecond_jobs`: a job, and a loop that does as much without a pool."""
+"""The tasks of the cases that need MPI, and a loop that does the same work without a pool."""
 
 from __future__ import annotations
 
-from time import monotonic
+from time import monotonic, sleep, thread_time
 from typing import Any
 
 from ...compute.tasks.task import task
-from .job_tasks import QUEUE, sleep
+from . import job_tasks
+from .job_tasks import QUEUE, batch
 
-__all__ = ["loop", "sleep"]
+__all__ = ["batch", "loop", "mpi_batch", "mpi_work", "plain_sleep"]
+
+plain_sleep = job_tasks.sleep
+
+
+def work(seconds: float, is_busy: bool = False) -> None:
+    """Sleep for so long or, with `is_busy`, use so much processor time."""
+    if not is_busy:
+        sleep(seconds)
+        return
+    until_s = thread_time() + seconds
+    while thread_time() < until_s:
+        pass
 
 
 @task(queue=QUEUE, name="loop", ranks="all")
-def loop(comm: Any, jobs: int, seconds: float) -> float:
-    """Each rank does its part of the jobs. Returns how long they took."""
+def loop(comm: Any, jobs: int, seconds: float, is_busy: bool = False) -> float:
+    """Let each rank do its part of the jobs, and return how long they took."""
     comm.Barrier()
     began_s = monotonic()
     for _ in range(comm.rank, jobs, comm.size):
-        sleep(seconds)
+        work(seconds, is_busy)
     comm.Barrier()
     return monotonic() - began_s
+
+
+@task(queue=QUEUE, name="mpi_batch", batch=True, ranks="all")
+def mpi_batch(comm: Any, jobs: list[dict[str, Any]]) -> list[int]:
+    return [job["n"] + 1 for job in jobs]
+
+
+@task(queue=QUEUE, name="mpi_work", batch=True, ranks="all")
+def mpi_work(comm: Any, jobs: list[dict[str, Any]]) -> list[None]:
+    for job in jobs:
+        work(**job)
+    return [None] * len(jobs)

@@ -24,6 +24,13 @@ def test_the_cases_with_jobs_measure_pools_and_leave_nothing_behind(shell: Any) 
     assert not [each for each in shell.json("queue", "list") if each["name"].startswith("bench-")]
 
 
+@pytest.mark.slow
+def test_mpi_batches_are_measured_beside_plain_batches_and_mpi4py_futures(shell: Any) -> None:
+    (row,) = shell.json("bench", "--cases", "mpi_batches", "--messages", "100")
+    assert row["jobs"] == 300
+    assert all(row[column] > 0 for column in ("rate", *COLUMNS["mpi_batches"]))
+
+
 def test_the_ideal_makespan_counts_the_ranks_that_come_later() -> None:
     assert ideal_s(8, 2.0, [0.0] * 4) == 4.0
     assert ideal_s(5, 2.0, [0.0] * 4) == 4.0
