@@ -16,18 +16,19 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from importlib.util import find_spec
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
 from ...broker import config_file
 from ...broker.config import Config, Pool, key_path
 from ...peers.errors import InvalidArgument, NotFound
+from ...peers.headers import COMMAND
 from ...peers.stderr_log import log_to_stderr
 from ...peers.users.addresses import ADDRESS_FILE, LOGIN_FILE
 from ..common import output
 from ..common.exit_codes import FAILED, OK, Refused
-from ..common.options import Command, Options
+from ..common.options import DEFAULT_ENDPOINT, DEMO_TASKS, Command, Options
 from ..local.node_folder import node_token
 from ..local.processes import (
     end_with_parent,
@@ -41,7 +42,6 @@ from ..local.processes import (
 if TYPE_CHECKING:
     from ...client.types.cluster_info import ClusterInfo
     from ...compute.pool.config import PoolConfig, PoolPlan
-    from ...compute.tasks.task import Task
 
 log = logging.getLogger("penstock")
 
@@ -113,9 +113,7 @@ def serve(
 @listen_option
 @advertise_option
 @click.option("--queue", multiple=True, help="Queue whose jobs the pool runs.  [default: all queues of the tasks]")
-@click.option(
-    "--tasks", default="penstock.compute.forecast", show_default=True, metavar="MODULE", help="Module with the tasks."
-)
+@click.option("--tasks", default=DEMO_TASKS, show_default=True, metavar="MODULE", help="Module with the tasks.")
 @click.option("--allow-commands", is_flag=True, help="Run any program of `job run`, too, as this user.")
 @click.option("--ranks", default=2, show_default=True, type=click.IntRange(min=1), help="How many jobs run at once.")
 @memory_option
@@ -147,6 +145,7 @@ def up(
     Ctrl-C stops both. Queues and their messages stay in the data folder.
     """
     from ...client.coming_daemon import starts_after
+    from ...client.jobs.commands import COMMANDS_QUEUE
     from ...compute.pool.config import PoolConfig
     from ..local.supervisor import refuse_second
 
@@ -157,6 +156,8 @@ def up(
     with starts_after(settings.node.listen):
         wanted = PoolConfig((), queue, tasks, ranks, mpi=not no_mpi, memory=memory, gpus=gpus)
         plan, lacking = _plan(replace(wanted, allow_commands=allow_commands))
+    # The pool also serves the demo's queue then, but its user has come for commands and should not hear of the demo.
+    for_commands = allow_commands and tasks == DEMO_TASKS and not queue
     mpi = "auto" if plan.config.mpi else "none"
     pool = Pool(
         queue or tuple(plan.tasks),
@@ -171,12 +172,12 @@ def up(
     )
 
     def ready(endpoint: str, queues: Sequence[str]) -> None:
-        # One without MPI, if there is one: the pool may have found that this does not work.
-        task = min(plan.tasks[queues[0]].values(), key=lambda each: each.collective)
-        submit = f"penstock job submit {queues[0]} {_example(task)} --wait"
+        named = [COMMANDS_QUEUE] if for_commands else queues
         has_users = (Path(settings.node.data) / ADDRESS_FILE).exists()
-        use = _how_to_log_in(settings, queues, submit) if has_users else _how_to_use(endpoint, queues, submit)
-        for line in [*use, *lacking, "Ctrl-C stops both."]:
+        where = "" if has_users or endpoint == DEFAULT_ENDPOINT else f" --endpoint {shlex.quote(endpoint)}"
+        submit = _first_job(plan, named[0], where)
+        use = _how_to_log_in(settings, named, submit) if has_users else _how_to_use(endpoint, named, submit, where)
+        for line in [*use, *([] if for_commands else lacking), "Ctrl-C stops both."]:
             output.note(line)
         if options.json:
             output.print_json({"endpoint": endpoint, "queues": queues, "data": settings.node.data})
@@ -185,7 +186,7 @@ def up(
             key = ("--key-file", str(Path(settings.node.data) / "console.key"))  # its link is the same after a restart
             spawn(["web", "--beside-daemon", *key, "--endpoint", _for_web(source, settings, endpoint)])
 
-    return _with_pools(source, settings, (pool,), ready)
+    return _with_pools(source, settings, (pool,), ready, COMMANDS_QUEUE if for_commands else "")
 
 
 @click.command(cls=Command)
@@ -346,6 +347,7 @@ def _with_pools(
     settings: Config,
     pools: tuple[Pool, ...],
     ready: Callable[[str, Sequence[str]], None] | None = None,
+    pool_name: str = "",
 ) -> int:
     from ..local.private_daemon import DaemonEnded
     from ..local.supervisor import supervise
@@ -358,7 +360,8 @@ def _with_pools(
     arguments += ["--advertise", settings.node.advertise] if settings.node.advertise else []
     key_file = key_path(settings, source)
     try:
-        return supervise(arguments, Path(settings.node.data), pools, others, ready, key_file, settings.has_users)
+        data = Path(settings.node.data)
+        return supervise(arguments, data, pools, others, ready, key_file, settings.has_users, pool_name)
     except DaemonEnded as ended:
         if ended.exit_code < 0 or click.get_current_context().obj.json:
             raise
@@ -371,11 +374,10 @@ def _for_web(source: str | None, settings: Config, endpoint: str) -> str:
     return endpoint if token is None else str(token.address)
 
 
-def _how_to_use(endpoint: str, queues: Sequence[str], submit: str) -> list[str]:
-    where = "" if endpoint == "tcp://127.0.0.1:7470" else f" --endpoint {endpoint}"
+def _how_to_use(endpoint: str, queues: Sequence[str], submit: str, where: str) -> list[str]:
     return [
         f"The daemon listens on {endpoint}, and a pool runs the jobs of {', '.join(queues)}. Try in another terminal:",
-        f"    {submit}{where}",
+        f"    {submit}",
         f"    penstock queue list{where}",
         f"    penstock queue create notes{where} && penstock push notes 'hello'{where}",
         "Only this machine can connect; for others: --listen tcp://0.0.0.0:7470",
@@ -397,6 +399,14 @@ def _how_to_log_in(settings: Config, queues: Sequence[str], submit: str) -> list
     ]
 
 
-def _example(task: Task[..., Any]) -> str:
-    """Arguments for this task, as a shell takes them."""
-    return shlex.quote(json.dumps(task.example))
+def _first_job(plan: PoolPlan, queue: str, where: str) -> str:
+    """Return a command that submits a job to this queue. `where` has the option that names the daemon, if needed."""
+    from ...client.jobs.commands import COMMANDS_QUEUE
+    from ...compute.tasks.task import without_mpi
+
+    # Prefer a task that needs no MPI: the pool may have found that MPI does not work.
+    task = min(plan.tasks[queue].values(), key=lambda each: (each.name == COMMAND, without_mpi(each).collective))
+    if task.name == COMMAND:
+        option = "" if queue == COMMANDS_QUEUE else f" --queue {queue}"
+        return f"penstock job run --wait{option}{where} -- hostname"
+    return f"penstock job submit {queue} {shlex.quote(json.dumps(task.example))} --wait{where}"

@@ -19,8 +19,7 @@ from ...peers.errors import InvalidArgument, NotFound, PenstockError
 from ...peers.users.addresses import ADDRESS_PREFIX, Address
 from ..common import output
 from ..common.exit_codes import OK, SIGNALLED
-from ..common.options import CommandGroup, Options, duration
-from ..jobs.submit import FORECAST
+from ..common.options import DEMO_TASKS, CommandGroup, Options, duration
 from ..local.processes import end_with_parent, gpus_option, jobs_per_process_option, memory_option, parent_option
 
 if TYPE_CHECKING:
@@ -73,7 +72,7 @@ def pool() -> None:
 @click.option(
     "--tasks",
     metavar="MODULE",
-    help=f"Python module with the tasks.  [default: {FORECAST}, or none with --allow or --allow-commands]",
+    help=f"Python module with the tasks.  [default: {DEMO_TASKS}, or none with --allow or --allow-commands]",
 )
 @click.option(
     "--allow",
@@ -167,7 +166,7 @@ def start(
 ) -> int:
     """Start a pool and run jobs until SIGTERM or Ctrl-C, or until --ends or --idle.
 
-    A task is a function of MODULE with `@penstock.task(queue="NAME")` above it. Collective ones need the extra `mpi`.
+    A task is a function of MODULE with `@penstock.task(queue="NAME")` above it. MPI tasks need the extra `mpi`.
 
     \b
     Example:
@@ -186,7 +185,7 @@ def start(
     config = PoolConfig(
         endpoint=options.endpoints,
         queue=queue,
-        tasks=tasks or ("" if allow or allow_commands else FORECAST),
+        tasks=tasks or ("" if allow or allow_commands else DEMO_TASKS),
         ranks=ranks,
         launcher=launcher,
         lease=lease,

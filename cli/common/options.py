@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from ...client import Client
 
 DEFAULT_ENDPOINT: Final = "tcp://127.0.0.1:7470"
+DEMO_TASKS: Final = "penstock.compute.forecast"  # the module of a pool that is given no other
 MOVED = (
     "is it running, and can this machine reach it? If the cluster has moved, `penstock address` prints its new address "
     "there: "

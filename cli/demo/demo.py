@@ -39,7 +39,7 @@ def demo() -> None:
     "--series",
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
     metavar="FILE.csv",
-    help="Time series, one per column.  [default: 100 generated series of 300 steps]",
+    help="Time series, one per column.  [default: 100 generated series, and then 12 of the US economy]",
 )
 @click.option(
     "--plot",
@@ -51,11 +51,33 @@ def demo() -> None:
 def forecast(options: Options, jobs: int, ranks: int, series: Path | None, plot: Path | None) -> int:
     """Forecast time series in an MPI pool.
 
-    Starts a daemon and a pool, submits the jobs, and compares each result with numpy.polyfit. jobs_per_second counts
-    from the first lease to the last result. A last job runs on all MPI ranks at once: past_error is the mean error that
-    such forecasts would have had in the past. Exit code 1 if a job failed or a result differs by more than 1e-9.
+    Starts a daemon and a pool, submits the jobs, and compares each result with numpy.polyfit. The MPI ranks divide each
+    batch of jobs among themselves, and jobs_by_rank says how many each rank has computed. jobs_per_second counts from
+    the first lease to the last result. A last job runs on all ranks at once: past_error is the mean error that such
+    forecasts would have had in the past.
+
+    Without --series, the demo runs twice: on generated series, and on quarterly figures of the US economy (in JSON:
+    us_macro). The exit code is 1 if a job failed, did not run on an MPI rank, or differs by more than 1e-9.
     """
+    from ...compute.forecast.demo import MACRO
     from ...compute.forecast.demo import plot as draw
+
+    report = _run_forecasts(jobs, ranks, series)
+    macro = _run_forecasts(jobs, ranks, MACRO) if series is None else None
+    if options.json:
+        output.print_json(report.to_dict() | ({} if macro is None else {"us_macro": macro.to_dict()}))
+    else:
+        output.rows([output.jsonable(row) for row in report.rows], COLUMNS, as_json=False, title="first results")
+        _summarize(report, "generated series" if series is None else f"series of {series}")
+        if macro is not None:
+            _summarize(macro, "real series of the US economy, 1959 to 2009 (FRED and Bureau of Labor Statistics)")
+    if plot is not None:
+        draw(report, plot)
+        output.note(f"the plot is in {plot}")
+    return OK if _is_right(report) and (macro is None or _is_right(macro)) else FAILED
+
+
+def _run_forecasts(jobs: int, ranks: int, series: Path | None) -> DemoReport:
     from ...compute.forecast.demo import run_demo
 
     with PrivateDaemon() as daemon, output.progress() as bar:
@@ -64,24 +86,22 @@ def forecast(options: Options, jobs: int, ranks: int, series: Path | None, plot:
         def show(done: int, failed: int, total: int) -> None:
             bar.update(line, completed=done + failed, total=total)
 
-        report = run_demo(daemon.endpoint, jobs, ranks, series, show)
-    _show(report, options)
-    if plot is not None:
-        draw(report, plot)
-        output.note(f"the plot is in {plot}")
-    return OK if report.failed == 0 and report.done == report.jobs and report.max_error <= ERROR_MAX else FAILED
+        return run_demo(daemon.endpoint, jobs, ranks, series, show)
 
 
-def _show(report: DemoReport, options: Options) -> None:
-    if options.json:
-        output.print_json(report.to_dict())
-        return
-    output.rows([output.jsonable(row) for row in report.rows], COLUMNS, as_json=False, title="first results")
+def _is_right(report: DemoReport) -> bool:
+    return report.done == report.jobs == sum(report.jobs_by_rank) and report.max_error <= ERROR_MAX
+
+
+def _summarize(report: DemoReport, series: str) -> None:
+    output.note(f"{series}:")
     output.note(
-        f"{report.done} of {report.jobs} jobs done, {report.failed} failed, in {report.seconds:.3f} s: "
+        f"  {report.done} of {report.jobs} jobs done, {report.failed} failed, in {report.seconds:.3f} s: "
         f"{report.jobs_per_second:,.0f} jobs/s; largest difference from numpy.polyfit {report.max_error:.1e}"
     )
-    output.note(f"in the past, such forecasts were off by {report.past_error:.4g}: computed by all MPI ranks together")
+    for rank, count in enumerate(report.jobs_by_rank):
+        output.note(f"  MPI rank {rank} computed {count} {'job' if count == 1 else 'jobs'}")
+    output.note(f"  in the past, such forecasts were off by {report.past_error:.4g}: computed by all ranks together")
 
 
 @demo.command()

@@ -46,7 +46,7 @@ def call(
       penstock job call forecast '{"assets": [0, 1, 2]}' --timeout 10s
     """
     value, chosen = parse_json(arguments, "ARGUMENTS"), given(values)
-    known = task_of(queue, tasks, task)
+    known = task_of(options, queue, tasks, task)
     name = task
     if known is not None:
         known.check(arguments_for(known, value))

@@ -23,7 +23,7 @@ from ..common.exit_codes import OK
 from ..common.flags import Decorated, Decorator, decorated, flag, given
 from ..common.message_flags import message_flags
 from ..common.once import once_option
-from ..common.options import Command, Options, complete_names, duration
+from ..common.options import DEMO_TASKS, Command, Options, complete_names, duration
 from .packed_jobs import PackedJobs
 from .results import print_results
 from .submitted import LINE, NUMBER, ids_in, print_ids, stored_jobs
@@ -31,14 +31,13 @@ from .submitted import LINE, NUMBER, ids_in, print_ids, stored_jobs
 if TYPE_CHECKING:
     from ...compute.tasks.task import Task
 
-FORECAST: Final = "penstock.compute.forecast"
-FORECAST_QUEUE: Final = "forecast"  # of all tasks in that module, whose import takes longer than to submit a job
+FORECAST_QUEUE: Final = "forecast"  # the queue of DEMO_TASKS, whose import takes longer than submitting a job
 INDEX: Final = "{index}"
 PART: Final = re.compile(r"(\d{1,18})(?:-(\d{1,18})(?::(\d{1,18}))?)?")
 ARRAY_MAX: Final = 10_000_000
 EACH_LINE: Final = "each line is one JSON value: `jq -c .` writes it so, and `jq -c '.[]'` the items of a list"
 NEEDS_HELP: Final = {
-    "ranks": "MPI ranks that a collective job needs.",
+    "ranks": "MPI ranks for the job, if its task has `ranks`.",
     "cores": "Cores that it needs for each rank.",
     "gpus": "GPUs that it needs for each rank.",
     "memory": "Memory that it needs for each rank, such as 4GiB.",
@@ -68,7 +67,7 @@ def task_options(function: Callable[..., Any]) -> Callable[..., Any]:
     return click.option(
         "--tasks",
         metavar="MODULE",
-        help=f"Check the arguments with the tasks of this module.  [default for {FORECAST_QUEUE}: {FORECAST}]",
+        help="Check the arguments with the tasks of this module before the jobs are sent.",
     )(function)
 
 
@@ -133,7 +132,7 @@ def submit(
       penstock job submit forecast '{"assets": [0, 1, 2]}' --wait
       penstock job submit work '{"seed": "{index}"}' --array 1-500
     """
-    known = task_of(queue, tasks, task)
+    known = task_of(options, queue, tasks, task)
     lines = Numbers("Q")
     with PackedJobs() as packed:
         if array is not None:
@@ -215,16 +214,15 @@ def arguments_for(task: Task[..., Any], value: Any) -> dict[str, Any]:
     return value
 
 
-def task_of(queue: str, module: str | None, name: str | None) -> Task[..., Any] | None:
-    """The task that checks the arguments. None if no module is given and the queue is not that of the default one.
+def task_of(options: Options, queue: str, module: str | None, name: str | None) -> Task[..., Any] | None:
+    """Return the task that checks the arguments, or None if there is no module to look in.
 
-    Raises InvalidArgument if the given module has no task for the queue, or if `name` is None and all of several have
-    names.
+    Raises InvalidArgument if the module has no task for the queue, or if `name` is needed to choose among several.
     """
     if module is None:
-        if queue != FORECAST_QUEUE:
+        if queue != FORECAST_QUEUE or not _is_served_by_demo(options):
             return None
-        module = FORECAST
+        module = DEMO_TASKS
     from ...compute.tasks.task_module import default_task, load_tasks
 
     found = load_tasks(module).values()
@@ -241,6 +239,13 @@ def task_of(queue: str, module: str | None, name: str | None) -> Task[..., Any] 
     if name not in tasks:
         raise InvalidArgument(f"{module} has no task {name!r} for the queue {queue!r}", known)
     return tasks[name]
+
+
+def _is_served_by_demo(options: Options) -> bool:
+    """Return whether only pools with the demo's tasks work on the queue `forecast`. It may be the user's own."""
+    with options.connect() as client:
+        pools = [pool for pool in client.pools() if FORECAST_QUEUE in pool.queues]
+    return bool(pools) and all(DEMO_TASKS in pool.tasks.split() for pool in pools)
 
 
 def _values(texts: Iterable[str], lines: Numbers[int]) -> Iterator[Any]:

@@ -94,6 +94,7 @@ def supervise(
     ready: Callable[[str, Sequence[str]], None] | None = None,
     key_file: Path | None = None,
     has_users: bool = False,
+    pool_name: str = "",
 ) -> int:
     """Run `penstock SERVE...` and `pools` until SIGTERM, SIGINT or the end of the daemon. Returns its exit code.
 
@@ -102,7 +103,7 @@ def supervise(
     passed on to the daemon, which reloads its configuration; with `ready`, which is for people at a terminal, it ends
     everything: the terminal was closed.
     `key_file`: the secret key of the node, which the pools use if the daemon has users. `has_users`: it will have some,
-    so the pools wait until then.
+    so the pools wait until then. `pool_name` replaces the name that a pool derives from its queues.
     """
     stopping = False
     again = threading.Event()  # a second Ctrl-C or SIGTERM
@@ -130,9 +131,7 @@ def supervise(
             signal.signal(signal.SIGHUP, stop_soon)
         endpoints = [endpoint, *(other for other in others if other != endpoint)]
         pool_processes = [
-            _PoolProcess(tasks or ("functions" if pool.allow else "commands"), _start_arguments(pool, tasks, endpoints))
-            for pool in pools
-            for tasks in pool.tasks or ("",)
+            _pool_process(pool, tasks, endpoints, pool_name) for pool in pools for tasks in pool.tasks or ("",)
         ]
         has_key, files = False, LateFiles(data)
         while not stopping and daemon.poll() is None:
@@ -206,6 +205,11 @@ def _stop_all(processes: Sequence[subprocess.Popen[bytes]], now: threading.Event
         if process.poll() is None:
             process.kill()
         process.wait()
+
+
+def _pool_process(pool: Pool, tasks: str, endpoints: Sequence[str], name: str) -> _PoolProcess:
+    arguments = _start_arguments(pool, tasks, endpoints) + ([f"--name={name}"] if name else [])
+    return _PoolProcess(name or tasks or ("functions" if pool.allow else "commands"), arguments)
 
 
 def _start_arguments(pool: Pool, tasks: str, endpoints: Sequence[str]) -> list[str]:

@@ -1,5 +1,5 @@
 """Forecasts of time series by least-squares lines: the tasks that come with Penstock, for `penstock demo` and as an
-example of a batch task and of one that uses MPI.
+example of an MPI batch task and of a collective task.
 
 `tasks.py` has the tasks, `line.py` the arithmetic, `store.py` the series, `demo.py` the demo. Start reading at
 `tasks.py`. This folder may import from all of `compute/`, from `client/` and from `peers/`.

@@ -12,16 +12,18 @@ from typing import Any
 
 import numpy as np
 
-from ...client import Client, Job, connect
+from ...client import Client, Job, QueueInfo, TopicInfo, connect
 from ...client.installation import install_hint
 from ...peers.errors import InvalidArgument, PenstockError
 from ..pool.config import PoolConfig
 from ..pool.pool import PoolProcess, spawn_pool
 from ..pool.registry import PoolState, wait_until
+from . import demo_tasks
 from .store import VARIABLE, Series, load_series
-from .tasks import backtest
 
 QUEUE = "forecast"
+MACRO = Path(__file__).with_name("us_macro.csv")
+MACRO_DATES = ("year", "quarter")  # columns of that file that are not worth a forecast
 SEED = 7
 ASSETS_EACH = 10
 WINDOWS = (20, 100)  # from, below
@@ -46,9 +48,12 @@ class SampleRow:
 
 @dataclass(frozen=True)
 class DemoReport:
-    """`seconds`: from the first lease of the pool to the daemon's confirmation of the last result, by the pool's clock.
-    `max_error`: the largest difference of any result from numpy.polyfit. `past_error`: the result of `backtest`, the
-    mean error of past forecasts, which all MPI ranks have computed together."""
+    """The outcome of the demo.
+
+    `seconds` counts from the pool's first lease to the daemon's confirmation of the last result. `max_error` is the
+    largest difference between a result and numpy.polyfit. `past_error` is the result of `backtest`, the mean error of
+    past forecasts. `jobs_by_rank` says how many jobs each MPI process has computed, by its own count.
+    """
 
     jobs: int
     done: int
@@ -57,11 +62,12 @@ class DemoReport:
     jobs_per_second: float
     max_error: float
     past_error: float
+    jobs_by_rank: list[int]
     rows: list[SampleRow] = field(repr=False)
     series: Series = field(repr=False)
 
     def to_dict(self) -> dict[str, Any]:
-        names = ("jobs", "done", "failed", "seconds", "jobs_per_second", "max_error", "past_error")
+        names = ("jobs", "done", "failed", "seconds", "jobs_per_second", "max_error", "past_error", "jobs_by_rank")
         return {name: getattr(self, name) for name in names}
 
 
@@ -75,29 +81,31 @@ def run_demo(
     """
     known = load_series(series)
     env = {VARIABLE: str(series.resolve()) if series is not None else ""}
-    arguments = random_jobs(known, jobs)
+    arguments = random_jobs(known, jobs, skipped=len(MACRO_DATES) if series == MACRO else 0)
     with tempfile.TemporaryDirectory(prefix="penstock-demo-") as folder:
         log = Path(folder, "pool.log")
-        config = PoolConfig(endpoint, QUEUE, __package__ or "", ranks, state_dir=Path(folder, "pools"), env=env)
+        config = PoolConfig(endpoint, QUEUE, demo_tasks.__name__, ranks, state_dir=Path(folder, "pools"), env=env)
         with connect(endpoint) as client:
             client.create_queue(QUEUE, exist_ok=True)
             pool = spawn_pool(config, log=log)
             try:
+                before = client.describe(QUEUE)
                 submitted = client.submit_many(QUEUE, arguments)
-                results = _results(client, pool, log, submitted, progress)
+                results = _results(client, pool, log, submitted, before, progress)
                 state = _last_state(pool, sum(result is not None for result in results.values()))
-                past_error = backtest.submit(client).result(timeout=STUCK_S)
+                past_error = demo_tasks.backtest.submit(client).result(timeout=STUCK_S)
+                jobs_by_rank = demo_tasks.count_forecasts.submit(client).result(timeout=STUCK_S)
             finally:
                 pool.stop()
-    return _report(known, submitted, arguments, results, state, past_error)
+    return _report(known, submitted, arguments, results, state, past_error, jobs_by_rank)
 
 
-def random_jobs(known: Series, count: int) -> list[dict[str, Any]]:
-    """Jobs of ten assets each. Each call returns the same ones."""
+def random_jobs(known: Series, count: int, skipped: int = 0) -> list[dict[str, Any]]:
+    """Return jobs of ten assets each, the same ones in every call. No job has one of the first `skipped` assets."""
     random = np.random.default_rng(SEED)
-    each = min(ASSETS_EACH, len(known.names))
     low, high = min(WINDOWS[0], known.steps), min(WINDOWS[1], known.steps + 1)
-    assets = random.permuted(np.tile(np.arange(len(known.names)), (count, 1)), axis=1)[:, :each].tolist()
+    every = np.tile(np.arange(skipped, len(known.names)), (count, 1))
+    assets = random.permuted(every, axis=1)[:, :ASSETS_EACH].tolist()
     windows = random.integers(low, high, count).tolist()
     horizons = random.integers(*HORIZONS, count).tolist()
     return [
@@ -122,11 +130,15 @@ def largest_error(known: Series, arguments: list[dict[str, Any]], results: list[
 
 
 def _results(
-    client: Client, pool: PoolProcess, log: Path, submitted: Sequence[Job], progress: Progress | None
+    client: Client,
+    pool: PoolProcess,
+    log: Path,
+    submitted: Sequence[Job],
+    before: QueueInfo | TopicInfo,
+    progress: Progress | None,
 ) -> dict[int, list[float] | None]:
     """The results of the jobs by offset; None: the job failed. They are read after all jobs have ended, so that reading
     them takes no time from the pool."""
-    before = client.describe(QUEUE)
     done = failed = 0
     moved_s = time.monotonic()
     while done + failed < len(submitted):
@@ -166,6 +178,7 @@ def _report(
     results: dict[int, list[float] | None],
     state: PoolState,
     past_error: float,
+    jobs_by_rank: list[int],
 ) -> DemoReport:
     ended = [results[job.offset] for job in submitted]
     good = [(job, given, result) for job, given, result in zip(submitted, arguments, ended, strict=True) if result]
@@ -182,6 +195,7 @@ def _report(
         jobs_per_second=len(good) / seconds if seconds > 0 else 0.0,
         max_error=largest_error(known, [each[1] for each in good], [each[2] for each in good]) if good else 0.0,
         past_error=past_error,
+        jobs_by_rank=jobs_by_rank,
         rows=rows,
         series=known,
     )

@@ -1,9 +1,9 @@
 """Two tasks: `forecast` draws a least-squares line through the last steps of some assets and reads it some steps ahead;
 `backtest` says how far off such forecasts would have been in the past.
 
-`forecast` is a batch task: for jobs as small as these, one call for many jobs is about six times as fast as a call for
-each of them. So `forecast_all` handles all jobs of a call in one numpy expression. `backtest` is a collective task: the
-MPI ranks share the assets, and add up their errors.
+`forecast` is an MPI batch task: each rank gets a share of the jobs, and `forecast_all` handles that share in one numpy
+expression. For jobs as small as these, that is about six times as fast as a call for each job. `backtest` is a
+collective task: the MPI ranks share the assets, and add up their errors.
 """
 
 from __future__ import annotations
@@ -25,6 +25,8 @@ HORIZON_MAX = 1_000_000  # keeps the arithmetic exact
 
 Arguments = dict[str, Any]
 
+computed = 0  # how many jobs this process has computed as an MPI rank; the demo prints it
+
 
 def validate(assets: list[int | str], window: int = WINDOW, horizon: int = HORIZON) -> None:
     """Raises InvalidArgument if the series of this process do not allow this forecast."""
@@ -40,18 +42,28 @@ def validate(assets: list[int | str], window: int = WINDOW, horizon: int = HORIZ
         raise InvalidArgument(f"forecast: horizon is {horizon}", f"give 1 to {HORIZON_MAX} steps")
 
 
-@task(queue="forecast", batch=True, validate=validate)
-def forecast(jobs: list[Arguments]) -> list[Any]:
-    """For each job {"assets", "window", "horizon"}: one value for each of its assets, or an error.
+@task(queue="forecast", batch=True, ranks="all", validate=validate)
+def forecast(comm: Any = None, jobs: list[Arguments] | None = None) -> list[Any]:
+    """For each job {"assets", "window", "horizon"}, return one value for each of its assets, or an error.
 
-    `assets` are indices or column names. `window` (default 10): through how many last steps the line goes. `horizon`
-    (default 1): how many steps after the last one it is evaluated.
+    `assets` are indices or column names. The line goes through the last `window` steps (default 10), and is evaluated
+    `horizon` steps (default 1) after the last one.
+
+    The communicator may be left out, as in `forecast([{"assets": [1]}])`. A pool without MPI calls the task that way.
     """
+    global computed
+    if jobs is None:
+        comm, jobs = None, comm
+    if comm is not None:
+        computed += len(jobs)
     known = series()
     faults = [_fault(job) for job in jobs] if _doubtful(jobs, known) else [None] * len(jobs)
     good = [job for job, fault in zip(jobs, faults, strict=True) if fault is None]
     values = iter(forecast_all(good, known))
     return [next(values) if fault is None else fault for fault in faults]
+
+
+forecast._is_mpi_optional = True
 
 
 @task(queue="forecast", name="backtest", ranks="all")

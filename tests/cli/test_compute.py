@@ -34,6 +34,8 @@ def test_a_detached_pool_works_shows_in_status_and_stops(
         assert (started["phase"], started["queues"], started["ranks"]) == ("ready", ["forecast"], 1)
         result = json.loads(shell.ok("job", "submit", "forecast", '{"assets": [3]}', "--wait"))
         assert len(result) == 1
+        wrong = shell("job", "submit", "forecast", '{"asets": [3]}')  # the daemon knows that this pool has the demo
+        assert (wrong.returncode, "no argument 'asets'" in wrong.stderr) == (2, True)
         (status,) = shell.json("pool", "status", *state)
         assert status["pid"] == started["pid"]
         assert (status["queue"], status["world"]["helpers"]) == ("forecast", status["processes"]["workers"])
@@ -78,9 +80,16 @@ def test_the_demo_forecasts_and_every_result_agrees_with_polyfit(shell: Any) -> 
     done = shell("demo", "forecast", "--jobs", "200", "--json")
     assert done.returncode == 0, done.stderr
     report = json.loads(done.stdout)
-    assert set(report) == {"jobs", "done", "failed", "seconds", "jobs_per_second", "max_error", "past_error"}
-    assert (report["jobs"], report["done"], report["failed"]) == (200, 200, 0)
-    assert report["max_error"] <= 1e-9
+    macro = report.pop("us_macro")
+    keys = {"jobs", "done", "failed", "seconds", "jobs_per_second", "max_error", "past_error", "jobs_by_rank"}
+    for each in (report, macro):
+        assert {*each} == keys
+        assert (each["jobs"], each["done"], each["failed"]) == (200, 200, 0)
+        assert each["max_error"] <= 1e-9
+        # The MPI processes count for themselves, so a forecast that ran in a worker process would be missing.
+        assert (len(each["jobs_by_rank"]), sum(each["jobs_by_rank"])) == (2, 200)
+        assert min(each["jobs_by_rank"]) > 50
+    assert report["past_error"] < 1 < macro["past_error"], "the real series are not the generated ones from 0 to 1"
 
 
 def test_a_terminated_demo_leaves_neither_folder_nor_process(shell: Any, tmp_path: Path) -> None:
@@ -107,6 +116,7 @@ def test_the_demo_shows_some_results(shell: Any) -> None:
     assert done.returncode == 0, done.stderr
     assert all(len(line.split("\t")) == 5 for line in done.stdout.splitlines())
     assert "jobs/s" in done.stderr
+    assert done.stderr.count("MPI rank 0 computed 20 jobs") == 2
 
 
 @pytest.mark.parametrize("case", CASES)

@@ -38,7 +38,8 @@ def test_a_line_in_another_encoding_is_named(shell: Any, queue: str) -> None:
 
 
 def test_arguments_that_cannot_be_sent_are_named_with_their_line(shell: Any, queue: str) -> None:
-    for words, line in ((["job", "submit", queue, "-"], '"\\ud800"'), (["job", "submit", "forecast", "-"], '{"x": 1}')):
+    checked = ["job", "submit", "forecast", "-", "--tasks", "penstock.compute.forecast"]
+    for words, line in ((["job", "submit", queue, "-"], '"\\ud800"'), (checked, '{"x": 1}')):
         done = shell(*words, stdin=f'\n{{"assets": [0]}}\n{line}\n')
         assert (done.returncode, "error: line 3: " in done.stderr) == (2, True), done.stderr
     assert shell.json("queue", "show", queue)[0]["next"] == 0

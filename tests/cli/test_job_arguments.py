@@ -11,6 +11,7 @@ import pytest
 
 from penstock.cli.common.flags import NO_LIMIT, given
 from penstock.cli.common.message_flags import due_time
+from penstock.cli.common.options import DEMO_TASKS
 from penstock.cli.jobs import packed_jobs
 from penstock.cli.jobs.submit import _array, indices
 from penstock.cli.main import run
@@ -98,7 +99,10 @@ def test_what_was_not_given_is_not_passed_on() -> None:
         (["job", "submit", "work", "--array", "1-3", "--id", "a"], "--id is given for 3 jobs"),
         (["job", "submit", "work", "1", "--priority", "10"], "from 0 to 9"),
         (["job", "submit", "work", "1", "--at", "soon"], "not a time"),
-        (["job", "submit", "forecast", "--array", "1-3"], "`job submit --array` adds `index`, unless"),
+        (
+            ["job", "submit", "forecast", "--array", "1-3", "--tasks", DEMO_TASKS],
+            "`job submit --array` adds `index`, unless",
+        ),
         (["job", "retry"], "Missing argument"),
         (["job", "retry", "work"], "not clear which of its jobs"),
         (["job", "cancel", "work"], "not clear which of its jobs"),

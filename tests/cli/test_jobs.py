@@ -72,7 +72,7 @@ def test_a_call_without_an_answer_in_time_exits_6_and_cancels_the_job(shell: Any
 def test_a_call_that_makes_no_sense_is_refused_before_anything_is_sent(shell: Any, queue: str) -> None:
     for words in (("{",), ("1", "--tasks", "no_such_module")):
         assert shell("job", "call", queue, *words).returncode in (2, 3), words
-    assert shell("job", "call", "forecast", '{"asets": [1]}').returncode == 2
+    assert shell("job", "call", "forecast", '{"asets": [1]}', "--tasks", "penstock.compute.forecast").returncode == 2
     assert shell("job", "call", f"{queue}-nowhere", "1").returncode == 3
     assert shell.json("queue", "show", queue)[0]["next"] == 0
 
@@ -258,9 +258,12 @@ def test_the_series_of_forecasts_matter_to_no_other_queue(shell: Any, queue: str
 def test_arguments_of_the_forecast_are_checked_before_anything_is_sent(shell: Any) -> None:
     shell("queue", "create", "forecast")
     for arguments in ('{"assets": []}', '{"assets": [0], "window": 1}', '{"assests": [0]}', '{"assets": [100000]}'):
-        done = shell("job", "submit", "forecast", arguments)
+        done = shell("job", "submit", "forecast", arguments, "--tasks", "penstock.compute.forecast")
         assert done.returncode == 2, arguments
     assert shell.json("queue", "show", "forecast")[0]["next"] == 0
+    # Without a pool of the demo, the queue may be the user's own.
+    assert shell.ok("job", "submit", "forecast", '{"city": "Oslo"}') == "forecast/0\n"
+    assert shell("job", "call", "forecast", '{"city": "Oslo"}', "--timeout", "300ms").returncode == 6
 
 
 def test_a_tasks_module_without_a_task_for_the_queue_is_refused(shell: Any, queue: str) -> None:
@@ -284,7 +287,9 @@ def test_a_task_may_be_named_where_its_module_is_not_at_hand(shell: Any, patient
 
 
 def test_a_task_that_its_module_does_not_have_is_refused_with_those_it_has(shell: Any) -> None:
-    done = shell("job", "submit", "forecast", '{"assets": [1]}', "--task", "forcast")
+    done = shell(
+        "job", "submit", "forecast", '{"assets": [1]}', "--task", "forcast", "--tasks", "penstock.compute.forecast"
+    )
     assert done.returncode == 2
     assert "has no task 'forcast' for the queue 'forecast'" in done.stderr
     assert "the queue forecast has the tasks backtest, forecast" in done.stderr

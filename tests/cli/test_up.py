@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import importlib.util
+import re
 import shutil
 import subprocess
 import sys
@@ -45,7 +46,7 @@ def up(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Callable[..., tuple[R
     monkeypatch.delitem(sys.modules, "tasks_without_mpi", raising=False)
     started: list[Pool] = []
 
-    def run(_source: Any, _settings: Any, pools: tuple[Pool, ...], ready: Callable[..., None]) -> None:
+    def run(_source: Any, _settings: Any, pools: tuple[Pool, ...], ready: Callable[..., None], _name: str) -> None:
         started.extend(pools)
         ready("tcp://127.0.0.1:7470", ["study"])
 
@@ -88,6 +89,22 @@ def test_up_names_only_queues_whose_jobs_the_pool_runs(up: Any, monkeypatch: pyt
     assert "a pool runs the jobs of study. Try" in done.stderr
     assert "penstock job submit study '{}' --wait" in done.stderr
     assert "wide" not in done.stderr
+
+
+def test_up_for_commands_says_nothing_of_the_demo(
+    missing: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    names = []
+
+    def run(_source: Any, _settings: Any, pools: tuple[Pool, ...], ready: Callable[..., None], name: str) -> None:
+        names.append(name)
+        ready("tcp://127.0.0.1:7471", pools[0].queue)
+
+    monkeypatch.setattr(daemon, "_with_pools", run)
+    done = CliRunner().invoke(cli, ["up", "--no-web", "--data", str(tmp_path / "data"), "--allow-commands"])
+    assert (done.exception, names) == (None, ["commands"])
+    assert "    penstock job run --wait --endpoint tcp://127.0.0.1:7471 -- hostname\n" in done.stderr
+    assert not re.search("forecast|backtest|mpi", done.stderr, re.IGNORECASE)
 
 
 def test_each_key_of_a_pool_in_the_configuration_reaches_its_command() -> None:

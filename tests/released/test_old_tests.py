@@ -46,6 +46,7 @@ CHOSEN = (
     (SECOND, "examples/data_service", "examples/food_orders", "examples/forecast_office"),
 )  # fmt: skip
 ACKED_IS_DONE = "a job that was acked is done, and not expired"
+OWN_FORECAST = "without a pool of the demo, the queue forecast may be the user's own, and its jobs are not checked"
 SMALLEST_RIGHT = "a refusal names the smallest right that helps"
 # By release, the tests that are left out, each with the reason: most fail with today's package.
 EXCLUDED = {
@@ -57,6 +58,8 @@ EXCLUDED = {
         "tests/cli/test_jobs.py::test_a_dead_job_is_retried_as_a_new_one": "retried jobs are no longer listed as dead",
         "tests/cli/test_jobs.py::test_a_task_that_its_module_does_not_have_is_refused_with_those_it_has":
             "the forecast has one more task",
+        "tests/cli/test_jobs.py::test_a_call_that_makes_no_sense_is_refused_before_anything_is_sent": OWN_FORECAST,
+        "tests/cli/test_jobs.py::test_arguments_of_the_forecast_are_checked_before_anything_is_sent": OWN_FORECAST,
         "tests/cli/test_jobs.py::test_list_is_filtered_by_status": "the newest job comes first",
         "tests/cli/test_jobs.py::test_the_list_of_jobs_says_what_the_dead_ones_died_of": "the newest job comes first",
         "tests/cli/test_metrics.py::test_a_place_at_which_nobody_can_listen_is_refused[no.such.host.invalid:1]":

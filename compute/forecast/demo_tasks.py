@@ -1,0 +1,17 @@
+"""The tasks of the demo's pool: the forecasts, and a collective task that asks each MPI rank how many it has made."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from ..tasks.task import task
+from . import tasks
+from .tasks import backtest, forecast
+
+__all__ = ["backtest", "count_forecasts", "forecast"]
+
+
+@task(queue="forecast", name="count_forecasts", ranks="all")
+def count_forecasts(comm: Any) -> list[int]:
+    """Return how many forecast jobs each MPI process has computed."""
+    return list(comm.allgather(tasks.computed))
