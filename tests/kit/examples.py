@@ -36,6 +36,7 @@ PYTHON_TESTS = {
     "correctness.md": "testing/test_docs_page.py",
     "executors.md": GUIDES,
     "jobs.md": GUIDE_COMMANDS,
+    "mpi-batches.md": "compute/test_mpi_batches.py",
     "needs.md": GUIDE_COMMANDS,
     "operations/monitoring.md": GUIDES,
     "pools.md": GUIDE_COMMANDS,
