@@ -101,7 +101,7 @@ def _summarize(report: DemoReport, series: str) -> None:
     )
     for rank, count in enumerate(report.jobs_by_rank):
         output.note(f"  MPI rank {rank} computed {count} {'job' if count == 1 else 'jobs'}")
-    output.note(f"  in the past, such forecasts were off by {report.past_error:.4g}: computed by all ranks together")
+    output.note(f"  one collective job on all ranks computed the mean error of past forecasts: {report.past_error:.4g}")
 
 
 @demo.command()

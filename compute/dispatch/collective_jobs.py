@@ -73,7 +73,7 @@ class CollectiveJobs(MpiWay):
     def stop(self, batch: int, place: int) -> None:
         for job in self._own():
             if (job.assignment.batch, job.assignment.first) == (batch, place):
-                job.deadline_s = 0.0
+                job.cancel()
 
     def take_back(self) -> None:
         """Do nothing, because collective jobs begin at once."""

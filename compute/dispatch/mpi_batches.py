@@ -7,6 +7,9 @@ sends the gathered results. `rank/mpi_batch.py` is the other side.
 If the task raises, crashes or hangs on any rank, no result of the call counts. The ranks may have exchanged jobs, so
 the culprit can be in any share. The jobs run again as two halves, until the culprit is alone and fails.
 
+A call also fails if its ranks make different numbers of collective calls (`rank/counted_comm.py`). Some ranks may then
+wait forever, so the supervisor probes the ranks of a long call from which other ranks have returned.
+
 While a short batch runs, the next one already waits at the same ranks. If the running batch turns out to be long, the
 first rank is asked to give the next one back, so that other ranks or other pools can run it.
 """
@@ -18,13 +21,14 @@ import math
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 
 from ...client.types.job_errors import reason_of
 from ...peers.job_needs import Needs
-from ..protocol.frames import Fault, Frame, Jobs, Kind, pack, pack_jobs, unpack, unpack_results
+from ..protocol.frames import Fault, Frame, Jobs, Kind, pack, pack_jobs, unpack
 from ..protocol.job_errors import pack_error
-from ..protocol.shares import GatheredResults, share_of
+from ..protocol.shares import CommUse, GatheredResults, share_of
 from ..tasks.task import Task
 from .chunks import Assignment
 from .in_flight import Call, Group
@@ -35,17 +39,37 @@ from .settlement import LOG_S
 log = logging.getLogger("penstock")
 
 PATIENCE_MIN_S = 0.25  # for the other ranks of a short call to end after one has raised
+PROBE_S = 0.5  # between two probes of a rank
+UNEQUAL_CALLS = (
+    "rank {fewer} returned after {count} collective calls on `comm`, but rank {more} made more: every rank must make "
+    "the same collective calls, even if its list of jobs is empty"
+)
 
 
 @dataclass(slots=True)
 class _Batch(MpiCall):
     gathered: GatheredResults = field(default_factory=GatheredResults)
+    uses: dict[int, CommUse] = field(default_factory=dict)  # by rank, as of its answer or its latest probe
+    blocked: set[int] = field(default_factory=set)  # ranks that two probes have found in the same MPI call
+    probed_s: float = 0.0
+    has_overdue_job: bool = False  # whether the grace of one of its cancelled jobs is over
 
     def shares(self) -> Iterator[tuple[int, range]]:
         """Yield each rank that calls the task, with the places of its jobs."""
         members = self.assignment.processes
         for index, rank in enumerate(members):
             yield rank, share_of(self.assignment.first, self.assignment.size, index, len(members))
+
+    def check_collectives(self) -> None:
+        """Fail the call if a rank has made more collective calls than another one that has returned."""
+        returned = [(use.collectives, rank) for rank, use in self.uses.items() if rank not in self.waiting]
+        if self.faults or not returned:
+            return
+        (count, fewer), (most, more) = min(returned), max((use.collectives, rank) for rank, use in self.uses.items())
+        if most > count:
+            error = pack_error("RuntimeError", UNEQUAL_CALLS.format(fewer=fewer, count=count, more=more), fewer)
+            self.faults.append((fewer, Fault(self.assignment.first, error)))
+            self.deadline_s = 0.0 if self.waiting else math.inf
 
 
 class MpiBatches(MpiWay):
@@ -78,13 +102,44 @@ class MpiBatches(MpiWay):
             self._jobs.scheduler.cut(frame.chunk, call.assignment.first)
             self._jobs.look_again(0.0)  # the jobs may have to go back to the queue
             return
-        if frame.kind is Kind.GATHERED:
+        if frame.kind is Kind.PROBE:
+            self._probed(call, frame.rank, CommUse(*unpack(frame.payload)))
+        elif frame.kind is Kind.GATHERED:
             call.gathered.add(frame.payload)
         else:
-            _, faults = unpack_results(frame.payload)
-            self._answered(call, frame, faults, self._patience_s(call, faults))
+            self._share_ended(call, frame)
         if not call.waiting and (call.faults or len(call.gathered.results) == call.assignment.size):
             self._end(call)
+
+    def _share_ended(self, call: _Batch, frame: Frame) -> None:
+        raised, use = unpack(frame.payload)
+        faults, call.uses[frame.rank] = [Fault(*fault) for fault in raised], CommUse(*use)
+        self._answered(call, frame, faults, self._patience_s(call, faults))
+        if not call.waiting:
+            call.check_collectives()
+            call.has_left_messages = sum(use.unreceived for use in call.uses.values()) > 0
+
+    def _probed(self, call: _Batch, rank: int, use: CommUse) -> None:
+        (call.blocked.add if use.is_inside and use == call.uses.get(rank) else call.blocked.discard)(rank)
+        call.uses[rank] = use
+        if rank in call.blocked:  # otherwise the call may still end by itself, which saves a restart
+            call.check_collectives()
+            self._stop_if_only_cancelled(call)
+
+    def look(self, now_s: float, long_s: float) -> int:
+        long_ranks = super().look(now_s, long_s)
+        for call in self._batches():
+            if call.is_long:
+                self._jobs.look_again(PROBE_S)
+                some_returned = len(call.waiting) < len(call.assignment.processes)
+                if (some_returned or call.has_overdue_job) and now_s - call.probed_s >= PROBE_S:
+                    call.probed_s = now_s
+                    for rank in call.waiting:
+                        self._calls.send(Frame(Kind.PROBE, call.assignment.chunk, call.assignment.batch, rank=rank))
+        return long_ranks
+
+    def _batches(self) -> list[_Batch]:
+        return [call for call in self._calls if isinstance(call, _Batch)]
 
     def _patience_s(self, call: MpiCall, faults: list[Fault]) -> float:
         """Return how long to wait for the other ranks after one has raised. They may be blocked in MPI, and the search
@@ -124,7 +179,7 @@ class MpiBatches(MpiWay):
 
     def _log_split(self, call: MpiCall, fault: Fault) -> None:
         """Log the error, which no job will show if both halves succeed."""
-        if not call.assignment.single and time.monotonic() - self._logged_s >= LOG_S:
+        if not (call.assignment.single or call.is_cancelled) and time.monotonic() - self._logged_s >= LOG_S:
             self._logged_s = time.monotonic()
             log.warning(
                 "a call of the task %s with %d jobs has failed, so they run again in smaller batches: %s",
@@ -146,13 +201,12 @@ class MpiBatches(MpiWay):
             self._jobs.scheduler.requeue(chunk, [(first, size)], single)
 
     def running(self) -> Iterator[Call]:
-        for call in self._own():
-            assert isinstance(call, _Batch)
+        for call in self._batches():
             yield from self._running_shares(call)
 
     def _running_shares(self, call: _Batch) -> Iterator[Call]:
         for rank, places in call.shares() if call.has_begun else ():
-            if places and rank in call.waiting:
+            if places and rank in call.waiting and self._jobs.in_flight.holds(call.assignment.batch, places.start):
                 yield Call((rank,), call.assignment.batch, places.start, len(places), call.since_s)
 
     def _found_long(self, call: MpiCall, took_s: float) -> None:
@@ -172,13 +226,20 @@ class MpiBatches(MpiWay):
                 self._calls.send(Frame(Kind.TAKE_BACK, chunk, batch, rank=ranks[0]))
 
     def stop(self, batch: int, place: int) -> None:
-        """End a call only if all ranks that still run have nothing but cancelled jobs. Its other jobs run again."""
-        for call in self._own():
-            assert isinstance(call, _Batch)
+        for call in self._batches():
             _, _, its_batch, first, size, *_ = call.assignment
-            if its_batch != batch or not first <= place < first + size or not call.has_begun or not call.waiting:
-                continue
-            shares = [*self._running_shares(call)]
-            places = [each for share in shares for each in range(share.first, share.first + share.size)]
-            if all(self._jobs.cancel_flags.holds(batch, each) for each in places or range(first, first + size)):
-                call.deadline_s = 0.0
+            if its_batch == batch and first <= place < first + size and call.has_begun:
+                call.has_overdue_job = True
+                self._stop_if_only_cancelled(call)
+
+    def _stop_if_only_cancelled(self, call: _Batch) -> None:
+        """End a call if no rank works for a job that is still wanted. Ranks that are blocked in MPI do not work. The
+        jobs that are not cancelled run again."""
+        if not call.has_overdue_job or not call.waiting:
+            return
+        shares = dict(call.shares())
+        working = [place for rank in call.waiting - call.blocked for place in shares[rank]]
+        stuck = [place for rank in call.waiting for place in shares[rank]] or [p for s in shares.values() for p in s]
+        is_cancelled = partial(self._jobs.cancel_flags.holds, call.assignment.batch)
+        if all(map(is_cancelled, working)) and any(map(is_cancelled, stuck)):
+            call.cancel()

@@ -22,16 +22,16 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 
 from ..protocol.frames import Fault, Frame, Kind, pack, unpack
-from ..protocol.job_errors import Stacks, pack_error, with_stacks
+from ..protocol.job_errors import Stacks, job_cancelled, pack_error, with_stacks
 from .chunks import Assignment
 from .pool_jobs import PoolJobs
 from .processes import Processes
 from .way import Way
 
 MEMBERS_END_S = 2.0  # how long the other members of a call may take to end after one has raised
-# MPICH has room for 2,044 communicators.
-KEPT_MAX = 256  # sets of ranks that keep their two communicators; other sets create them for each call
-ABANDONED_MAX = 1000
+# MPICH has room for 2,044 communicators, and mpi4py adds a hidden one to each that tasks use.
+KEPT_MAX = 256  # sets of ranks that keep their communicators; other sets create them for each call
+ABANDONED_MAX = 500
 
 
 @dataclass(slots=True)
@@ -45,6 +45,8 @@ class MpiCall:
     since_s: float = math.inf  # infinite while the call waits behind another one
     deadline_s: float = math.inf  # when the ranks are ended because of this call
     is_long: bool = False
+    is_cancelled: bool = False  # whether the deadline is that of a cancelled job
+    has_left_messages: bool = False  # whether its ranks abandon their communicator although it has not failed
     seconds: float = 0.0
     faults: list[tuple[int, Fault]] = field(default_factory=list)  # what members have raised, with their ranks
 
@@ -56,6 +58,10 @@ class MpiCall:
     def fault(self) -> Fault | None:
         """The fault of the lowest rank that has raised."""
         return min(self.faults, key=lambda each: each[0])[1] if self.faults else None
+
+    def cancel(self) -> None:
+        """Have the ranks ended because the grace of a cancelled job is over."""
+        self.is_cancelled, self.deadline_s = True, 0.0
 
     def begin(self) -> None:
         """Start the clock of the time limit."""
@@ -108,7 +114,7 @@ class MpiCalls:
         """Forget a call that has ended or was taken back. The call behind it begins."""
         members = call.assignment.processes
         del self._calls[call.assignment.chunk]
-        self._abandoned += bool(call.faults)
+        self._abandoned += bool(call.faults) or call.has_left_messages
         if members not in self._kept:
             self.tell_members(Kind.FREE_COMMUNICATOR, members)
         following = self.next_on(call.assignment.ranks)
@@ -213,6 +219,8 @@ def _known_fault(call: MpiCall, stacks: Stacks) -> Fault:
         text = with_stacks(known["traceback"] + "The other ranks still ran, and were ended.\n", members)
         error = pack_error(known["type"], known["message"], known["rank"], text, known["arguments"])
         return call.fault._replace(error=error)
+    if call.is_cancelled:
+        return Fault(call.assignment.first, job_cancelled(call.assignment.ranks[0]))
     message = f"the job ran longer than its time limit of {call.limit_s or 0.0:g} s: the ranks were ended"
     error = pack_error("Timeout", message, None, with_stacks(f"Timeout: {message}\n", members))
     return Fault(call.assignment.first, error)

@@ -25,7 +25,7 @@ class Kind(IntEnum):
     ONE_BY_ONE = 2  # the same, but a batch task gets each job in a call of its own
     COLLECTIVE = 3  # run this job together with other ranks. Payload: [*Jobs, ranks]
     RESULTS = 4  # `size` jobs from `first` on have ended. Payload: [results, faults]
-    MEMBER_RESULT = 5  # the task has returned or raised on this MPI rank. Payload: [results, faults]
+    MEMBER_RESULT = 5  # a rank has ended its part of a collective job. Payload: [results, faults]
     FREE_COMMUNICATOR = 6  # these ranks do not keep their communicators. Payload: ranks
     STOPPED = 7  # the process leaves out the jobs of this chunk from `first` on, see `running_slots.py`
     READY = 8  # the process has imported the tasks. `size`: its pid. Payload of an MPI rank: [ranks, MPI library]
@@ -42,8 +42,10 @@ class Kind(IntEnum):
     # Only for MPI ranks:
     ABANDON_COMMUNICATOR = 18  # a collective job has failed, so its communicator is unsafe. Payload: ranks
     MPI_BATCH = 19  # run these jobs with other ranks. Payload: [ranks, the packed Jobs of each, or [] after the first]
-    GATHERED = 20  # results of an MPI batch. Payload: see `GatheredResults`
-    TAKE_BACK = 21  # do not begin this MPI batch. The first rank sends the frame back if it was in time
+    SHARE_ENDED = 20  # the task has returned or raised on this rank. Payload: [faults, `CommUse`]
+    GATHERED = 21  # results of an MPI batch. Payload: see `GatheredResults`
+    TAKE_BACK = 22  # do not begin this MPI batch. The first rank sends the frame back if it was in time
+    PROBE = 23  # what does the task of this MPI batch do? The rank sends the frame back. Payload: `CommUse`
 
 
 class Frame(NamedTuple):

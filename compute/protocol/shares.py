@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
+
 import msgpack
 
 from .frames import Fault
@@ -13,6 +15,15 @@ def share_of(first: int, size: int, index: int, ranks: int) -> range:
     each, more = divmod(size, ranks)
     start = first + index * each + min(index, more)
     return range(start, start + each + (index < more))
+
+
+@dataclass(slots=True)
+class CommUse:
+    """What a task has done with its communicator on one rank, in the current call."""
+
+    collectives: int = 0  # collective calls, of which all ranks must make the same number
+    unreceived: int = 0  # messages sent minus messages received, which must add up to 0 over all ranks
+    is_inside: bool = False  # whether the task is in one of these calls now
 
 
 class GatheredResults:

@@ -19,7 +19,13 @@ class Communicators:
 
     def for_task(self, members: Members) -> Any:
         """Return the communicator that tasks get as `comm`."""
-        return self._get(self._for_tasks, members)
+        is_new = members not in self._for_tasks
+        comm = self._get(self._for_tasks, members)
+        if is_new:
+            # mpi4py duplicates a communicator in its first `allreduce`, and holds the GIL meanwhile. If that happened
+            # in a task that another rank has left, this process could not even tell the supervisor that it waits.
+            comm.allreduce(0)
+        return comm
 
     def for_batches(self, members: Members) -> Any:
         """Return the communicator that carries jobs and results. Tasks never see it, so a rank that has raised can use

@@ -14,10 +14,11 @@ import os
 import time
 from array import array
 from collections.abc import Sequence
+from dataclasses import astuple
 from itertools import accumulate, pairwise
 from typing import Any
 
-from ..protocol.frames import Fault, Frame, Jobs, Kind, pack_results, unpack, unpack_jobs
+from ..protocol.frames import Fault, Frame, Jobs, Kind, pack, unpack, unpack_jobs
 from ..protocol.job_errors import job_cancelled, with_remark
 from ..protocol.shares import share_of
 from ..tasks.current_job import Running
@@ -25,6 +26,7 @@ from ..tasks.forks import OnlyParent
 from ..tasks.saved_values import JobOrigin
 from ..tasks.task_module import Tasks
 from .communicators import Communicators
+from .counted_comm import counted
 from .progress_reporter import JobReporter
 from .supervisor_link import SupervisorLink
 from .task_caller import arguments_of, batch_outcomes, fault_of, pack_outcomes
@@ -53,15 +55,25 @@ class BatchMember:
         share = _scatter(carrier, shares if self._link.claim(frame.chunk) else [])
         if share is None:
             return
-        comm = self._communicators.for_task(members)
+        comm = counted(self._communicators.for_task(members))
         places = share_of(frame.first, frame.size, carrier.Get_rank(), len(members))
         began = time.perf_counter()
+        use = comm._use
+        self._link.running = frame.chunk, use
         outcomes = self._call(comm, frame, unpack_jobs(memoryview(share)), places)
+        self._link.running = None
         faults = [outcomes] if isinstance(outcomes, Fault) else []
-        packed = None if isinstance(outcomes, Fault) else pack_outcomes(outcomes) if outcomes else b""
-        seconds = time.perf_counter() - began
-        self._link.send(frame._replace(kind=Kind.MEMBER_RESULT, seconds=seconds, payload=pack_results([], faults)))
-        if not self._gather(carrier, frame, packed):
+        packed = b"" if isinstance(outcomes, Fault) or not outcomes else pack_outcomes(outcomes)
+        seconds, payload = time.perf_counter() - began, pack([faults, astuple(use)])
+        self._link.send(frame._replace(kind=Kind.SHARE_ENDED, seconds=seconds, payload=payload))
+        # The supervisor draws the same conclusions from the answers of all ranks.
+        sizes, collectives, unreceived = _exchange(
+            carrier, NO_BYTES if faults else len(packed), use.collectives, use.unreceived
+        )
+        has_failed = NO_BYTES in sizes or min(collectives) != max(collectives)
+        if not has_failed:
+            self._gather(carrier, frame, packed, sizes)
+        if has_failed or sum(unreceived) > 0:
             self._communicators.abandon(members)
 
     def _call(self, comm: Any, frame: Frame, jobs: Jobs, places: range) -> list[bytes | Fault] | Fault:
@@ -105,13 +117,8 @@ class BatchMember:
                 left_out[place] = fault_of(place, error, frame.rank, self._origin)
         return arguments, left_out
 
-    def _gather(self, carrier: Any, frame: Frame, packed: bytes | None) -> bool:
-        """Bring the packed results of all ranks to the supervisor. Return False if the task raised on any rank."""
-        sizes = array("q", [0] * carrier.Get_size())
-        own = array("q", [NO_BYTES if packed is None else len(packed)])
-        _wait(carrier.Iallgather(own, sizes))
-        if packed is None or NO_BYTES in sizes:
-            return False
+    def _gather(self, carrier: Any, frame: Frame, packed: bytes, sizes: Sequence[int]) -> None:
+        """Bring the packed results of all ranks to the supervisor."""
         index, bounds = carrier.Get_rank(), [0, *accumulate(sizes)]
         for start in range(0, bounds[-1], GATHER_BYTES_MAX):
             end = start + GATHER_BYTES_MAX
@@ -121,7 +128,6 @@ class BatchMember:
             carrier.Gatherv(memoryview(packed)[sent : sent + counts[index]], (piece, counts) if index == 0 else None)
             if index == 0:
                 self._link.send(frame._replace(kind=Kind.GATHERED, payload=memoryview(piece)))
-        return True
 
 
 class _ShareReporter(JobReporter):
@@ -151,6 +157,13 @@ def _scatter(carrier: Any, shares: list[bytes]) -> bytearray | None:
     share = bytearray(own[0])
     carrier.Scatterv((b"".join(shares), sizes) if shares else None, share)
     return share
+
+
+def _exchange(carrier: Any, *numbers: int) -> list[Sequence[int]]:
+    """Wait for all ranks, and return each of these numbers as all ranks have it."""
+    own, found = array("q", numbers), array("q", numbers) * carrier.Get_size()
+    _wait(carrier.Iallgather(own, found))
+    return [found[start :: len(numbers)] for start in range(len(numbers))]
 
 
 def _wait(request: Any) -> None:

@@ -1,7 +1,7 @@
 """The connection of an MPI rank to the supervisor.
 
-A thread reads the frames. So the next batch arrives while a task runs, and the supervisor can take that batch back
-although the main thread is busy.
+A thread reads the frames. So the next batch arrives while a task runs, and the supervisor can take that batch back or
+ask what the task does, although the main thread is busy.
 """
 
 from __future__ import annotations
@@ -9,12 +9,14 @@ from __future__ import annotations
 import socket
 import threading
 from collections.abc import Iterator
+from dataclasses import astuple
 from functools import partial
 from queue import SimpleQueue
 
 from ..process.printing import flush_output
 from ..protocol.cancel_flags import CancelFlags
-from ..protocol.frames import Frame, Kind, read, write
+from ..protocol.frames import Frame, Kind, pack, read, write
+from ..protocol.shares import CommUse
 from .progress_reporter import ReportSender
 
 
@@ -23,6 +25,7 @@ class SupervisorLink:
 
     def __init__(self, stream: socket.socket, cancel_flags: CancelFlags) -> None:
         self.reports = ReportSender(partial(write, stream), cancel_flags)
+        self.running: tuple[int, CommUse] | None = None  # the chunk of the MPI batch whose task runs now
         self._stream = stream
         self._frames: SimpleQueue[Frame | Exception | None] = SimpleQueue()
         self._unbegun: set[int] = set()  # chunks of MPI batches
@@ -58,12 +61,22 @@ class SupervisorLink:
         self._frames.put(None)
 
     def _receive(self, frame: Frame) -> None:
-        if frame.kind is Kind.TAKE_BACK:
-            if self.claim(frame.chunk):
-                with self.reports.lock:
-                    write(self._stream, frame)
-            return
-        if frame.kind is Kind.MPI_BATCH:
-            with self._lock:
-                self._unbegun.add(frame.chunk)
-        self._frames.put(frame)
+        match frame.kind:
+            case Kind.TAKE_BACK:
+                if self.claim(frame.chunk):
+                    self._answer(frame)
+            case Kind.PROBE:
+                with self.reports.lock:  # so that this answer cannot follow the one that ends the share
+                    running = self.running
+                    if running is not None and running[0] == frame.chunk:
+                        self._answer(frame._replace(payload=pack(astuple(running[1]))))
+            case Kind.MPI_BATCH:
+                with self._lock:
+                    self._unbegun.add(frame.chunk)
+                self._frames.put(frame)
+            case _:
+                self._frames.put(frame)
+
+    def _answer(self, frame: Frame) -> None:
+        with self.reports.lock:
+            write(self._stream, frame)

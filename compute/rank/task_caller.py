@@ -293,7 +293,8 @@ def batch_outcomes(
     if not isinstance(answers, list | tuple) or len(answers) != len(places):
         got = f"{len(answers)} results" if isinstance(answers, list | tuple) else f"a {type(answers).__name__}"
         raise ValueError(
-            f"batch task {task.name!r} returned {got} for {len(places)} jobs: return a list as long as its input"
+            f"batch task {task.name!r} returned {got} for {len(places)} jobs: "
+            "return a list as long as its input, such as list(results)"
         )
     outcomes: list[bytes | Fault] = []
     for place, answer in zip(places, answers, strict=True):

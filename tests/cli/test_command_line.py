@@ -106,7 +106,7 @@ def test_what_destroys_asks_unless_yes(group: str, name: str) -> None:
         (["push", "a", "body", "--header", "novalue"], "has no ="),
         (["push", "a", "--file", "no/such/file"], "does not exist"),
         (["job", "submit", "q", "{assets"], "is not JSON"),
-        (["job", "submit", "forecast", "[1]"], "give a JSON object"),
+        (["job", "submit", "forecast", "[1]", "--tasks", "penstock.compute.forecast"], "give a JSON object"),
         (["job", "submit", "q", "1", "--tasks", "no.such.module"], "no.such.module"),
         (["bench", "--cases", "speed"], "there is no case 'speed'"),
         (["bench", "--cases", "backlog", "--secure"], "'backlog' has no --secure"),

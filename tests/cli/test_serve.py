@@ -288,7 +288,7 @@ def test_up_works_on_the_queue_of_its_tasks(monkeypatch: pytest.MonkeyPatch, tmp
     monkeypatch.syspath_prepend(tmp_path)
     started: list[tuple[str, ...]] = []
     monkeypatch.setattr(
-        daemon_commands, "_with_pools", lambda source, settings, pools, ready: started.extend(p.queue for p in pools)
+        daemon_commands, "_with_pools", lambda source, settings, pools, *_: started.extend(p.queue for p in pools)
     )
     done = CliRunner().invoke(cli, ["up", "--data", str(tmp_path / "data"), "--tasks", "tasks_for_up"])
     assert (done.exception, started) == (None, [("study",)])

@@ -22,7 +22,7 @@ from penstock.cli.common.options import DEFAULT_ENDPOINT, Options
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.cli.local.processes import PENSTOCK, spawn, stop
 from penstock.client.connection.operations import report_pool
-from penstock.client.login import known_address
+from penstock.client.login.keys import known_address
 from penstock.client.types.info import PoolInfo
 from penstock.peers import wire
 from penstock.peers.transport.curve import new_keys, raw

@@ -15,7 +15,9 @@ import penstock
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.cli.main import run
 
-BENCH_CASES = "publish_batches|plain_jobs|batch_jobs|millisecond_jobs|long_jobs|wide_jobs|mixed_jobs|late_pool"
+BENCH_CASES = (
+    "publish_batches|plain_jobs|batch_jobs|millisecond_jobs|long_jobs|wide_jobs|mixed_jobs|late_pool|mpi_batches"
+)
 NO_OPTION = re.compile(rf"\b(?!drop_oldest|{BENCH_CASES})[a-z]+_[a-z]\w*|\bnil\b")
 FAILED, USAGE, NOT_FOUND, DENIED, TIMED_OUT, REFUSED = 1, 2, 3, 4, 6, 7
 

@@ -84,3 +84,16 @@ def announce_batch(comm: Any, jobs: list[dict[str, Any]]) -> list[int]:
 @task(queue="work", name="plain")
 def plain(n: int) -> int:
     return n
+
+
+@task(queue="work", name="returns_early", batch=True, ranks="all")
+def returns_early(comm: Any, jobs: list[dict[str, Any]]) -> list[int]:
+    """A common mistake. Each job should get the `n` of the first one."""
+    if not jobs:
+        return []
+    n, how = jobs[0]["n"], jobs[0]["how"]
+    if how == "send":
+        heard = comm.recv(source=0) if comm.rank else comm.send(n, 1) or n
+    else:
+        heard = comm.bcast(n) if how == "bcast" else comm.allreduce(n, min)
+    return [heard] * len(jobs)

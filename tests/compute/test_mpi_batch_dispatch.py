@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from penstock.compute.dispatch.job_times import CHUNK_MAX, mpi_batch_size
-from penstock.compute.protocol.frames import Fault, Frame, Kind, pack_results, unpack, unpack_jobs
+from penstock.compute.protocol.frames import Fault, Frame, Kind, pack, pack_results, unpack, unpack_jobs
 from penstock.compute.protocol.shares import GatheredResults, share_of
 
 
@@ -42,8 +42,8 @@ def shares(frame: Frame) -> list[list[int]]:
 
 def finish(stage: Stage, frame: Frame, seconds: float = 0.001, raises: bool = False) -> None:
     for rank in unpack(frame.payload)[0]:
-        payload = pack_results([], [Fault(frame.first, ERROR)] if raises else [])
-        stage.dispatcher.handle(frame._replace(kind=Kind.MEMBER_RESULT, rank=rank, seconds=seconds, payload=payload))
+        payload = pack([[Fault(frame.first, ERROR)] if raises else [], [0, 0, False]])
+        stage.dispatcher.handle(frame._replace(kind=Kind.SHARE_ENDED, rank=rank, seconds=seconds, payload=payload))
     if not raises:
         stage.dispatcher.handle(frame._replace(kind=Kind.GATHERED, payload=pack_results([b"\x01"] * frame.size, [])))
     stage.turn()

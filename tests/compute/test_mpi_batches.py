@@ -145,14 +145,48 @@ def test_ranks_use_no_processor_time_while_they_are_idle_or_wait_for_another_ran
     assert used_s() < 0.05
 
 
-def test_a_cancelled_job_that_hangs_is_ended_and_its_neighbour_is_done(start: Any, tmp_path: Path) -> None:
+@pytest.mark.parametrize("task", ["alone", "together"])
+def test_a_cancelled_job_that_hangs_is_ended_and_its_neighbour_is_done(start: Any, task: str, tmp_path: Path) -> None:
     hangs = {"how": "hang", "mark": str(tmp_path / "pid")}
-    run = start(numbered("alone", 2, {0: hangs}), tasks=TASKS, cancel_grace_s=0.1)
+    run = start(numbered(task, 2, {0: hangs}), tasks=TASKS, cancel_grace_s=0.1)
     wait_until(lambda: [*tmp_path.glob("pid-*")], "the job to begin")
     run.source.cancel(0)
     run.until(lambda: run.outcomes and run.counters.cancelled, "both jobs")
     assert ([*run.outcomes], failed(run)) == ([1], {})
     assert len([*tmp_path.glob("pid-*")]) == 1, "the cancelled job has not begun again"
+
+
+def test_a_cancelled_job_does_not_end_a_neighbour_that_still_works(start: Any, tmp_path: Path) -> None:
+    held = {"gate": str(tmp_path / "gate"), "mark": str(tmp_path / "pid")}
+    run = start(numbered("together", 2, {0: held, 1: held}), tasks=TASKS, cancel_grace_s=0.0)
+    wait_until(lambda: len([*tmp_path.glob("pid-*")]) == 2, "both jobs to begin")
+    run.source.cancel(0)
+    (call,) = run.supervisor._dispatcher.mpi
+    first_s = wait_until(lambda: call.probed_s, "a probe")
+    wait_until(lambda: call.probed_s > first_s + 0.9, "two more probes")
+    (tmp_path / "gate").touch()
+    run.until(lambda: run.outcomes, "the other job")
+    assert (failed(run.stop()), run.state.restarts) == ({}, 0)
+
+
+def test_a_rank_that_returns_early_never_makes_a_later_result_wrong(spawn: Any, client: Any) -> None:
+    client.create_queue("work", exist_ok=True)
+    spawn(tasks=TASKS)
+    for how in ("bcast", "send", "allreduce"):  # the other rank would wait in the last one forever
+        alone = client.submit("work", {"n": -1, "how": how}, task="returns_early", max_failures=1)
+        if how == "send":
+            assert alone.result(60) == -1
+        else:
+            with pytest.raises(JobFailed, match="rank 1 returned after 0 collective calls"):
+                alone.result(60)
+        pair = client.submit_many("work", [{"n": n, "how": how} for n in (1, 2)], task="returns_early")
+        assert pair.results(60) == [1, 1]
+
+
+def test_a_batch_that_outlasts_the_grace_of_a_stop_goes_back_without_a_failure(start: Any, tmp_path: Path) -> None:
+    run = start(numbered("alone", 2, {1: {"how": "hang", "mark": str(tmp_path / "pid")}}), tasks=TASKS, grace_s=0.1)
+    wait_until(lambda: [*tmp_path.glob("pid-*")], "the job to begin")
+    assert (run.stop().errors, run.outcomes, run.source.released) == ([""], {}, [0, 1])
 
 
 def test_an_interrupted_call_gives_its_jobs_back_without_a_failure(start: Any, tmp_path: Path) -> None:
