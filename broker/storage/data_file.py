@@ -40,7 +40,13 @@ REMEDY: Final = (
 )
 SPARE_BYTES: Final = 64 << 20  # for the pages that a change copies
 SYSTEM_FAULTS: Final = (lmdb.MemoryError, lmdb.DiskError, lmdb.ReadonlyError, lmdb.LockError, MemoryError, OSError)
-SYSTEM_CODE: Final = 2  # the exit code of a child that met one of them
+# Only these errors and signals are signs of damage. Any other one must not make somebody give up healthy data.
+DAMAGE_FAULTS: Final = (
+    lmdb.CorruptedError, lmdb.PageNotFoundError, lmdb.InvalidError, lmdb.PanicError, lmdb.IncompatibleError,
+    lmdb.NotFoundError, lmdb.CursorFullError, lmdb.PageFullError, lmdb.BadValsizeError, lmdb.BadTxnError,
+)  # fmt: skip
+DAMAGE_SIGNALS: Final = (signal.SIGBUS, signal.SIGSEGV, signal.SIGABRT, signal.SIGFPE, signal.SIGILL)
+DAMAGE_CODE, SYSTEM_CODE, UNEXPECTED_CODE = 1, 2, 3  # the exit codes of the child
 
 
 class Unreadable(Exception):
@@ -51,14 +57,25 @@ class SystemFault(Unreadable):
     """The system refused memory or access, or ended the process. That says nothing about the data."""
 
 
+class UnexpectedFault(Unreadable):
+    """Reading raised an exception that is no sign of damage, for example because of a bug."""
+
+
 def cannot_open(folder: Path, fault: Exception) -> StartError:
-    """Only damage is a reason to give data up, so an error of the system gets another hint."""
-    if not isinstance(fault, (SystemFault, *SYSTEM_FAULTS)):
+    """Return the error for data that cannot be opened. Only damage gets the advice to give the data up."""
+    if isinstance(fault, DAMAGE_FAULTS):
         return StartError(f"the data in {folder} cannot be opened: {fault}", REMEDY)
+    if isinstance(fault, (SystemFault, *SYSTEM_FAULTS)):
+        return StartError(
+            f"the system does not let this process open the data in {folder}: {fault}",
+            "keep the data, which need not be damaged. If memory is missing: storage.map_size reserves address space, "
+            "so give a smaller one, or allow the process more (ulimit -v). Otherwise see to the disk and its "
+            "permissions",
+        )
     return StartError(
-        f"the system does not let this process open the data in {folder}: {fault}",
-        "keep the data, which need not be damaged. If memory is missing: storage.map_size reserves address space, so "
-        "give a smaller one, or allow the process more (ulimit -v). Otherwise see to the disk and its permissions",
+        f"an unexpected error occurred while opening the data in {folder}: {fault}",
+        "keep the data, because this error does not show that anything is wrong with it. It may be a bug in Penstock "
+        f"or in py-lmdb {lmdb.__version__}: try again, try the newest py-lmdb, and report the error",
     )
 
 
@@ -66,7 +83,7 @@ def check_readable(folder: Path, everything: bool = False) -> None:
     """Read what a start reads, or `everything`, in a child process. Raises StartError if LMDB cannot read it."""
     try:
         _check(folder / DATA, everything)
-    except SystemFault as fault:
+    except (SystemFault, UnexpectedFault) as fault:
         raise cannot_open(folder, fault) from fault
     except Unreadable as fault:
         raise StartError(f"{folder / DATA} is damaged: {fault}", REMEDY) from fault
@@ -85,7 +102,7 @@ def _check(file: Path, everything: bool) -> None:
     counted = page_bytes * (last_page + 1)
     try:
         run_apart(lambda: _read(file, size, everything or size < counted))
-    except SystemFault:
+    except (SystemFault, UnexpectedFault):
         raise
     except Unreadable as fault:
         if size < counted:
@@ -145,8 +162,11 @@ def _read(file: Path, size: int, everything: bool) -> None:
                 _read_rows(cursor)
         if not is_writable:
             return
-        with env.begin(write=True) as txn:  # a change needs free pages, so LMDB reads the list of these
-            txn.put(b"\0", bytes(1 << 16))
+        # Not in a `with` block: before version 3, py-lmdb would try to commit the aborted transaction at its end.
+        txn = env.begin(write=True)
+        try:
+            txn.put(b"\0", bytes(1 << 16))  # a change needs free pages, so LMDB reads their list
+        finally:
             txn.abort()
 
 
@@ -169,7 +189,7 @@ def run_apart(work: Callable[[], None]) -> None:
         warnings.simplefilter("ignore", DeprecationWarning)
         child = os.fork()
     if not child:
-        code = 1
+        code = UNEXPECTED_CODE
         try:
             faulthandler.disable()
             os.dup2(writer, 2)  # where LMDB writes why it gives up
@@ -177,8 +197,9 @@ def run_apart(work: Callable[[], None]) -> None:
             work()
             code = 0
         except BaseException as fault:
-            code = SYSTEM_CODE if isinstance(fault, SYSTEM_FAULTS) else code
-            os.write(2, str(fault).encode())
+            if isinstance(fault, (*DAMAGE_FAULTS, *SYSTEM_FAULTS)):
+                code = DAMAGE_CODE if isinstance(fault, DAMAGE_FAULTS) else SYSTEM_CODE
+            os.write(2, (f"{type(fault).__name__}: {fault}" if code == UNEXPECTED_CODE else str(fault)).encode())
         finally:
             os._exit(code)
     os.close(writer)
@@ -188,6 +209,9 @@ def run_apart(work: Callable[[], None]) -> None:
     code = os.waitstatus_to_exitcode(status)
     if code < 0:
         said = f"LMDB ended with {signal.Signals(-code).name}{said and ': '}{said}"
+    if code == DAMAGE_CODE or -code in DAMAGE_SIGNALS:
+        raise Unreadable(said)
+    if code == SYSTEM_CODE or code < 0:  # other signals come from outside, such as from a system without memory
+        raise SystemFault(said)
     if code:
-        # SIGKILL comes from outside, such as from a system without memory; LMDB never ends by it.
-        raise SystemFault(said) if code in (SYSTEM_CODE, -signal.SIGKILL) else Unreadable(said)
+        raise UnexpectedFault(said)

@@ -259,6 +259,30 @@ def test_without_memory_the_hint_keeps_the_data(data: Path, monkeypatch: pytest.
         assert "keep the data" in ended.value.hint
 
 
+@pytest.mark.parametrize("use", ["start", "check"])
+@pytest.mark.parametrize(
+    "fault",
+    [
+        Mock(side_effect=lmdb.Error("Attempt to operate on closed/deleted/dropped object.")),
+        Mock(side_effect=TypeError("a bug")),
+        Mock(side_effect=KeyboardInterrupt),
+        lambda _: os.kill(os.getpid(), signal.SIGHUP),
+    ],
+)
+def test_an_unexpected_error_is_not_reported_as_damage(
+    data: Path, use: str, fault: Callable[..., None], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(data_file, "_read_rows", fault)  # in the child process
+    hangup = signal.signal(signal.SIGHUP, signal.SIG_DFL)  # `nohup` ignores it
+    try:
+        with pytest.raises(StartError) as refused:
+            uses(data)[use]()
+    finally:
+        signal.signal(signal.SIGHUP, hangup)
+    assert "damaged" not in refused.value.message
+    assert refused.value.hint.startswith("keep the data")
+
+
 def test_a_sound_file_may_be_shorter_than_lmdb_counts(tmp_path: Path) -> None:
     """LMDB does not write pages at the end that a transaction has used and freed again."""
     open_and_close(tmp_path / "data")
