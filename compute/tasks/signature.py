@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import sys
 import typing
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
@@ -21,7 +22,7 @@ class Signature:
     def __init__(self, name: str, function: Callable[..., Any], skip: int) -> None:
         """`skip`: how many of the first parameters are not arguments of a job."""
         self.name = name
-        parameters = list(inspect.signature(function).parameters.values())[skip:]
+        parameters = list(signature_of(function).parameters.values())[skip:]
         named = [p for p in parameters if p.kind not in (p.VAR_KEYWORD, p.VAR_POSITIONAL)]
         self.takes_any = any(p.kind is p.VAR_KEYWORD for p in parameters)
         self.known = {p.name for p in named}
@@ -73,6 +74,15 @@ class Signature:
             check = self.checks.get(name)
             if check is not None and not check(value):
                 raise InvalidArgument(f"{self.name}: {name} is {_shortened(value)}", f"give {self.expected[name]}")
+
+
+def signature_of(function: Callable[..., Any], follow_wrapped: bool = True) -> inspect.Signature:
+    """Return the signature of a function, even if an annotation names a type that only type checkers import."""
+    if sys.version_info >= (3, 14):  # annotations are evaluated when they are read
+        from annotationlib import Format
+
+        return inspect.signature(function, follow_wrapped=follow_wrapped, annotation_format=Format.FORWARDREF)
+    return inspect.signature(function, follow_wrapped=follow_wrapped)
 
 
 def _hints(function: Callable[..., Any]) -> dict[str, Any]:

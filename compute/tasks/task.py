@@ -29,7 +29,7 @@ from ...peers.headers import SET_BY_CLIENTS, TASK
 from ...peers.job_needs import NEED_OPTIONS, pack_needs
 from ...peers.kinds import Name
 from ...peers.units import Duration, duration_ms
-from .signature import Signature
+from .signature import Signature, signature_of
 
 P = ParamSpec("P")
 # Covariant: a task with `async def` is a Task[P, Async[T]], whatever kind of coroutine its function makes.
@@ -365,7 +365,7 @@ def _refuse_impossible(task: Task[..., Any]) -> None:
 
 def _takes_two_arguments(function: Callable[..., Any]) -> bool:
     try:
-        inspect.signature(function, follow_wrapped=False).bind(None, None)
+        signature_of(function, follow_wrapped=False).bind(None, None)
     except TypeError:
         return False
     except ValueError:  # some compiled functions have no signature
