@@ -1,12 +1,15 @@
-"""What an application embeds: the session core (retries, fail-over, batching) and its thin shell."""
+"""The client that applications embed. `penstock` offers every name of `__all__`, so add new public names here."""
 
 from .async_client import AsyncClient
 from .client import Client
+from .executor import Executor
 from .factory import connect, connect_async
 from .jobs.async_jobs import AsyncJob, AsyncJobArray
+from .jobs.futures import JobFuture
 from .jobs.job import Job
 from .jobs.job_array import JobArray
 from .jobs.outcomes import JobOutcome
+from .login import contexts as contexts  # the examples of 0.3.0 import it from here
 from .messages.async_messages import (
     AsyncAckReceipt,
     AsyncConsumer,
@@ -30,8 +33,9 @@ from .tables.table import Table
 from .tables.transaction import Transaction
 from .tables.watch import AsyncRowWatch, RowChange, RowWatch
 from .types.audit import AuditRecord
-from .types.cluster_info import ClusterInfo, MemberInfo
-from .types.info import JobInfo, Reason, ScheduleInfo, Staleness
+from .types.cluster_info import ClusterInfo, MemberInfo, SnapshotInfo
+from .types.demand import KindDemand
+from .types.info import JobInfo, PoolInfo, Reason, ScheduleInfo, Staleness
 from .types.job_details import JobDetails, JobStep
 from .types.job_search import JobPage, JobRow
 from .types.queues import GroupInfo, QueueInfo, TableInfo, TopicInfo
@@ -62,6 +66,7 @@ __all__ = [
     "ClusterInfo",
     "Consumer",
     "Event",
+    "Executor",
     "FoldTransaction",
     "GroupInfo",
     "Hold",
@@ -69,16 +74,19 @@ __all__ = [
     "Job",
     "JobArray",
     "JobDetails",
+    "JobFuture",
     "JobInfo",
     "JobOutcome",
     "JobPage",
     "JobRow",
     "JobStep",
+    "KindDemand",
     "Lock",
     "MemberInfo",
     "Message",
     "Mirror",
     "Overview",
+    "PoolInfo",
     "Producer",
     "QueueCounts",
     "QueueInfo",
@@ -89,6 +97,7 @@ __all__ = [
     "RowChange",
     "RowWatch",
     "ScheduleInfo",
+    "SnapshotInfo",
     "Staleness",
     "Table",
     "TableInfo",

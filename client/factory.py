@@ -20,7 +20,7 @@ from .connection.async_connection import AsyncConnection
 from .connection.async_methods import Opening, like
 from .connection.base_connection import FILES
 from .connection.connection import Connection
-from .login import remember, resolve
+from .login.keys import remember, resolve
 from .trace_choice import chosen_tracing
 
 SELECTOR_LOOP = "take another one: asyncio.run(main(), loop_factory=asyncio.SelectorEventLoop)"

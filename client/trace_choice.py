@@ -9,7 +9,7 @@ from functools import cache
 from typing import TYPE_CHECKING
 
 from ..peers.errors import InvalidArgument, NotFound, shown
-from .installation import install_hint
+from ..peers.installation import install_hint
 
 if TYPE_CHECKING:
     from .tracing import Tracing

@@ -19,7 +19,7 @@ from .connection.async_methods import AsyncMethods, awaited
 from .connection.base_connection import BaseConnection
 from .connection.steps import Steps, Wait
 from .connection.sync_methods import SyncMethods
-from .login import known_address
+from .login.keys import known_address
 from .session.request import Request
 from .types.users import ClientInfo, RoleInfo, TokenInfo, UserInfo
 

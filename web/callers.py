@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from ..client import connect_async
 from ..client.async_client import AsyncClient
 from ..client.connection.closing import log
-from ..client.login import log_in
+from ..client.login.keys import log_in
 from ..client.overview import AsyncOverview, QueueCounts
 from ..peers.errors import InvalidArgument, LimitReached, Unauthenticated, shown
 from ..peers.operations import OTHER_NAME

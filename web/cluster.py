@@ -9,7 +9,7 @@ from typing import TypeVar
 from ..client.async_client import AsyncClient
 from ..client.connection.closing import log
 from ..client.connection.credentials import mechanism_of
-from ..client.login import published_address
+from ..client.login.keys import published_address
 from ..peers.errors import PenstockError, Timeout
 from ..peers.users.addresses import Address
 

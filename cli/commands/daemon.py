@@ -144,8 +144,8 @@ def up(
 
     Ctrl-C stops both. Queues and their messages stay in the data folder.
     """
-    from ...client.coming_daemon import starts_after
     from ...client.jobs.commands import COMMANDS_QUEUE
+    from ...client.login.coming_daemon import starts_after
     from ...compute.pool.config import PoolConfig
     from ..local.supervisor import refuse_second
 
@@ -235,7 +235,7 @@ def health(options: Options, ready: bool, is_all: bool) -> int:
 
     If there are users, --ready and --all need a login or a token with the role `monitor`.
     """
-    from ...client.login import resolve  # slow imports
+    from ...client.login.keys import resolve  # slow imports
     from ..common.health import answers, attention, problems, report
 
     resolve(options.endpoint or None, options.user, None, None, 0)  # a wrong option says nothing about the daemon

@@ -19,7 +19,7 @@ from ..common.stdin import next_line
 from .daemon import config_option, data_folder, data_option, of_existing_data
 
 if TYPE_CHECKING:
-    from ...client.contexts import Contexts
+    from ...client.login.contexts import Contexts
     from ...peers.users.addresses import Address, Token
 
 COLUMNS = ("context", "user", "kind", "expires", "current", "nodes")
@@ -51,10 +51,11 @@ def login(options: Options, target: str | None, context: str | None, from_stdin:
       penstock login penstock1:k9k... --user ana
       penstock login - < pool.token
     """
-    from ...client import connect, contexts  # slow imports
-    from ...client.far_address import address_of
-    from ...client.login import log_in, present
-    from ...client.whereabouts import is_published
+    from ...client import connect  # slow imports
+    from ...client.login import contexts
+    from ...client.login.far_address import address_of
+    from ...client.login.keys import log_in, present
+    from ...client.login.whereabouts import is_published
     from ...peers.users.addresses import TOKEN_PREFIX, Token
 
     text, published = _pasted() if target == "-" else target, ""
@@ -90,7 +91,7 @@ def login(options: Options, target: str | None, context: str | None, from_stdin:
 def _follow(address: Address, published: str) -> str | None:
     """The logins and tokens of this machine follow their cluster to this address. Returns the one that is used from now
     on; None: there is none."""
-    from ...client import contexts
+    from ...client.login import contexts
 
     with contexts.changing() as known:
         names = [name for name, token in known.tokens.items() if token.address.realm == address.realm]
@@ -159,7 +160,8 @@ def logout(options: Options, context: str | None) -> None:
 
     A token is only forgotten here, since other machines may use it: `penstock token delete` makes it invalid.
     """
-    from ...client import connect, contexts  # slow imports
+    from ...client import connect  # slow imports
+    from ...client.login import contexts
 
     known = contexts.load()
     name = context or known.current
@@ -197,7 +199,7 @@ def address(options: Options, config: str | None, data: str | None) -> None:
     Colleagues log in with `penstock login ADDRESS --user NAME`. After the nodes have moved, those who had logged in
     before need no --user and no password.
     """
-    from ...client.login import published_address, resolve  # slow imports
+    from ...client.login.keys import published_address, resolve  # slow imports
     from ...peers.users.addresses import ADDRESS_FILE
 
     _, settings = of_existing_data(config, data)
@@ -240,7 +242,7 @@ def list_(options: Options) -> None:
 
     Columns: context, user, kind (login or token), expires, current, nodes.
     """
-    from ...client import contexts
+    from ...client.login import contexts
 
     known = contexts.load()
     output.rows([_row(known, name) for name in known.tokens], COLUMNS, options.json)
@@ -251,7 +253,7 @@ def list_(options: Options) -> None:
 @click.pass_obj
 def use(options: Options, name: str) -> None:
     """Make a login the current one."""
-    from ...client import contexts
+    from ...client.login import contexts
 
     with contexts.changing() as known:
         known.token(name)
@@ -275,7 +277,7 @@ context.add_command(earlier(delete, "remove"))
 
 
 def _forget(name: str) -> None:
-    from ...client import contexts
+    from ...client.login import contexts
 
     with contexts.changing() as known:
         known.token(name)

@@ -9,10 +9,10 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 import click
 
 from ...peers.errors import InvalidArgument, ProtocolError
-from ...peers.texts.json_text import parse_json
 from ...peers.units import datetime_of
 from ..common import output
 from ..common.flags import given
+from ..common.json_text import parse_json
 from ..common.message_flags import schedule_flags
 from ..common.options import CommandGroup, Options, ReadCommand, complete_names, confirm, duration
 from ..common.other_words import earlier

@@ -12,10 +12,10 @@ import click
 from ...peers.errors import InvalidArgument, NotFound
 from ...peers.queue_options import TABLE
 from ...peers.texts.decoding import text_lines
-from ...peers.texts.json_text import parse_value
 from ..common import output
 from ..common.exit_codes import OK, SIGNALLED, stop_by_signal
 from ..common.flags import given, queue_flags
+from ..common.json_text import parse_value
 from ..common.once import once_option
 from ..common.options import CommandGroup, Options, ReadCommand, complete_names, confirm, duration
 from ..common.other_words import earlier

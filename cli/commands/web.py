@@ -16,9 +16,9 @@ from urllib.parse import urlsplit
 
 import click
 
-from ...client.installation import install_hint
 from ...peers.durable_file import write_durably
 from ...peers.errors import InvalidArgument, Unauthenticated
+from ...peers.installation import install_hint
 from ...peers.texts.decoding import read_text
 from ..common import output
 from ..common.exit_codes import Refused
@@ -176,8 +176,8 @@ def _check(root_path: str, origins: tuple[str, ...], trace_url: str, tls_cert: s
 def _broker(options: Options) -> tuple[tuple[str, ...], str | None]:
     """The endpoints of the broker, and its address if it has users."""
     from ...client.connection.credentials import mechanism_of
-    from ...client.login import resolve  # slow imports
-    from ...client.whereabouts import address_in
+    from ...client.login.keys import resolve  # slow imports
+    from ...client.login.whereabouts import address_in
 
     if len(options.endpoint) == 1 and (address := address_in(options.endpoint[0])) is not None:
         return (), str(address)

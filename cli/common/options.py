@@ -106,7 +106,7 @@ class Options:
     @property
     def endpoints(self) -> tuple[str, ...]:
         """Those of the option, or of the token or login that the client finds."""
-        from ...client.login import default_endpoints  # a slow import
+        from ...client.login.keys import default_endpoints  # a slow import
 
         return self.endpoint or tuple(default_endpoints(self.user))
 
@@ -218,7 +218,7 @@ def _unknown_host(endpoints: Sequence[str]) -> str:
 
 def _other_logins(endpoints: Sequence[str]) -> str:
     """What to do if none of several logins is the current one, as after a logout; or ""."""
-    from ...client import contexts  # a slow import
+    from ...client.login import contexts  # a slow import
 
     known = contexts.load()
     if known.current or not known.tokens or [*endpoints] != [DEFAULT_ENDPOINT]:
@@ -230,7 +230,7 @@ def _other_logins(endpoints: Sequence[str]) -> str:
 
 def _moved(endpoints: Sequence[str]) -> str:
     """What to do if the nodes of a login or token do not answer; or ""."""
-    from ...client import contexts  # a slow import
+    from ...client.login import contexts  # a slow import
 
     if os.environ.get("PENSTOCK_TOKEN") or os.environ.get("PENSTOCK_TOKEN_FILE"):
         return MOVED + "put it into PENSTOCK_ENDPOINT, beside the token"

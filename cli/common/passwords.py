@@ -36,7 +36,7 @@ def needs_present(options: Options, name: str) -> bool:
 
 
 def change_own(options: Options, from_stdin: bool) -> tuple[str, tuple[str, ...]]:
-    from ...client.login import change_password, resolve  # a slow import
+    from ...client.login.keys import change_password, resolve  # a slow import
 
     credentials = resolve(list(options.endpoint) or None, options.user, None, None, 0)[1]
     if credentials is None or not credentials.token.user:

@@ -21,10 +21,10 @@ from ...peers import values
 from ...peers.errors import InvalidArgument, PenstockError, PermissionDenied, shown
 from ...peers.limits import CHANGES_MAX, DELAY_MAX_MS, VALUE_MAX
 from ...peers.operations import KEY
-from ...peers.texts.json_text import parse_json
 from ...peers.texts.moments import next_moment
 from ...peers.units import moment_ms
 from ..common import output
+from ..common.json_text import parse_json
 
 if TYPE_CHECKING:
     from ...client import Client, Row, Table

@@ -6,10 +6,10 @@ from typing import Any
 
 import click
 
-from ...peers.texts.json_text import parse_json
 from ..common import output
 from ..common.exit_codes import FAILED, OK
 from ..common.flags import given
+from ..common.json_text import parse_json
 from ..common.message_flags import message_flags
 from ..common.options import Command, Options, complete_names
 from .idle import queued, told_if_idle

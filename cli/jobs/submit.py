@@ -17,10 +17,10 @@ import click
 from ...peers.errors import InvalidArgument
 from ...peers.job_needs import NEED_OPTIONS
 from ...peers.texts.decoding import text_lines
-from ...peers.texts.json_text import parse_json
 from ..common import output
 from ..common.exit_codes import OK
 from ..common.flags import Decorated, Decorator, decorated, flag, given
+from ..common.json_text import parse_json
 from ..common.message_flags import message_flags
 from ..common.once import once_option
 from ..common.options import DEMO_TASKS, Command, Options, complete_names, duration

@@ -20,9 +20,9 @@ from typing import Final, NamedTuple
 
 from ...broker.node.turn_context import Limits
 from ...broker.offline.stored_data import StoredData, opened
-from ...testing.layered_disk import NODE, LayeredDisk
 from ...testing.node_thread import NodeThread
 from ...testing.nodes import NEVER_MS
+from .layered_disk import NODE, LayeredDisk
 
 LOGINS: Final = ("PENSTOCK_TOKEN", "PENSTOCK_TOKEN_FILE", "PENSTOCK_CONTEXT", "PENSTOCK_USER")  # for the real cluster
 

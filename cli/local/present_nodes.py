@@ -30,7 +30,7 @@ def ask(options: Options, config: Config) -> PresentNodes:
     The question goes to where `penstock cluster add` will go, too: a cluster with users answers only who has logged in.
     One without users is on this machine, so the addresses in the configuration will do. Raises PenstockError.
     """
-    from ...client.login import resolve  # a slow import
+    from ...client.login.keys import resolve  # a slow import
 
     if not options.endpoint:
         if config.has_users and resolve(None, options.user, None, None, 0)[1] is None:

@@ -19,7 +19,7 @@ from typing import Any, Protocol, runtime_checkable
 
 from ...peers.errors import InvalidArgument
 from ...peers.headers import FUNCTION, PICKLED
-from ..installation import install_hint
+from ...peers.installation import install_hint
 
 FUNCTIONS_QUEUE = "functions"  # where such jobs go, and what such a pool works on, if no other queue is named
 EVERYTHING = "*"  # allows every module, and pickled functions

@@ -10,8 +10,8 @@ from contextlib import suppress
 from ipaddress import ip_address
 from pathlib import Path
 
-from ...client.installation import install_hint
 from ...peers.errors import InvalidArgument
+from ...peers.installation import install_hint
 
 ALLOCATED = "auto"  # instead of names: the hosts of the allocation, which mpiexec finds by itself
 OPEN_MPI = re.compile(rb"\((?:Open ?MPI|OpenRTE|PRRTE)\) (\d+)", re.IGNORECASE)  # in `mpiexec --version`

@@ -15,8 +15,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from ...client.installation import install_hint
 from ...peers.errors import InvalidArgument, NotFound
+from ...peers.installation import install_hint
 from ..process import program_runner
 from ..process.startup import die_with_parent, share_cores
 

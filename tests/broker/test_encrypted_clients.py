@@ -36,7 +36,7 @@ from penstock.cli.local.private_cluster import PrivateCluster
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.cli.local.processes import PENSTOCK
 from penstock.client import audit, contexts
-from penstock.client.login import log_in
+from penstock.client.login.keys import log_in
 from penstock.peers.errors import InvalidArgument, LimitReached, Unauthenticated
 from penstock.peers.transport.curve import new_keys, raw, read_keys
 from penstock.peers.users.addresses import Address, Token

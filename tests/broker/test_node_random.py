@@ -1,6 +1,6 @@
 """Three clients ask at random, several in one turn: each request is answered once, and a restart knows the same.
 
-A run is its seed: `-k "seed7"` plays one again. `make properties` plays a thousand.
+A run is its seed: `-k "seed7"` plays one again. `make drill-properties` plays a thousand.
 """
 
 from __future__ import annotations

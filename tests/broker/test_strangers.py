@@ -15,7 +15,7 @@ from kit.zmtp import COMMAND, GREETING_BYTES, LONG, CurveClient, Tap, dial, exch
 
 import penstock
 from penstock.cli.local.private_daemon import PrivateDaemon
-from penstock.client.login import log_in
+from penstock.client.login.keys import log_in
 from penstock.peers import wire
 from penstock.peers.transport.curve import new_keys, pair_of, raw
 from penstock.peers.transport.open_files import raise_file_limit

@@ -2,14 +2,12 @@ import importlib.metadata
 import re
 import shlex
 import sys
-from pathlib import Path
 
 import pytest
+from kit.project import DIRECTORIES, ROOT
 
-from penstock.client import installation
-from penstock.client.installation import PACKAGE, install_hint
-
-ROOT = Path(__file__).parents[2]
+from penstock.peers import installation
+from penstock.peers.installation import PACKAGE, install_hint
 
 
 def test_a_hint_names_the_libraries_of_the_extra_and_this_python() -> None:
@@ -33,7 +31,6 @@ def test_without_metadata_the_hint_says_where_to_look(monkeypatch: pytest.Monkey
 
 def test_all_extras_that_the_code_names_exist() -> None:
     known = importlib.metadata.metadata(PACKAGE).get_all("Provides-Extra") or []
-    folders = ("alloc", "adapters", "broker", "cli", "client", "compute", "testing", "web")
-    sources = [path.read_text() for folder in folders for path in (ROOT / folder).rglob("*.py")]
+    sources = [path.read_text() for folder in DIRECTORIES for path in (ROOT / folder).rglob("*.py")]
     named = {extra for source in sources for extra in re.findall(r"install_hint\([\"'](\w+)[\"']\)", source)}
     assert {"mpi", "web"} <= named <= set(known)

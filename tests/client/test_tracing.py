@@ -17,9 +17,9 @@ from opentelemetry.sdk.trace import TracerProvider
 import penstock
 from penstock import InvalidArgument, NotFound, current_job, task
 from penstock.client import trace_choice
-from penstock.client.installation import install_hint
 from penstock.client.tracing import Tracing, _names_of_system
 from penstock.peers import wire
+from penstock.peers.installation import install_hint
 from penstock.testing import Broker, Ran
 
 from .loops import Run

@@ -17,7 +17,6 @@ from kit.waiting import wait_until
 
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.client import Client, connect
-from penstock.client.installation import install_hint
 from penstock.compute.dispatch.job_source import JobSpec
 from penstock.compute.dispatch.settlement import Counters
 from penstock.compute.pool.config import PoolConfig, plan_of
@@ -27,6 +26,7 @@ from penstock.compute.pool.supervisor import Supervisor
 from penstock.compute.process import stacks
 from penstock.compute.tasks.job_metadata import BatchMetadata
 from penstock.compute.tasks.progress import JobReport
+from penstock.peers.installation import install_hint
 from penstock.peers.job_needs import Room
 from penstock.peers.values import pack, unpack
 

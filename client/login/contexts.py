@@ -14,11 +14,11 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from ..peers.durable_file import alone_in, make_folder, write_durably
-from ..peers.errors import InvalidArgument, NotFound
-from ..peers.texts.decoding import text_of
-from ..peers.texts.secret_files import mode_if_open
-from ..peers.users.addresses import Token
+from ...peers.durable_file import alone_in, make_folder, write_durably
+from ...peers.errors import InvalidArgument, NotFound
+from ...peers.texts.decoding import text_of
+from ...peers.texts.secret_files import mode_if_open
+from ...peers.users.addresses import Token
 
 NAME = re.compile(r"[\w.-]{1,100}")
 

@@ -16,22 +16,22 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Any
 
-from ..peers import wire
-from ..peers.access import LOGIN, PASSWORD
-from ..peers.errors import InvalidArgument, Unauthenticated
-from ..peers.texts.decoding import read_text
-from ..peers.texts.endpoints import EXAMPLE, read_all
-from ..peers.texts.ssh_addresses import is_ssh, to_reach
-from ..peers.transport.curve import new_keys, raw
-from ..peers.users.addresses import Address, Token
-from ..peers.users.passwords import check_password, password_keys
+from ...peers import wire
+from ...peers.access import LOGIN, PASSWORD
+from ...peers.errors import InvalidArgument, Unauthenticated
+from ...peers.texts.decoding import read_text
+from ...peers.texts.endpoints import EXAMPLE, read_all
+from ...peers.texts.ssh_addresses import is_ssh, to_reach
+from ...peers.transport.curve import new_keys, raw
+from ...peers.users.addresses import Address, Token
+from ...peers.users.passwords import check_password, password_keys
+from ..connection.base_connection import BaseConnection
+from ..connection.connection import Connection
+from ..connection.credentials import Credentials, mechanism_of, mismatch
+from ..session.request import Request
 from . import contexts
 from .coming_daemon import refuse_coming
-from .connection.base_connection import BaseConnection
-from .connection.connection import Connection
-from .connection.credentials import Credentials, mechanism_of, mismatch
 from .far_address import address_behind, address_of
-from .session.request import Request
 from .whereabouts import address_in, nodes_at, read_published
 
 DEFAULT_ENDPOINT = EXAMPLE

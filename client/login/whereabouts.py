@@ -11,11 +11,11 @@ from typing import Any, Final
 import zmq
 from zmq.utils.monitor import parse_monitor_message
 
-from ..peers.errors import InvalidArgument, NotFound
-from ..peers.texts.endpoints import parse
-from ..peers.texts.ssh_addresses import is_ssh
-from ..peers.users.addresses import ADDRESS_PREFIX, Address
-from .connection.credentials import Credentials, mechanism_of
+from ...peers.errors import InvalidArgument, NotFound
+from ...peers.texts.endpoints import parse
+from ...peers.texts.ssh_addresses import is_ssh
+from ...peers.users.addresses import ADDRESS_PREFIX, Address
+from ..connection.credentials import Credentials, mechanism_of
 
 URLS: Final = ("https://", "file://")  # whoever can change what comes over http:// could let clients follow him
 READ_S: Final = 10.0

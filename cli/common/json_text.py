@@ -6,7 +6,7 @@ import json
 import re
 from typing import Any, Final
 
-from ..errors import InvalidArgument
+from ...peers.errors import InvalidArgument
 
 EXAMPLE: Final = """write for example '{"assets": [0, 1]}'"""
 LEVELS_MAX: Final = 1_000  # msgpack packs 1,024, and some may be needed around a value
