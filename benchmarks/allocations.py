@@ -1,4 +1,4 @@
-"""`make allocations`: an allocator works off a million jobs on a simulated cluster of 1,000 nodes.
+"""`make bench-allocations`: an allocator works off a million jobs on a simulated cluster of 1,000 nodes.
 
 Manager, pools and broker are simulated, and time is virtual. What decides is the code of the agent. Prints how long its
 decisions took, and how long the jobs took, compared with nodes that are there from the beginning and are always full.

@@ -1,7 +1,7 @@
 """What does the console cost with very many queues and jobs?
 
-`make console` prints how long first pages take, and how much of a core the daemon and the web process need for open
-tabs. A tab is a stream of events, as a browser opens it. Some queues are busy meanwhile, so that there is something to
+`make bench-console` prints how long first pages take, and how much of a core the daemon and the web process need for
+open tabs. A tab is a stream of events, as a browser opens it. Some queues are busy, so that there is something to
 refresh; what that costs without tabs is subtracted.
 """
 
@@ -144,7 +144,7 @@ def _cpu_s(process: psutil.Process) -> float:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(prog="make console", description=__doc__)
+    parser = argparse.ArgumentParser(prog="make bench-console", description=__doc__)
     parser.add_argument("--queues", type=int, default=10_000)
     parser.add_argument("--seconds", type=float, default=30.0)
     arguments = parser.parse_args()

@@ -1,4 +1,4 @@
-"""`make stalls`: for how long does the daemon's own work hold a message up? And what does it cost while it is idle?
+"""`make bench-stalls`: how long does the daemon's own work delay a message, and what does an idle daemon cost?
 
 A message waits for the turn that is under way. So this measures the processor time of each turn of a real daemon, while
 clients send and consume one message at a time. The time in which the daemon waits for the disk is not in it.

@@ -2,16 +2,18 @@
 
 import gc
 import os
+import re
 import shutil
 import signal
 import tempfile
 from collections.abc import Generator
+from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
 from kit.random_steps import SEARCH
 
-# The same examples in each run, so that a release cannot turn red by itself; `make properties` tries new ones.
+# The same examples in each run, so that a release cannot turn red by itself; `make drill-properties` tries new ones.
 settings.register_profile(
     "fixed",
     max_examples=60,
@@ -42,8 +44,30 @@ MAY_SKIP = {
 }
 
 
+TIERS = {"quick": "(quick or not slow) and not long", "slow": "slow and not quick and not long", "all": "not long"}
+SLOW_FILE = re.compile(r"^pytestmark = .*\bpytest\.mark\.slow\b", re.MULTILINE)
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption(
+        "--tier",
+        choices=("quick", "slow", "all"),
+        help="Run the tests of `make test`, those of `make test-slow`, or both. No tier has the tests marked `long`.",
+    )
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Do not even import a file without quick tests for the quick tier: every worker process would pay for that."""
+    if config.getoption("tier") != "quick" or not collection_path.match("test_*.py"):
+        return None
+    text = collection_path.read_text()
+    return True if SLOW_FILE.search(text) and "pytest.mark.quick" not in text else None
+
+
 def pytest_configure(config: pytest.Config) -> None:
     """Who runs the tests may be logged in to a cluster of their own: no test finds that, or writes to their files."""
+    if tier := config.getoption("tier"):
+        config.option.markexpr = TIERS[tier]
     folder = os.environ["XDG_CONFIG_HOME"] = tempfile.mkdtemp(prefix="penstock-config-")
     config.add_cleanup(lambda: shutil.rmtree(folder, ignore_errors=True))
     # A script that starts the tests with `&` has them ignore Ctrl-C, and all programs that they start would, too.

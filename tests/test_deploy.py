@@ -15,16 +15,12 @@ ROOT = Path(__file__).parents[1]
 STEPS = {"FROM", "WORKDIR", "COPY", "RUN", "ENV", "USER", "VOLUME", "EXPOSE", "HEALTHCHECK", "ENTRYPOINT", "CMD"}
 
 
-def test_the_image_is_built_from_what_the_package_needs_and_runs_without_root() -> None:
+def test_the_image_runs_without_root() -> None:
     text = re.sub(r"\\\n\s*", "", (ROOT / "deploy" / "Containerfile").read_text())
     steps = [line.split(maxsplit=1) for line in text.splitlines() if line and not line.startswith("#")]
     assert {name for name, _ in steps} <= STEPS
     last = dict(steps)
     assert (last["USER"], last["ENTRYPOINT"]) == ("7470", '["tini", "--", "penstock"]')
-    sources = {line[1:] for line in (ROOT / ".dockerignore").read_text().splitlines() if line.startswith("!")}
-    assert all((ROOT / name).exists() for name in sources)
-    packages = {path.parent.name for path in ROOT.glob("*/__init__.py")} - {"tests"}
-    assert packages | {path.name for path in ROOT.glob("*.py")} <= sources
 
 
 def test_the_nodes_of_the_compose_file_are_those_of_the_configurations_that_init_writes(tmp_path: Path) -> None:

@@ -3,8 +3,8 @@
 import ast
 import re
 import shlex
+import subprocess
 import sys
-import tomllib
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from types import ModuleType
@@ -12,16 +12,15 @@ from types import ModuleType
 import click
 import pytest
 from kit.examples import COMMAND_TESTS, NOT_RUN, PYTHON_TESTS, README, all_code, all_commands, is_run
+from kit.project import DIRECTORIES, ROOT
 from kit.waiting import wait_until
 
 from penstock.cli.main import cli
 from penstock.testing import Broker
 
-ROOT = Path(__file__).parents[1]
 DOCUMENTS = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("examples/**/*.md")])
 NAMES = [str(path.relative_to(ROOT)) for path in DOCUMENTS]
 PAGE = re.compile(r"\bdocs/\w|\w\.md\b")
-SOURCES = ("adapters", "alloc", "broker", "cli", "client", "compute", "peers", "testing", "web")
 OPEN = {"adapters", "cli", "client", "testing", "api", "errors.py", "__init__.py"}  # users see their docstrings, too
 MACHINE = re.compile(r"/work/|/tmp/\w|/root/|/home/\w|\.\./shared|https?://(?:localhost|127\.)")
 
@@ -81,7 +80,9 @@ def strings(path: Path) -> list[str]:
 
 def test_no_text_that_users_see_names_a_page() -> None:
     """An installed package has no docs/: say it in place, or name a command."""
-    files = [path for name in SOURCES for path in (ROOT / name).rglob("*") if path.suffix in (".py", ".html", ".js")]
+    files = [
+        path for name in DIRECTORIES for path in (ROOT / name).rglob("*") if path.suffix in (".py", ".html", ".js")
+    ]
     files += [ROOT / "__init__.py", ROOT / "daemon.toml"]
     naming = [path for path in files if PAGE.search(path.read_text())]
     assert naming, "the comments of the source name pages"
@@ -166,21 +167,25 @@ def test_source_files_and_functions_that_a_document_names_exist(name: str) -> No
 
 def test_every_folder_with_code_is_on_the_architecture_page() -> None:
     text = (ROOT / "docs" / "architecture.md").read_text()
-    packages = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["setuptools"]["packages"]
-    names = {package.split(".")[-1] for package in packages if package != "penstock"}
+    names = {path.parent.name for name in DIRECTORIES for path in (ROOT / name).rglob("__init__.py")}
     assert [name for name in sorted(names) if f"{name}/`" not in text] == []
 
 
+def make_targets() -> set[str]:
+    rules = re.findall(r"^([a-z][\w -]*):(?!=)", (ROOT / "Makefile").read_text(), re.MULTILINE)
+    return {name for names in rules for name in names.split()}
+
+
 def test_make_targets_in_documents_exist() -> None:
-    targets = set(re.findall(r"^(\w+):", (ROOT / "Makefile").read_text(), re.MULTILINE))
     for path in DOCUMENTS:
-        for line in path.read_text().splitlines():
-            for target in re.findall(r"(?:^    |`)make (\w+)", line):
-                assert target in targets, f"{path.name}: make {target}"
+        for target in re.findall(r"(?:^    |`)make ([\w-]+)", path.read_text(), re.MULTILINE):
+            assert target in make_targets(), f"{path.name}: make {target}"
 
 
-def test_every_target_of_the_makefile_is_phony() -> None:
+def test_make_help_explains_every_target_but_the_earlier_names() -> None:
+    printed = subprocess.run(["make", "-s", "help"], cwd=ROOT, capture_output=True, text=True, check=True).stdout
+    explained = set(re.findall(r"^  ([\w-]+) +\S", printed, re.MULTILINE))
     text = (ROOT / "Makefile").read_text()
-    listed = re.search(r"^\.PHONY: (.*)$", text, re.MULTILINE)
-    assert listed is not None
-    assert set(listed[1].split()) == set(re.findall(r"^(\w+):", text, re.MULTILINE))
+    aliases = dict(re.findall(r"^(\w+): ([\w-]+)$", text.partition("# Earlier names")[2], re.MULTILINE))
+    assert explained == make_targets() - aliases.keys()
+    assert {*aliases.values()} <= explained

@@ -1,51 +1,82 @@
-"""pyproject.toml lists every folder that is a package: a folder that is not listed is missing in the wheel only."""
+"""The package can be built and installed, and has all its files."""
 
 import re
+import shutil
 import subprocess
 import sys
-import tomllib
+import zipfile
 from pathlib import Path
 
 import pytest
+from kit.project import DIRECTORIES, PYPROJECT, ROOT, SHIPPED
 
+import penstock
+import penstock.client
 from penstock.cli.common.exit_codes import USAGE
 
-ROOT = Path(__file__).parents[1]
-FOLDERS = ("adapters", "alloc", "broker", "cli", "client", "compute", "peers", "testing", "web")
+IN_A_CLONE = pytest.mark.skipif(not (ROOT / ".git").exists(), reason="this is no clone of the repository")
 
 
-def test_the_listed_packages_are_the_folders_with_code() -> None:
-    packages = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["setuptools"]["packages"]
-    folders = {path.parent.relative_to(ROOT) for name in FOLDERS for path in (ROOT / name).rglob("__init__.py")}
-    assert sorted(packages) == sorted(["penstock", *(".".join(("penstock", *folder.parts)) for folder in folders)])
+def tracked(*options: str) -> list[str]:
+    return subprocess.check_output(["git", "ls-files", "-z", *options], cwd=ROOT, text=True).split("\0")[:-1]
 
 
-def test_type_checkers_find_an_editable_installation() -> None:
-    """They look for a folder that is called `penstock`, in the only one that is added to the Python path."""
-    settings = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["setuptools"]
-    assert settings["package-dir"] == {"": "src"}
-    assert (ROOT / "src" / "penstock").samefile(ROOT)
+def is_in_image_context(name: str) -> bool:
+    """Apply .dockerignore, whose patterns match from the root, and also match all below a directory."""
+    wild = {"**/": "(.*/)?", "*": "[^/]*"}
+    for line in (ROOT / ".dockerignore").read_text().splitlines():
+        assert not line.startswith("!"), "this test knows no exceptions"
+        pattern = "".join(wild.get(part) or re.escape(part) for part in re.split(r"(\*\*/|\*)", line))
+        if re.fullmatch(f"{pattern}(/.*)?", name):
+            return False
+    return True
 
 
-def test_a_link_that_git_has_written_as_a_text_is_made_anew(tmp_path: Path) -> None:
-    """git on Windows does so. The build backend needs the link, and runs before everything else."""
-    for file, text in (("src/penstock", ".."), ("setuptools/__init__.py", ""), ("setuptools/build_meta.py", "")):
-        (tmp_path / file).parent.mkdir(exist_ok=True)
-        (tmp_path / file).write_text(text)
-    (tmp_path / "src" / "linked_build.py").write_text((ROOT / "src" / "linked_build.py").read_text())
-    environment = {"PYTHONPATH": f"{tmp_path / 'src'}:{tmp_path}"}
-    subprocess.run([sys.executable, "-c", "import linked_build"], env=environment, cwd=tmp_path, check=True)
-    assert (tmp_path / "src" / "penstock").samefile(tmp_path)
+@pytest.mark.slow
+@IN_A_CLONE
+def test_a_wheel_with_every_file_is_built_from_what_dockerignore_lets_through(tmp_path: Path) -> None:
+    files = [name for name in tracked("--cached", "--others", "--exclude-standard") if (ROOT / name).exists()]
+    for name in filter(is_in_image_context, files):
+        (tmp_path / "context" / name).parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(ROOT / name, tmp_path / "context" / name)
+    assert not (tmp_path / "context" / "tests").exists()
+    pip = [sys.executable, "-m", "pip", "wheel", "--quiet", "--no-deps", "--no-build-isolation"]
+    subprocess.run([*pip, "--wheel-dir", tmp_path, tmp_path / "context"], check=True)
+    (wheel,) = tmp_path.glob("*.whl")
+    with zipfile.ZipFile(wheel) as archive:
+        found = {name for name in archive.namelist() if ".dist-info/" not in name}
+    assert found == {f"penstock/{name}" for name in files if name.split("/")[0] in SHIPPED}
+
+
+@IN_A_CLONE
+def test_the_checkout_has_no_link_so_that_any_tool_can_copy_it() -> None:
+    assert [name for name in tracked() if (ROOT / name).is_symlink()] == []
+
+
+def test_every_package_in_the_root_is_shipped() -> None:
+    assert sorted(path.parent.name for path in ROOT.glob("*/__init__.py")) == DIRECTORIES
+    assert {*PYPROJECT["tool"]["ruff"]["lint"]["flake8-tidy-imports"]["banned-api"]} == {*DIRECTORIES}
+
+
+def test_every_name_of_the_client_is_in_the_public_api() -> None:
+    assert {*penstock.client.__all__} | {"task", "NotFound", "login", "__version__"} < {*penstock.__all__}
+    assert not {"client", "compute", "VERSION"} & {*penstock.__all__}
+
+
+@pytest.mark.parametrize("extra", ["dev", "check", "release"])
+def test_the_extras_for_developers_have_the_tools_of_their_dependency_groups(extra: str) -> None:
+    def tools(group: str) -> list[str]:
+        entries = PYPROJECT["dependency-groups"][group]
+        each = ([it.partition("==")[0]] if isinstance(it, str) else tools(it["include-group"]) for it in entries)
+        return [name for names in each for name in names]
+
+    assert PYPROJECT["project"]["optional-dependencies"][extra] == tools(extra)
 
 
 def test_no_folder_with_code_lacks_an_init() -> None:
-    for name in FOLDERS:
+    for name in DIRECTORIES:
         for path in (ROOT / name).rglob("*.py"):
             assert (path.parent / "__init__.py").exists(), path
-
-
-def test_the_root_has_no_module_but_those_of_the_package_itself() -> None:
-    assert sorted(path.name for path in ROOT.glob("*.py")) == ["__init__.py", "__main__.py"]
 
 
 @pytest.mark.slow
@@ -70,7 +101,7 @@ def names_without_a_place(text: str) -> list[str]:
 
 
 def test_nobody_is_advised_to_install_what_no_index_has() -> None:
-    folders = (*FOLDERS, "benchmarks", "deploy", "docs", "examples", "tests")
+    folders = (*DIRECTORIES, "benchmarks", "deploy", "docs", "examples", "tests")
     texts = [path for name in folders for path in (ROOT / name).rglob("*") if "__pycache__" not in path.parts]
     for path in [*texts, *ROOT.glob("*")]:
         if path.is_file() and path != Path(__file__):
@@ -89,6 +120,6 @@ def test_which_names_need_a_place() -> None:
 
 
 def test_the_page_about_the_installation_lists_all_extras() -> None:
-    extras = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
+    extras = PYPROJECT["project"]["optional-dependencies"]
     listed = re.findall(r"^\| `(\w+)` \|", (ROOT / "docs" / "installation.md").read_text(), re.M)
     assert sorted(listed) == sorted(set(extras) - {"dev", "release", "check"})  # these are for developers

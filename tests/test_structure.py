@@ -10,16 +10,15 @@ from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
 
 import pytest
+from kit.project import DIRECTORIES, ROOT
 
-ROOT = Path(__file__).parents[1]
-FOLDERS = ("adapters", "alloc", "broker", "cli", "client", "compute", "peers", "testing", "web")
 FUNCTION_LINES_MAX = 70
 
 
 @cache
 def sources() -> dict[str, Path]:
     """Every source file, by the name of its module."""
-    files = [ROOT / "__init__.py", *(path for folder in FOLDERS for path in sorted((ROOT / folder).rglob("*.py")))]
+    files = [ROOT / "__init__.py", *(path for folder in DIRECTORIES for path in sorted((ROOT / folder).rglob("*.py")))]
     return {".".join(("penstock", *path.relative_to(ROOT).with_suffix("").parts)): path for path in files}
 
 

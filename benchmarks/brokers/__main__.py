@@ -1,4 +1,4 @@
-"""`make peers`: measure the brokers that are installed, and print tables for README.md and docs/performance.md."""
+"""`make bench-peers`: measure the brokers that are installed, and print the tables for the documentation."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Compare the speed of two revisions: `make ratio AGAINST=REVISION`.
+"""Compare the speed of two revisions: `make bench-ratio AGAINST=REVISION`.
 
 Both are measured alternately, because the machine also does other work: each round runs before, now, now, before, and
 gives one ratio. The ratio is that of the speeds: above 1 is faster, also for cases that measure a time.

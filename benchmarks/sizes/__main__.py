@@ -1,4 +1,4 @@
-"""The command of `make sizes`."""
+"""The command of `make bench-sizes`."""
 
 from __future__ import annotations
 
@@ -33,4 +33,4 @@ def main(cases: tuple[str, ...], scale: float) -> None:
 
 
 if __name__ == "__main__":
-    main(prog_name="make sizes")
+    main(prog_name="make bench-sizes")

@@ -1,4 +1,4 @@
-"""What the agent decides, with the simulated cluster of `make allocations` and with single turns."""
+"""What the agent decides, with the simulated cluster of `make bench-allocations` and with single turns."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""make peers: it measures the brokers that are installed, and reports the others."""
+"""make bench-peers: it measures the brokers that are installed, and reports the others."""
 
 import os
 import subprocess

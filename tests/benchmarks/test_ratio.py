@@ -1,4 +1,4 @@
-"""make ratio: its figures, and its errors."""
+"""make bench-ratio: its figures, and its errors."""
 
 from __future__ import annotations
 

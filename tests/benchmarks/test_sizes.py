@@ -1,4 +1,4 @@
-"""The short form of `make sizes`."""
+"""The short form of `make bench-sizes`."""
 
 import pytest
 from sizes import growth

@@ -1,6 +1,5 @@
 """Type checkers know the arguments and the results of tasks."""
 
-import os
 import subprocess
 import sys
 from pathlib import Path
@@ -56,7 +55,6 @@ def test_wrong_arguments_of_tasks_are_found_before_they_are_sent(tmp_path: Path)
     checked = subprocess.run(
         [sys.executable, "-m", "mypy", "--strict", "--follow-imports=silent", "--ignore-missing-imports", "program.py"],
         cwd=tmp_path,
-        env=os.environ | {"MYPYPATH": str(ROOT / "src")},
         capture_output=True,
         text=True,
         check=False,

@@ -1,4 +1,6 @@
-"""A node joins three others that hold a lot, while a producer and a consumer work. `make clone` prints the figures.
+"""A node joins three others that hold a lot, while a producer and a consumer work.
+
+`make drill-clone` prints the figures.
 
 What is measured: from `cluster add` to the new node's vote; the longest pause between two confirmed publishes in that
 time; whether the primary's term outlived it.

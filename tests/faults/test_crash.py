@@ -1,6 +1,6 @@
 """kill -9 of the daemon, again and again, at any moment, while everybody works: nothing is lost, nothing done twice.
 
-PENSTOCK_ROUNDS kills (default 2; `make soak`: 50) with the dice of PENSTOCK_SEED.
+PENSTOCK_ROUNDS kills (default 2; `make drill-soak`: 50) with the dice of PENSTOCK_SEED.
 """
 
 from __future__ import annotations

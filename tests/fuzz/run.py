@@ -1,4 +1,4 @@
-"""`make fuzz`: hostile clients at a real daemon until FRAMES messages are sent, and the verdict of an honest client.
+"""`make drill-fuzz`: hostile clients send FRAMES messages to a real daemon, and an honest client gives its verdict.
 First at a daemon without users, then at one with users: clients without a key, and a user without any right, who also
 wants the keys of others.
 
@@ -137,7 +137,7 @@ def _ask(daemon: PrivateDaemon, actor: Actor, act: Callable[[], T]) -> T:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="make fuzz", description=__doc__)
+    parser = argparse.ArgumentParser(prog="make drill-fuzz", description=__doc__)
     parser.add_argument("--frames", type=int, default=300_000)
     parser.add_argument("--seed", type=int, default=0)
     asked = parser.parse_args()
@@ -146,7 +146,7 @@ def main() -> int:
         try:
             result = fuzz(asked.frames, asked.seed, name)
         except Fault as fault:
-            click.echo(f"{name}: {fault}\n\nagain: make fuzz FRAMES={asked.frames} SEED={asked.seed}")
+            click.echo(f"{name}: {fault}\n\nagain: make drill-fuzz FRAMES={asked.frames} SEED={asked.seed}")
             return 1
         verdict = result.verdict
         click.echo(

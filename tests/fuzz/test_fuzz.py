@@ -15,7 +15,7 @@ def test_hostile_clients_harm_neither_the_daemon_nor_an_honest_client() -> None:
 
 @pytest.mark.slow
 def test_who_has_no_key_learns_nothing_costs_no_memory_and_keeps_nobody_out() -> None:
-    result = fuzz(40_000, 1, "without a key", stall_s=3.0)  # other tests run beside it; `make fuzz` allows no stall
+    result = fuzz(40_000, 1, "without a key", stall_s=3.0)  # unlike in `make drill-fuzz`, other tests run, too
     assert result.frames >= 40_000 // 300
     assert result.verdict.rounds > 0
 

@@ -14,7 +14,7 @@ import zmq
 import penstock
 from penstock.cli.local.private_cluster import PrivateCluster
 from penstock.cli.local.private_daemon import PrivateDaemon
-from penstock.client.login import log_in
+from penstock.client.login.keys import log_in
 from penstock.peers.transport.curve import pair_of, raw
 from penstock.peers.users.addresses import Address, Token
 

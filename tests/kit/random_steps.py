@@ -13,7 +13,7 @@ from typing import Any
 
 Draw = Callable[[Random], Any]
 Step = tuple[str, dict[str, Any]]
-SEARCH = bool(os.environ.get("RANDOM_EXAMPLES"))  # `make properties` looks for new failures, all others repeat the old
+SEARCH = bool(os.environ.get("RANDOM_EXAMPLES"))  # `make drill-properties` looks for new failures
 
 
 def integers(low: int, high: int) -> Draw:

@@ -1,4 +1,4 @@
-"""What a power cut leaves of a data folder: `make powercuts`.
+"""What a power cut leaves of a data folder: `make drill-powercuts`.
 
 A recorder (`recorder.c`) notes all writes and syncs of running daemons. `disk.py` rebuilds the data folders as they
 could be after a power cut at any moment: what was not synced is there, missing or torn, in any order. Daemons start on

@@ -1,4 +1,7 @@
-"""After a power cut at any moment, daemons start and have all that they confirmed. `make powercuts` tries more."""
+"""After a power cut at any moment, daemons start and have all that they confirmed.
+
+`make drill-powercuts` tries more moments.
+"""
 
 from __future__ import annotations
 

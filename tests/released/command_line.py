@@ -72,7 +72,7 @@ def _choices(param: click.Parameter) -> list[str]:
 
 def _documented_variables() -> Iterator[Promise]:
     """Those that the code reads by their names, or sets for jobs."""
-    package = Path(importlib.import_module("penstock").__file__ or "").parent
+    package = Path(importlib.import_module("penstock").__file__ or "").resolve().parent
     folders = [package / name for name in ("cli", "client", "compute", "broker", "web", "adapters", "alloc")]
     code = {name for folder in folders for path in folder.rglob("*.py") for name in QUOTED.findall(path.read_text())}
     documents = [package / "README.md", *(package / "docs").rglob("*.md")]

@@ -55,7 +55,7 @@ def operations() -> Iterator[Promise]:
 
 def _from_document() -> Iterator[Promise]:
     """The first release had no table of operations in its code, but in docs/protocol.md: | op | args | reply |."""
-    package = Path(importlib.import_module("penstock").__file__ or "").parent
+    package = Path(importlib.import_module("penstock").__file__ or "").resolve().parent
     text = (package / "docs/protocol.md").read_text(encoding="utf-8")
     table = text[text.index("The **properties** of a batch") : text.index("A **delivery** has")]
     properties = {"jobs": "", "on_failure": ""}

@@ -14,7 +14,7 @@ IMPORT = re.compile(r"\bfrom (penstock\.[\w.]+) import (\w+(?:, \w+)*)")
 
 def imports() -> Iterator[Promise]:
     """Those of this release, and those in the lists of others, as far as they are there."""
-    package = Path(importlib.import_module("penstock").__file__ or "").parent
+    package = Path(importlib.import_module("penstock").__file__ or "").resolve().parent
     documents = [package / "README.md", *(package / "docs").rglob("*.md"), *(package / "examples").rglob("*.py")]
     found = {
         f"import {module} {name}"

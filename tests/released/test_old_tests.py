@@ -91,7 +91,7 @@ EXCLUDED = {
 
 
 def is_long(chosen: tuple[str, ...]) -> bool:
-    """Of the preview, `make check` plays the programs, and `make soak` the commands, too."""
+    """Of the preview, `make check` plays the programs, and `make drill-soak` the commands, too."""
     return chosen[0] == PREVIEW and "tests/cli" in chosen[1]
 
 

@@ -1,4 +1,4 @@
-"""Can the simulation fail? Plants each bug in turn and looks for a seed that finds it: `make mutants`."""
+"""Can the simulation fail? Plants each bug in turn and looks for a seed that finds it: `make drill-mutants`."""
 
 from __future__ import annotations
 

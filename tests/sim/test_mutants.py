@@ -1,4 +1,4 @@
-"""A planted bug must be found. These take a few seeds each; `make mutants` looks for all of them."""
+"""A planted bug must be found. These take a few seeds each; `make drill-mutants` looks for all of them."""
 
 import re
 from inspect import signature

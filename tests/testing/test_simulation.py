@@ -1,6 +1,6 @@
 """`penstock.testing.simulate` and `penstock simulate` find the mistakes of `mistakes/`, and nothing in what is right.
 
-`make mistakes` looks at all of them, with many more seeds.
+`make drill-mistakes` looks at all of them, with many more seeds.
 """
 
 from __future__ import annotations

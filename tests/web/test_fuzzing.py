@@ -1,4 +1,4 @@
-"""Random requests to the HTTP API: `make contract` sends more of them.
+"""Random requests to the HTTP API: `make drill-http` sends more of them.
 
 schemathesis tries out what /openapi.json describes: it finds no server error, and no answer that the document does not
 allow. And strangers show keys that are nearly right, while somebody else works.

@@ -1,4 +1,4 @@
-"""`make console` measures what open pages cost."""
+"""`make bench-console` measures what open pages cost."""
 
 import asyncio
 

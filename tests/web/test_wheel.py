@@ -12,7 +12,7 @@ import pytest
 from penstock.cli.local.private_daemon import PrivateDaemon
 
 ROOT = Path(__file__).parents[2]
-NOT_SOURCE = shutil.ignore_patterns(".*", "__pycache__", "*.egg-info", "build", "dist", "tests", "examples", "docs")
+NOT_SOURCE = shutil.ignore_patterns(".*", "__pycache__", "build", "dist", "tests", "examples", "docs")
 
 
 @pytest.mark.slow

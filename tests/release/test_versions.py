@@ -1,0 +1,117 @@
+"""The README's tour, a restart, a crash and a backup, with the oldest libraries and with other versions of Python.
+
+The other tests run with the newest libraries on one Python. The Pythons here come from conda-forge, like those of most
+people on clusters. They are built for old systems and lack functions that other builds have. The commit HEAD is
+installed, without uncommitted changes.
+"""
+
+from __future__ import annotations
+
+import re
+import shutil
+import subprocess
+import sys
+from collections.abc import Mapping
+from pathlib import Path
+
+import pytest
+from kit.project import PYPROJECT, ROOT
+from kit.waiting import wait_until
+from release.tour import clean, play, run
+
+from penstock.cli.local.ports import ReservedPorts
+
+pytestmark = pytest.mark.slow
+
+SUPPORTED = re.findall(r"Python :: (3\.\d+)$", "\n".join(PYPROJECT["project"]["classifiers"]), re.MULTILINE)
+ANNOTATED = """
+from typing import TYPE_CHECKING
+from penstock import task
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+    from mpi4py.MPI import Comm
+
+@task(queue="total")
+def total(values: Sequence[int]) -> int:
+    return sum(values)
+
+@task(queue="spread", batch=True, ranks="all")
+def spread(comm: Comm, jobs: Sequence[dict]) -> list:
+    return [comm.size for _ in jobs]
+"""
+
+
+def install(folder: Path, python: Path, *options: str) -> dict[str, str]:
+    """Install a clone into a new environment, and return the variables of a shell that uses it."""
+    uv, clone, venv = [sys.executable, "-m", "uv", "--quiet"], folder / "clone", folder / "venv"
+    subprocess.run(["git", "clone", "--quiet", ROOT, clone], check=True)
+    subprocess.run([*uv, "venv", "--python", python, venv], check=True)
+    # Naming pyproject.toml makes sure that uv counts the dependencies of the package as direct ones.
+    wanted = ["--requirements", "pyproject.toml", "--extra", "mpi", "--extra", "web", "."]
+    subprocess.run([*uv, "pip", "install", "--python", venv, *options, *wanted], cwd=clone, check=True)
+    shutil.rmtree(clone)
+    return clean(venv / "bin") | {"HOME": str(folder)}
+
+
+def use(environment: Mapping[str, str], place: Path) -> None:
+    """Follow the README, and then check that its data survives a restart, a crash and a backup."""
+    place.mkdir()
+    play(environment, place)
+    future = "from __future__ import annotations\n"
+    needs_future = run("python -c 'import sys; print(sys.version_info < (3, 14))'", environment, place) == "True\n"
+    (place / "annotated.py").write_text(future * needs_future + ANNOTATED)
+    ports = ReservedPorts()
+    environment = {**environment, "PENSTOCK_ENDPOINT": ports.endpoint(), "PENSTOCK_TIMEOUT": "60s"}
+    listen = ["--listen", environment["PENSTOCK_ENDPOINT"]]
+
+    def penstock(arguments: str) -> str:
+        return run(f"penstock {arguments}", environment, place)
+
+    up = ["penstock", "up", "--no-web", "--tasks", "annotated", *listen]
+    with subprocess.Popen(up, env=environment, cwd=place) as broker:
+        try:
+            wait_until(lambda: "spread" in penstock("queue list"), "the pool")
+            assert penstock("""job submit total '{"values": [1, 2]}' --wait""") == "3\n"
+            assert penstock("job submit spread {} --wait") == "2\n"
+        finally:
+            broker.terminate()
+    for data in ("penstock-data", "penstock-data", "copy"):  # after a stop, after a crash, and from the backup
+        with subprocess.Popen(["penstock", "serve", "--data", data, *listen], env=environment, cwd=place) as daemon:
+            try:
+                assert penstock("job result total/0") == "3\n"
+                if not (place / "copy").exists():
+                    penstock("push prices 'before the crash'")
+                    penstock("backup copy")
+                assert re.findall("EUR|crash", penstock("topic replay prices")) == ["EUR", "crash"]
+            finally:
+                daemon.kill()
+        penstock(f"check --data {data}")
+    ports.close()
+
+
+def test_the_lowest_versions_of_the_libraries_that_are_allowed(folder: Path) -> None:
+    environment = install(folder, Path(sys.executable), "--resolution", "lowest-direct")
+    (lowest,) = [each.partition(">=")[2] for each in PYPROJECT["project"]["dependencies"] if each.startswith("lmdb")]
+    assert run("python -c 'import lmdb; print(lmdb.__version__)'", environment, folder).startswith(lowest)
+    use(environment, folder / "place")
+
+
+@pytest.mark.skipif(not shutil.which("micromamba"), reason="there is no micromamba, which installs from conda-forge")
+@pytest.mark.parametrize(
+    "python", ["python", *(pytest.param(f"python={each}", marks=pytest.mark.long) for each in SUPPORTED)]
+)
+def test_the_newest_python_and_each_supported_one(python: str, folder: Path) -> None:
+    # micromamba keeps its downloads in its root. A root of its own disturbs nobody, and leaves nothing behind.
+    create = [
+        "micromamba",
+        "create",
+        "--yes",
+        "--quiet",
+        "--root-prefix",
+        folder / "root",
+        "--prefix",
+        folder / "conda",
+    ]
+    subprocess.run([*create, "--override-channels", "--channel", "conda-forge", python], check=True)
+    use(install(folder, folder / "conda" / "bin" / "python"), folder / "place")
