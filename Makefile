@@ -51,6 +51,9 @@ test-slow: JOBS := 3
 test-slow: install-all ## Run the tests that `make test` leaves out.
 	$(PYTEST) --tier slow
 
+test-long: install-all ## Run the tests that `make check` leaves out: drills, and further cases of its tests.
+	$(PYTEST) $(ENDLESS) --tier long
+
 lint: $(READY) ## Check the style of all code with ruff.
 	$(BIN)/ruff check
 	$(BIN)/ruff format --check
@@ -182,17 +185,18 @@ $(TESTS): pyproject.toml $(GROUPS)
 	@$(INSTALL) -e ".[mpi,web]" --group test
 	@touch $(PACKAGE) $@
 
+# Most modules of the following packages are never imported, and compiling them would take longer than all the rest.
 $(READY): $(TESTS)
-	@$(INSTALL) --group dev
+	@$(INSTALL) --no-compile --group dev
 	@touch $@
 
 $(EXTRAS): $(READY)
-	@$(INSTALL) -e ".[plot]" --group check
+	@$(INSTALL) --no-compile -e ".[plot]" --group check
 	@touch $@
 
 # The site has a page on the command line, so it needs the package, but none of its extras.
 $(VENV)/.docs: pyproject.toml $(GROUPS)
-	@$(INSTALL) -e . --group docs
+	@$(INSTALL) --no-compile -e . --group docs
 	@touch $@
 
 # Tests of other projects run here, too, and only their source distributions have them: see tests/others and tests/adapters.
@@ -205,7 +209,7 @@ $(SOURCES)/.ready: $(EXTRAS)
 # Snakemake conflicts with some versions of the tools above, so its packages have a directory of their own.
 $(SNAKEMAKE)/.ready: $(EXTRAS) tests/adapters/snakemake.txt
 	@rm -rf $(SNAKEMAKE)
-	@$(INSTALL) --no-deps --target $(SNAKEMAKE) -r tests/adapters/snakemake.txt
+	@$(INSTALL) --no-compile --no-deps --target $(SNAKEMAKE) -r tests/adapters/snakemake.txt
 	@touch $@
 
 # Earlier names of the targets keep working.

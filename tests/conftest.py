@@ -44,15 +44,20 @@ MAY_SKIP = {
 }
 
 
-TIERS = {"quick": "(quick or not slow) and not long", "slow": "slow and not quick and not long", "all": "not long"}
+TIERS = {  # each test is in exactly one of the first three
+    "quick": "(quick or not slow) and not long",
+    "slow": "slow and not quick and not long",
+    "long": "long",
+    "all": "not long",
+}
 SLOW_FILE = re.compile(r"^pytestmark = .*\bpytest\.mark\.slow\b", re.MULTILINE)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--tier",
-        choices=("quick", "slow", "all"),
-        help="Run the tests of `make test`, those of `make test-slow`, or both. No tier has the tests marked `long`.",
+        choices=TIERS,
+        help="Run the tests of `make test`, `make test-slow` or `make test-long`. `all` is the first two.",
     )
 
 
@@ -86,4 +91,13 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
     report = yield
     if os.environ.get("NO_SKIPS") and report.skipped and item.name.partition("[")[0] not in MAY_SKIP:
         report.outcome, report.longrepr = "failed", f"this test must not be skipped here: {report.longrepr}"
+    return report
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report() -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
+    """Do the same for a whole file that is skipped. No other run would have its quick tests."""
+    report = yield
+    if os.environ.get("NO_SKIPS") and report.skipped:
+        report.outcome, report.longrepr = "failed", f"this file must not be skipped here: {report.longrepr}"
     return report

@@ -78,6 +78,7 @@ def strings(path: Path) -> list[str]:
     ]
 
 
+@pytest.mark.slow
 def test_no_text_that_users_see_names_a_page() -> None:
     """An installed package has no docs/: say it in place, or name a command."""
     files = [

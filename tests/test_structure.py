@@ -12,6 +12,9 @@ from pathlib import Path
 import pytest
 from kit.project import DIRECTORIES, ROOT
 
+pytestmark = pytest.mark.slow
+
+
 FUNCTION_LINES_MAX = 70
 
 
@@ -41,7 +44,6 @@ def imported(module: str) -> Iterator[str]:
                         break
 
 
-@pytest.mark.slow
 def test_no_modules_import_each_other_in_a_circle() -> None:
     graph = defaultdict(set)
     for module in sources():

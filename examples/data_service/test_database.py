@@ -34,6 +34,7 @@ def write(client: penstock.Client, database: Database, sql: str) -> None:
             t.delete("rows", key) if row is None else t.put("rows", key, row)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_copies_agree(broker: Broker, seed: int) -> None:
     random, client = Random(seed), broker.connect()

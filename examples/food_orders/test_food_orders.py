@@ -301,5 +301,6 @@ def test_the_printed_commands_work_with_awkward_paths_and_the_variables_of_anoth
         assert "customer" in seen
 
 
+@pytest.mark.long
 def test_the_books_balance_after_kills() -> None:
     assert drill.run(kills=4).endswith("the books balance")

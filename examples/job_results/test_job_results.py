@@ -255,5 +255,6 @@ def test_up_uses_its_own_broker_and_goes_on_with_what_was_there(tmp_path: Path) 
             assert max_.ask("GET", "jobs/risk")["job"] == JOB
 
 
+@pytest.mark.long
 def test_drill() -> None:
     assert drill.run(jobs=60, kill_every=15, left=10).startswith("60 jobs: 50 were handed out once, 10 are")

@@ -26,9 +26,12 @@ log = logging.getLogger("log_queue")
 
 
 def endpoints_of(address: str) -> str:
-    """Return the broker's endpoints for `penstock.connect`. Raises Invalid and NoBroker."""
+    """Return the broker's endpoints for `penstock.connect`. Raises Invalid and NoBroker.
+
+    The default address is known to be a broker's, so it needs no socket. That matters under `penstock simulate`.
+    """
     match = ADDRESS.fullmatch(address)
-    if match is None or not 0 < int(match["port"]) < 2**16:
+    if address == BROKER or match is None or not 0 < int(match["port"]) < 2**16:
         return address if "://" in address else f"tcp://{address}"  # `penstock.connect` checks these
     started, has_warned = time.monotonic(), False
     while True:

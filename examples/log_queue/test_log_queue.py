@@ -305,6 +305,7 @@ def test_get_next_takes_turns_over_all_topics(producer: Producer, consumer: Cons
     assert found == [f"{topic} 0", f"{other} 0", f"{topic} 1", f"{other} 1", None]
 
 
+@pytest.mark.slow
 def test_another_process_goes_on_under_the_same_id(
     producer: Producer, consumer: Consumer, broker: str, topic: str
 ) -> None:

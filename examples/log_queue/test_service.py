@@ -22,6 +22,8 @@ from penstock.cli.local.ports import ReservedPorts
 from penstock.cli.local.private_cluster import wait_until
 from penstock.cli.local.private_daemon import PrivateDaemon
 
+pytestmark = pytest.mark.slow
+
 
 class Web:
     """Returns the code and the body of each answer."""
@@ -83,7 +85,6 @@ def test_requests_that_are_refused_say_why(web: Web) -> None:
     assert set(web.post("/producer/produce", topic="")[1]["fields"]) == {"topic", "producer_id", "message"}
 
 
-@pytest.mark.slow
 def test_up_keeps_the_data_however_it_ends_and_leaves_no_process(tmp_path: Path) -> None:
     with closing(ReservedPorts()) as ports:
         port = ports.endpoint().rpartition(":")[2]
@@ -111,7 +112,6 @@ def test_up_keeps_the_data_however_it_ends_and_leaves_no_process(tmp_path: Path)
             wait_until(lambda started=started: not any(map(runs, started)), f"a process of {started} stays", 30)
 
 
-@pytest.mark.slow
 def test_the_sdk_uses_the_address_that_up_prints(tmp_path: Path) -> None:
     with free_port() as port, running_up("log_queue", tmp_path, "--port", port) as up:
         program = "\n".join(map(up.line, ("from log_queue", "Producer(", "Consumer(")))

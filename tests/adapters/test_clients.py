@@ -14,6 +14,8 @@ from penstock.cli.local.ports import ReservedPorts
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.peers.errors import InvalidArgument
 
+pytestmark = pytest.mark.slow
+
 
 def test_a_url_says_where_as_whom_and_for_which_application() -> None:
     assert Target.parse("penstock://ana:secret@node1/shop") == ("node1", 7470, "ana", "secret", "shop")

@@ -961,6 +961,7 @@ def test_a_user_who_is_removed_or_disabled_loses_everything_at_once(office: Offi
     assert lea.heard()[-1].status == "Unauthenticated"
 
 
+@pytest.mark.slow
 def test_an_expired_key_still_settles_what_its_session_holds() -> None:
     """52, 53"""
     office = Office(Limits(session_timeout_ms=10**10, lease_max_ms=2 * HOUR_MS))

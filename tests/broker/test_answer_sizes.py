@@ -31,6 +31,7 @@ def size(reply: Reply) -> int:
     return len(reply.payload or b"")
 
 
+@pytest.mark.slow
 def test_a_peek_leaves_out_what_is_too_large_and_says_so(ana: Client) -> None:
     for at in range(COUNT):
         ana.append("jobs", b"%d" % at + LARGE)
@@ -46,6 +47,7 @@ def test_a_peek_leaves_out_what_is_too_large_and_says_so(ana: Client) -> None:
     assert ana.do("peek", name="jobs", limit=5, skip=COUNT).ok == {"lease": None, "ranges": (), "more": False}
 
 
+@pytest.mark.slow
 def test_an_answer_has_one_message_however_large_it_is(ana: Client) -> None:
     huge = bytes(DELIVERY_BYTES + MIB)
     for _ in range(2):
@@ -65,6 +67,7 @@ def test_a_pull_and_a_read_have_a_limited_size_even_if_more_is_asked_for(ana: Cl
     assert MIB < size(ana.do("read", topic="news", bytes=2**40)) <= ANSWER_BYTES + MIB
 
 
+@pytest.mark.slow
 def test_messages_that_are_larger_than_they_seemed_are_given_back_without_a_failure(ana: Client) -> None:
     """The node knows the size of a batch, not those of its messages: those that are left of it may be large."""
     for _ in range(COUNT):
@@ -169,6 +172,7 @@ def test_a_long_reason_is_not_repeated_for_each_of_many_jobs(ana: Client) -> Non
     assert seen == [*range(DELIVERED_MAX // 2)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("op", "args"),
     [

@@ -56,6 +56,7 @@ def data(tmp_path: Path, store: Store) -> Path:
     return tmp_path / "data"
 
 
+@pytest.mark.slow
 def test_a_copy_of_a_store_in_use_shows_one_moment(store: Store, tmp_path: Path) -> None:
     copy = tmp_path / "copy"
     assert run_process("-m", "penstock.cli", "backup", str(copy), "--data", str(store.folder)) == 0

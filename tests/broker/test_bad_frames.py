@@ -111,6 +111,7 @@ def test_bytes_that_are_not_even_zmq_harm_nobody(daemon: PrivateDaemon, raw: Raw
     assert raw.ask("ping").status == "ok"
 
 
+@pytest.mark.slow
 def test_clients_that_come_and_go_leave_nothing_but_their_sessions(daemon: PrivateDaemon, raw: RawClient) -> None:
     raw.do("create", name="gone", kind="queue")
     for _ in range(20):

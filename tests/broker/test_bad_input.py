@@ -48,6 +48,7 @@ def test_the_catalogue_knows_every_op_and_has_many_cases() -> None:
     assert sum(len(wrong) for _, _, wrong in cases()) > 600
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("op", "argument", "wrong"), cases(), ids=lambda it: it if isinstance(it, str) else "")
 def test_a_wrong_argument_is_named_and_nothing_changes(op: str, argument: str, wrong: list[Any]) -> None:
     world, client = busy_world()
@@ -69,6 +70,7 @@ def test_a_wrong_argument_is_named_and_nothing_changes(op: str, argument: str, w
     assert client.sequence == world.node.context.state.sessions[1 + 2].last, "a refusal uses its sequence, and no other"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", FRAMES)
 def test_frames_that_are_no_request_get_a_protocol_error(name: str) -> None:
     world, client = busy_world()
@@ -106,6 +108,7 @@ def test_an_unknown_op_is_refused_with_the_list_of_known_ones() -> None:
     assert client.do("pause", name="jobs").ok
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("op", sorted(COUNTED))
 @pytest.mark.parametrize("sequence", [0, -7, -(2**63)])
 def test_what_changes_state_must_be_counted(op: str, sequence: int) -> None:
@@ -117,6 +120,7 @@ def test_what_changes_state_must_be_counted(op: str, sequence: int) -> None:
     assert world.digest() == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("op", sorted({*CATALOGUE, "ping", "status", "bye"} - {"hello"}))
 def test_a_gap_in_the_sequences_is_refused_and_changes_nothing(op: str) -> None:
     world, client = busy_world()

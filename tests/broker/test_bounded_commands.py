@@ -51,6 +51,7 @@ def waiting(world: World) -> int:
     return sum(len(queue.waiting_batches.values) for queue in world.node.context.state.queues.load_all().values())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("checkpoints", [OFTEN, 4, NEVER])
 @pytest.mark.parametrize("clean", [True, False])
 @pytest.mark.parametrize(
@@ -196,6 +197,7 @@ class CountedLeases(dict[int, Lease]):
         return super().__getitem__(id)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("queues", [1, 300])
 def test_the_leases_of_a_client_that_is_gone_are_looked_at_a_few_times_each(queues: int) -> None:
     """Each of them once for each other one took 50 s for 9,000 leases, and all clients waited."""

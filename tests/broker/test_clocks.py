@@ -64,6 +64,7 @@ def delivered(client: Client) -> list[int]:
     return reply.offsets
 
 
+@pytest.mark.slow
 def test_rule_33_a_due_time_follows_a_wall_clock_that_is_set_and_a_delay_does_not() -> None:
     world, client = made()
     at_six = push(client, due_ms=world.now_ms + 6 * HOUR_MS)

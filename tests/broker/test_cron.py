@@ -84,6 +84,7 @@ def test_an_interval_counts_from_its_beginning() -> None:
     assert calendar.latest_ms(timing, 1_000, 2_199) == 1_600
 
 
+@pytest.mark.slow
 @given(
     st.sampled_from(["* * * * *", "30 2 * * *", "*/7 1-3 * * *", "0 0 * * MON", "* * 2 * * *", "0 12 1 */3 *"]),
     st.sampled_from(["UTC", "Europe/Berlin", "America/New_York", "Australia/Lord_Howe"]),

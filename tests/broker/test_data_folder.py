@@ -218,6 +218,7 @@ def uses(folder: Path) -> dict[str, Callable[[], object]]:
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("use", ["start", "check", "backup"])
 @pytest.mark.parametrize("left", [0, 100, PAGE, 2 * PAGE, 0.5, 0.9])
 def test_a_file_that_was_copied_by_half_is_an_error_and_not_a_signal(data: Path, left: float, use: str) -> None:
@@ -304,6 +305,7 @@ def test_a_power_cut_may_leave_a_part_of_a_page_at_the_end(data: Path) -> None:
     open_and_close(data)
 
 
+@pytest.mark.slow
 def test_new_files_have_the_format_that_all_versions_read(tmp_path: Path) -> None:
     """Whatever the environment of the process prefers."""
     code = "import sys; from pathlib import Path; from penstock.broker.storage.store import Store; "

@@ -42,6 +42,9 @@ from penstock.peers.transport.curve import new_keys, raw, read_keys
 from penstock.peers.users.addresses import Address, Token
 from penstock.peers.users.passwords import password_keys
 
+pytestmark = pytest.mark.slow
+
+
 USERS = "[security]\nauth = true\n"
 
 
@@ -93,7 +96,6 @@ def add_key(client: penstock.Client, kind: str = "token", **args: Any) -> str:
     return keys.secret
 
 
-@pytest.mark.quick
 def test_a_user_connects_with_a_password_and_from_then_on_with_a_key(daemon: PrivateDaemon) -> None:
     with penstock.connect(str(address_of(daemon)), "admin", password_of(daemon)) as client:
         client.create_queue("a")
@@ -101,7 +103,6 @@ def test_a_user_connects_with_a_password_and_from_then_on_with_a_key(daemon: Pri
         client.delete("a")
 
 
-@pytest.mark.slow
 def test_an_event_loop_connects_as_well(daemon: PrivateDaemon, login: Token) -> None:
     async def names() -> list[str]:
         async with penstock.connect_async(str(address_of(daemon)), "admin", password_of(daemon)) as client:
@@ -138,7 +139,6 @@ def test_no_secret_is_in_the_log_the_events_the_status_or_the_list_of_processes(
         assert secret not in shown  # who has the public key of a password can test guesses
 
 
-@pytest.mark.slow
 def test_a_wrong_password_is_refused_and_an_unknown_user_too(daemon: PrivateDaemon) -> None:
     for user, password in (("admin", "not the password"), ("nobody", password_of(daemon))):
         with pytest.raises(Unauthenticated, match="refused this user and password"):
@@ -202,7 +202,6 @@ def test_a_session_belongs_to_its_user(login: Token) -> None:
         admin._connection.call("user_remove", {"name": "ana"})
 
 
-@pytest.mark.slow
 def test_clients_come_back_after_a_restart_as_if_nothing_was(home: Path) -> None:
     with PrivateDaemon("", home / "node") as daemon:
         with penstock.connect(daemon.endpoint) as plain:
@@ -260,7 +259,6 @@ def test_the_command_line_finds_its_key(source: str, login: Token, home: Path) -
     assert json.loads(done.stdout)["role"] == "primary"
 
 
-@pytest.mark.slow
 def test_a_pool_and_its_tasks_use_the_token_without_showing_it(login: Token, home: Path) -> None:
     environment = {**os.environ, "PENSTOCK_TOKEN": str(login)}
     command = [sys.executable, "-m", "penstock.cli", "pool", "start", "--allow-commands", "--no-mpi", "--ranks", "1"]
@@ -278,7 +276,6 @@ def test_a_pool_and_its_tasks_use_the_token_without_showing_it(login: Token, hom
     assert not [*home.glob("*.token")]
 
 
-@pytest.mark.slow
 def test_the_pools_of_a_daemon_use_the_key_of_its_node(home: Path) -> None:
     compute = '[compute]\nallow_commands = true\nranks = 1\nmpi = "none"\n'
     for settings in (USERS + compute, compute):  # the second time, only the data says that there are users
@@ -359,7 +356,6 @@ def test_a_socket_that_was_open_to_everybody_accepts_only_keys_at_the_same_endpo
     context.term()
 
 
-@pytest.mark.slow
 def test_a_node_whose_configuration_has_no_users_serves_nobody_without_a_key_either(home: Path) -> None:
     cluster = PrivateCluster(3, "auth = true\n", home / "cluster")
     third = cluster.nodes[3]
@@ -384,7 +380,6 @@ def test_a_node_whose_configuration_has_no_users_serves_nobody_without_a_key_eit
                 penstock.connect(third.listen)
 
 
-@pytest.mark.slow
 def test_clients_follow_the_primary_and_learn_which_nodes_there_are(
     home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -472,7 +467,6 @@ def new_user(admin: Token, name: str) -> Token:
         return admin._replace(secret=add_key(client, user=name, name="a"), user=name, is_login=False)
 
 
-@pytest.mark.slow
 def test_a_user_has_a_limited_number_of_connections_and_hears_of_it(limited: tuple[PrivateDaemon, Token]) -> None:
     daemon, admin = limited
     ana = new_user(admin, "ana")
@@ -551,7 +545,6 @@ def test_the_requests_of_a_fast_user_come_later_and_those_of_others_at_once(
         assert [flood.receive().sequence for _ in range(count)] == [*range(-count, 0)], "in order, and none is refused"
 
 
-@pytest.mark.slow
 def test_admins_get_in_when_users_have_taken_all_connections_of_the_process(home: Path) -> None:
     daemon = PrivateDaemon(USERS, home / "node")
     daemon.program = ("sh", "-c", f'ulimit -n {OWN_FILES + RESERVED + 8}; exec "$@"', "sh", *PENSTOCK)

@@ -62,6 +62,7 @@ def test_a_message_falls_due_on_time_although_a_due_one_before_it_was_never_take
     assert [reply.bodies for reply in two.heard()] == [[b"waits"]]
 
 
+@pytest.mark.slow
 def test_ever_earlier_due_times_leave_no_timers_behind(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(housekeeping, "TIMERS_MAX", 100)
     world = World()

@@ -17,6 +17,7 @@ LIMITS = (
 )
 
 
+@pytest.mark.slow
 def test_a_daemon_may_open_as_many_files_as_the_system_lets_it() -> None:
     done = subprocess.run([sys.executable, "-c", LIMITS], capture_output=True, text=True, check=True)
     assert int(done.stdout) == resource.getrlimit(resource.RLIMIT_NOFILE)[1]

@@ -29,6 +29,7 @@ def test_outcomes_are_forgotten_as_fast_as_jobs_end() -> None:
     assert not world.disk.tables["outcomes"]
 
 
+@pytest.mark.slow
 def test_a_topic_is_trimmed_as_fast_as_it_grows() -> None:
     world = World()
     client = Client(world, "ana")
@@ -128,6 +129,7 @@ def test_an_idle_node_sleeps() -> None:
     assert world.node.counters.turns - turns <= 40
 
 
+@pytest.mark.slow
 def test_answered_pulls_leave_nothing_behind_a_long_one() -> None:
     """One consumer pulls again and again behind a pull that waits for an hour."""
     wait_queues = WaitQueues()

@@ -83,6 +83,7 @@ def settle_some(client: Client, random: Random) -> None:
                 client.do(op, lease=lease, ranges=[[first, size]])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_statuses_and_counts_are_those_of_the_single_jobs(
     world: World, ana: Client, seed: int, monkeypatch: pytest.MonkeyPatch

@@ -139,6 +139,7 @@ def test_the_journal_of_later_data_is_not_put_behind_a_restored_backup(node: Nod
     assert (crashed / f"{JOURNAL}.unused").read_bytes() == kept
 
 
+@pytest.mark.slow
 def test_a_missing_journal_is_named_and_can_be_given_up(node: Node, tmp_path: Path) -> None:
     node.write(b"one")
     ((crashed := node.crashed()) / JOURNAL).rename(tmp_path / "moved")
@@ -154,6 +155,7 @@ def test_a_missing_journal_is_named_and_can_be_given_up(node: Node, tmp_path: Pa
     assert (payloads(crashed), payloads(given_up)) == ([b"", b"one"], [b""])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("whose", ["other", "data"], ids=["of another daemon", "of an earlier start"])
 def test_a_foreign_journal_is_refused_and_nothing_changes(node: Node, tmp_path: Path, whose: str) -> None:
     if whose == "other":
@@ -190,6 +192,7 @@ SPOILED = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", SPOILED)
 def test_a_journal_that_is_not_whole_is_refused_and_nothing_changes(node: Node, tmp_path: Path, how: str) -> None:
     node.write(b"one", b"two", b"three")
@@ -203,6 +206,7 @@ def test_a_journal_that_is_not_whole_is_refused_and_nothing_changes(node: Node, 
     assert payloads(crashed) == node.confirmed
 
 
+@pytest.mark.slow
 def test_a_backup_says_that_the_journal_was_given_up(node: Node, tmp_path: Path) -> None:
     node.write(b"one")
     ((crashed := node.crashed()) / JOURNAL).write_text("lost\n")
@@ -211,6 +215,7 @@ def test_a_backup_says_that_the_journal_was_given_up(node: Node, tmp_path: Path)
     assert done.stderr.count("was given up: the changes that only it had are lost") == 1
 
 
+@pytest.mark.slow
 def test_the_hint_for_damage_leads_to_this_folder(node: Node, tmp_path: Path) -> None:
     node.write(b"first", b"second")
     flip((damaged := node.crashed().rename(tmp_path / "my data")) / JOURNAL, b"first")
@@ -287,6 +292,7 @@ def test_those_who_only_read_see_the_journal_and_change_nothing(node: Node) -> N
     assert (check_folder(crashed, in_cluster=False).entries, in_lmdb(crashed)) == (3, 1)
 
 
+@pytest.mark.slow
 def test_a_backup_of_a_running_node_has_all_that_was_confirmed(node: Node, tmp_path: Path) -> None:
     node.write(b"one", b"two")
     words = ["backup", str(tmp_path / "copy"), "--data", str(node.store.folder)]
@@ -319,6 +325,7 @@ def test_there_is_no_journal_while_an_earlier_version_may_open_the_folder_or_not
     node.store.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("written", [None, 10])
 def test_a_journal_without_room_leaves_the_turn_to_the_data_file(
     node: Node, monkeypatch: pytest.MonkeyPatch, written: int | None
@@ -357,6 +364,7 @@ def test_zeros_are_no_record() -> None:
     assert journal.read(run + bytes(BLOCK_BYTES), run) == (0, {})
 
 
+@pytest.mark.slow
 def test_a_backup_begins_anew_if_a_daemon_has_started_meanwhile(
     node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

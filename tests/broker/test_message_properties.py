@@ -87,6 +87,7 @@ def test_a_time_to_live_does_not_change_the_order(pause: Restart) -> None:
     assert take(ana, 3) == [b"4"]
 
 
+@pytest.mark.slow
 def test_a_delayed_message_is_delivered_to_a_parked_pull_when_it_falls_due(pause: Restart) -> None:
     world, ana = opened()
     put(ana, b"later", b"soon", delay_ms=[5_000, 1_000])
@@ -225,6 +226,7 @@ def test_the_retry_policy_of_a_message_precedes_that_of_its_queue(pause: Restart
     assert fail_until_dead(world, resumed(world, ana)) == [200, 200]
 
 
+@pytest.mark.slow
 def test_jitter_takes_a_part_of_the_delay_and_is_the_same_in_every_replay() -> None:
     def tries() -> list[int]:
         world, ana = opened(retry_delay_ms=10_000, retry_jitter=50, max_failures=6)

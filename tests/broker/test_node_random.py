@@ -20,6 +20,9 @@ from penstock.peers import wire
 from penstock.peers.errors import ERRORS
 from penstock.testing.memory_disk import MemoryDisk
 
+pytestmark = pytest.mark.slow
+
+
 SEEDS = 1_000 if SEARCH else 25
 STEPS = 250
 NAMES = ("a", "a", "a", "b", "t", "a.dead")
@@ -281,7 +284,6 @@ def test_every_request_is_answered_once_and_a_restart_knows_the_same(seed: int) 
     assert not world.node.context.state.sessions, "nobody spoke any more"
 
 
-@pytest.mark.slow
 def test_the_crowd_does_everything_with_success() -> None:
     answered: Counter[tuple[str, str]] = Counter()
     for seed in range(24):

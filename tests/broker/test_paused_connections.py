@@ -60,6 +60,7 @@ def test_requests_wait_for_the_next_turn_when_one_has_made_enough_replies(world:
     assert counts == [4, 4, 2]
 
 
+@pytest.mark.slow
 def test_leases_wait_for_the_next_turn_when_one_has_delivered_enough(world: World) -> None:
     ana, publisher = Client(world, "ana"), Client(world, "publisher")
     publisher.do("create", name="jobs", kind="queue")

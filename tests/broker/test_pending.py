@@ -88,6 +88,7 @@ def counts(pending: PendingMessages, now_ms: int) -> tuple[int, ...]:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(30))
 def test_ranges_are_found_counted_and_restored(seed: int) -> None:
     dice = Random(seed)
@@ -111,6 +112,7 @@ def test_ranges_are_found_counted_and_restored(seed: int) -> None:
     assert pending.take_changes() == {}, "what was written is not written again"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(30))
 def test_many_checkpoints_together_hold_the_current_ranges(seed: int) -> None:
     dice = Random(seed)
@@ -273,6 +275,7 @@ def test_the_next_due_time_is_known_although_due_messages_are_not_taken(due: int
     assert len(woken) <= 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("field", ["due_ms", "expires_ms"])
 def test_times_of_removed_messages_do_not_pile_up(field: str) -> None:
     pending = Pending()
@@ -289,6 +292,7 @@ def test_times_of_removed_messages_do_not_pile_up(field: str) -> None:
     assert (pending.next_expired(10**9) if field == "expires_ms" else pending.next_due(0, 10**9, ONE_TASK)) == kept
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(30))
 def test_the_first_ready_messages_are_found_without_reading_all(seed: int) -> None:
     dice = Random(seed)

@@ -1,5 +1,6 @@
 """RangeSet and the splitting of leases, against sets of numbers."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -54,6 +55,7 @@ def test_cutting_below_an_offset(members: set[int], offset: int) -> None:
     assert found.total == len(left)
 
 
+@pytest.mark.slow
 @given(offsets, st.integers(0, 45), st.integers(0, 45))
 def test_gaps_are_the_offsets_outside_the_set(members: set[int], start: int, end: int) -> None:
     found = RangeSet(runs(members))

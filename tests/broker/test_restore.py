@@ -204,6 +204,7 @@ def test_outcomes_that_came_together_are_forgotten_when_the_last_of_them_may_be(
     assert kept.counts.totals["done"] == 1, "another job still waits for this one"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(SEEDS), ids=lambda seed: f"seed{seed}")
 def test_whatever_happened_before_jobs_have_the_same_status_and_history(seed: int) -> None:
     crowd = Crowd(seed)

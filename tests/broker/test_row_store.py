@@ -37,6 +37,7 @@ def stored(plain: dict[bytes, Item]) -> dict[bytes, bytes]:
     return rows | dues
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(30))
 def test_rows_are_found_wherever_they_lie(seed: int) -> None:
     dice, disk = Random(seed), MemoryDisk()

@@ -107,6 +107,7 @@ def test_a_publish_to_a_topic_reads_only_groups_with_parked_pulls() -> None:
     assert taken[MANY] <= 1.1 * taken[FEW], taken
 
 
+@pytest.mark.slow
 def test_the_cost_of_a_checkpoint_is_proportional_to_the_groups() -> None:
     taken = {}
     for groups in (100, MANY):
@@ -163,6 +164,7 @@ def test_housekeeping_reads_a_few_of_many_queues_in_each_turn(monkeypatch: pytes
     assert len(set(looked)) == 3_000, "and within seconds all of them"
 
 
+@pytest.mark.slow
 def test_a_long_list_of_queues_comes_in_pages() -> None:
     world = World()
     ana = Client(world, "ana")
@@ -196,6 +198,7 @@ def idle(world: World) -> int:
     return len(world.node.context.state.queues.idle)
 
 
+@pytest.mark.slow
 def test_a_start_costs_little_for_each_idle_queue() -> None:
     taken = {}
     for number in (0, MANY):
@@ -328,6 +331,7 @@ def test_to_move_single_messages_costs_the_same_whatever_others_have_leased() ->
     assert cost(MANY) < 2 * cost(FEW)
 
 
+@pytest.mark.slow
 def test_checkpoints_are_fewer_if_each_has_to_pack_many_schedules() -> None:
     def checkpoints(schedules: int) -> int:
         world = World(limits=Limits(session_timeout_ms=3_600_000, user_schedules=10**6))

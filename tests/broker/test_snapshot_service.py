@@ -199,6 +199,7 @@ def test_memory_does_not_grow_with_the_snapshot(primary: Primary, replica: Repli
     assert peak < 16 * MIB
 
 
+@pytest.mark.slow
 def test_a_message_larger_than_a_piece_is_a_piece_of_its_own(primary: Primary, replica: Replica) -> None:
     primary.client.do("create", name="jobs", kind="queue")
     big = Random(1).randbytes(9 * MIB)
@@ -399,6 +400,7 @@ def crash_at(step: str, monkeypatch: pytest.MonkeyPatch, data: Path) -> None:
             monkeypatch.setattr(Store, "_open", crash)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step", STEPS)
 def test_rule_21_a_crash_at_any_step_of_the_installation_leaves_the_old_or_the_new_data(
     primary: Primary, replica: Replica, monkeypatch: pytest.MonkeyPatch, step: str
@@ -433,6 +435,7 @@ def replica_with_something(replica: Replica) -> StateMachine:
     return model_of(replica.store)
 
 
+@pytest.mark.slow
 def test_rule_21_an_unfinished_snapshot_is_deleted_at_start(primary: Primary, replica: Replica) -> None:
     primary.fill(MIB // 4, 80)
     for pieces, _ in zip(transfer(primary, replica), range(5), strict=False):

@@ -123,6 +123,7 @@ class Network:
         raise AssertionError("no end in 1000 s")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(40))
 def test_rule_21_a_snapshot_arrives_complete_over_a_bad_network(seed: int) -> None:
     random = Random(seed)
@@ -147,6 +148,7 @@ def test_without_loss_each_piece_is_sent_once() -> None:
     assert sending.is_done
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(10))
 def test_rule_21_a_receiver_that_restarts_gets_everything_again(seed: int) -> None:
     records = [b"%d" % number * 100 for number in range(80)]

@@ -6,11 +6,15 @@ import struct
 from typing import Any
 
 import msgpack
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from penstock.broker.requests.payload import Part, bounds_of, join_payload
 from penstock.peers import wire
+
+pytestmark = pytest.mark.slow
+
 
 Batch = tuple[list[bytes], wire.Headers]
 values = st.none() | st.booleans() | st.integers(-(2**63), 2**63 - 1) | st.text(max_size=5) | st.binary(max_size=5)

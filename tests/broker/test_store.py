@@ -220,6 +220,7 @@ def test_rule_23_a_repeated_publish_succeeds_once_there_is_room(make: Make) -> N
         raise AssertionError("refused for three seconds although the queue is empty")
 
 
+@pytest.mark.slow
 def test_rule_23_settling_jobs_works_on_a_full_disk(make: Make) -> None:
     """Even with results larger than the room that is left: the file grows between turns (rule 27)."""
     disk = make(map_size=4 * MIB)
@@ -416,6 +417,7 @@ def test_a_request_reads_the_jobs_that_ended_together_from_disk_once(
     assert read.count("steps") == 4, "no job has failed: nobody needs to look for one among the parents"
 
 
+@pytest.mark.slow
 def test_rule_26_expired_outcomes_are_deleted(make: Make) -> None:
     disk = make(limits=Limits(checkpoint_entries=50))
     client = disk.client
@@ -470,6 +472,7 @@ os._exit(9)
 """
 
 
+@pytest.mark.slow
 def test_interval_loses_only_what_was_not_flushed(tmp_path: Path) -> None:
     done = subprocess.run([sys.executable, "-c", CHILD, str(tmp_path)], capture_output=True, text=True, check=False)
     assert done.returncode == 9, done.stderr

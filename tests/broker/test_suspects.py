@@ -39,6 +39,7 @@ def survives(client: Client) -> bool:
     return True
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("max_failures", "kills"), [(1, 3), (3, 3), (5, 5), (7, 7)])
 @pytest.mark.parametrize("place", [0, 50])
 def test_a_message_that_kills_its_consumers_is_the_only_dead_letter(place: int, max_failures: int, kills: int) -> None:

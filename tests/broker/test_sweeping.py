@@ -98,6 +98,7 @@ def test_sweeping_continues_after_a_restart(checkpoints: int, clean: bool) -> No
     assert not [key for key in world.disk.tables["cells"] if key[:1] in (b"i", b"l")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("verb", ["delete", "purge"])
 def test_many_deletions_cause_a_checkpoint_before_it_becomes_long(monkeypatch: pytest.MonkeyPatch, verb: str) -> None:
     monkeypatch.setattr("penstock.broker.node.checkpoint_policy.ROWS_MAX", 600)

@@ -150,6 +150,7 @@ def test_each_alert_fires_and_clears(tmp_path: Path) -> None:
         assert done.returncode == 0, done.stdout + done.stderr
 
 
+@pytest.mark.slow
 def test_both_files_are_printed_and_nothing_else(here: Here) -> None:
     assert here.ok("metrics", "--alerts") == ALERTS.read_text()
     assert json.loads(here.ok("metrics", "--dashboard")) == dashboard()

@@ -11,6 +11,9 @@ from penstock.alloc import agent
 
 from .conftest import Here
 
+pytestmark = pytest.mark.slow
+
+
 SETTINGS = """
 manager = "slurm"
 queue = ["sim=3", "post"]

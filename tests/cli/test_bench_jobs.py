@@ -9,8 +9,9 @@ import pytest
 
 from penstock.cli.bench.job_cases import COLUMNS, JOB_CASES, ideal_s
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.slow
+
 @pytest.mark.long
 def test_the_cases_with_jobs_measure_pools_and_leave_nothing_behind(shell: Any) -> None:
     done = shell("bench", "--cases", "jobs", "--messages", "200", "--seconds", "100ms", "--json")
@@ -24,7 +25,6 @@ def test_the_cases_with_jobs_measure_pools_and_leave_nothing_behind(shell: Any) 
     assert not [each for each in shell.json("queue", "list") if each["name"].startswith("bench-")]
 
 
-@pytest.mark.slow
 def test_mpi_batches_are_measured_beside_plain_batches_and_mpi4py_futures(shell: Any) -> None:
     (row,) = shell.json("bench", "--cases", "mpi_batches", "--messages", "100")
     assert row["jobs"] == 300

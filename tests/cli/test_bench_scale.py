@@ -42,7 +42,6 @@ def test_publishing_to_one_of_many_is_measured_against_a_lone_one(setting: Setti
     assert set(scale_cases.COLUMNS[case]) <= set(row)
 
 
-@pytest.mark.quick
 def test_every_message_reaches_one_of_the_parked_consumers(setting: Setting) -> None:
     row = scale_cases.parked(setting)
     assert row["clients"] == 30

@@ -11,6 +11,9 @@ import penstock
 
 from .conftest import Shell
 
+pytestmark = pytest.mark.slow
+
+
 NOT_FOUND = 3
 LIMIT_S = 20.0
 

@@ -101,7 +101,6 @@ def role_of(record: dict[str, Any], node: int) -> str | None:
     return next((member["role"] for member in record["members"] if member["node"] == node), None)
 
 
-@pytest.mark.quick
 def test_status_is_that_of_the_primary_whichever_node_is_asked(cluster: PrivateCluster) -> None:
     wait_until(  # there may be an election between two of the answers
         lambda: {status(Shell(endpoint))["node"] for endpoint in cluster.endpoints} == {cluster.primary()},
@@ -167,7 +166,6 @@ def test_a_backup_is_refused_by_the_cluster_and_good_for_going_on_alone(
     assert [it["body"] for it in Shell(node.listen).json("pull", "work", *PULL)] == ["kept"]
 
 
-@pytest.mark.quick
 def test_node_list_asks_every_node_itself(cluster: PrivateCluster, shell: Shell) -> None:
     rows = node_list(shell, 3)
     assert [(row["node"], row["pid"]) for row in rows] == [(node, it.pid) for node, it in sorted(cluster.nodes.items())]

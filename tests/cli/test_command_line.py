@@ -92,6 +92,7 @@ def test_what_destroys_asks_unless_yes(group: str, name: str) -> None:
         assert "--yes" in {word for option in node.commands[name].params for word in option.opts}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "says"),
     [
@@ -147,6 +148,7 @@ def test_without_a_daemon_the_exit_code_is_5_and_the_hint_is_how_to_start_one(tm
     assert "penstock up" in done.stderr
 
 
+@pytest.mark.slow
 def test_a_host_whose_name_is_unknown_here_is_named() -> None:
     keys = new_keys()
     token = str(Token(Address("realm", {"tcp://host.invalid:7470": keys.public}), keys.secret))
@@ -176,6 +178,7 @@ def test_every_error_has_the_exit_code_of_the_contract() -> None:
     assert all(issubclass(kind, errors.PenstockError) for kind in EXIT_CODES)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
 def test_completion_prints_a_script_for_each_shell(shell: str) -> None:
     done = penstock("completion", shell)
@@ -222,6 +225,7 @@ def test_a_field_of_a_line_never_breaks_the_line() -> None:
     assert [output.cell(value) for value in (None, True, False, 5, [1])] == ["-", "yes", "no", "5", "[1]"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("becomes", ["return 1", "raise SystemError('an import in C')", "raise"])
 def test_a_terminated_command_exits_143_even_if_another_exception_replaced_the_exit(becomes: str) -> None:
     code = (

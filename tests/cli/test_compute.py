@@ -70,7 +70,6 @@ def test_a_detached_pool_works_shows_in_status_and_stops(
     assert shell("pool", "stop", "forecast", *state).returncode == 3
 
 
-@pytest.mark.quick
 def test_log_without_detach_is_usage(shell: Any) -> None:
     assert shell("pool", "start", "--log", "x").returncode == 2
 
@@ -159,7 +158,6 @@ def test_the_backlog_case_reports_memory_and_restart_time(shell: Any) -> None:
     assert row["consume_ratio"] > 0
 
 
-@pytest.mark.quick
 def test_the_latency_case_measures_the_least_possible_time_of_a_message(shell: Any) -> None:
     done = shell("bench", "--cases", "latency", "--seconds", "300ms", "--json", PENSTOCK_ENDPOINT="")
     assert done.returncode == 0, done.stderr

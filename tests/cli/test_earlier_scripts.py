@@ -7,6 +7,8 @@ import pytest
 import penstock
 from penstock import Client, Message
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def ended(shell: Any, queue: str) -> str:

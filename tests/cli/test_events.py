@@ -16,8 +16,9 @@ import penstock
 from penstock.cli.local.ports import ReservedPorts
 from penstock.cli.local.private_daemon import PrivateDaemon
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.slow
+
 def test_events_are_printed_in_order(shell: Any, patient: Any, queue: str) -> None:
     created = patient.json("events", "queue.created", "--after", "earliest", "--timeout", "1s")[-1]
     assert (created["type"], created["queue"]) == ("queue.created", queue)
@@ -51,7 +52,6 @@ def test_events_stream_until_they_are_interrupted(shell: Any, queue: str) -> Non
         assert process.wait(20) == 130
 
 
-@pytest.mark.slow
 def test_a_stream_of_events_waits_for_a_daemon_that_is_away() -> None:
     words = [sys.executable, "-m", "penstock.cli", "events", "queue.created"]
     ports = ReservedPorts()

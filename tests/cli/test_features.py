@@ -16,6 +16,9 @@ import penstock
 
 from .conftest import Here
 
+pytestmark = pytest.mark.slow
+
+
 LIMIT_S = 20.0
 
 
@@ -112,7 +115,6 @@ def test_a_running_job_is_cancelled_and_its_result_refused(shell: Any, client: p
     assert refusal(done) == (1, "JobCancelled")
 
 
-@pytest.mark.slow
 def test_results_expire_and_are_copied_as_the_queue_is_configured(
     shell: Any, client: penstock.Client, name: str
 ) -> None:
@@ -135,7 +137,6 @@ def test_an_id_is_free_again_after_its_time(shell: Any, name: str) -> None:
     assert shell.json("queue", "peek", name)[0]["offset"] == 1
 
 
-@pytest.mark.slow
 def test_the_oldest_of_a_topic_go(shell: Any, client: penstock.Client, name: str) -> None:
     shell.ok("topic", "create", name, "--retention-messages", "2")
     shell.ok("push", name, "-", stdin="1\n")

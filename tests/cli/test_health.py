@@ -9,6 +9,9 @@ from penstock.cli.common.options import Options
 
 from .conftest import Here
 
+pytestmark = pytest.mark.slow
+
+
 NOBODY = "tcp://127.0.0.1:1"
 
 

@@ -13,6 +13,8 @@ from penstock.client import Client, Consumer, connect
 from penstock.client.connection import operations
 from penstock.peers.values import pack
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def client(shell: Any) -> Iterator[Client]:
@@ -45,7 +47,6 @@ def test_show_prints_progress_and_the_end_of_the_log(
     assert "10 earlier lines" in done.stderr
 
 
-@pytest.mark.slow
 def test_log_prints_all_or_the_latest_lines(
     shell: Any, patient: Any, client: Client, consumer: Consumer, queue: str
 ) -> None:
@@ -74,7 +75,6 @@ def test_log_reports_how_many_lines_are_no_longer_stored(
     assert "the first 200 lines are no longer stored" in done.stderr
 
 
-@pytest.mark.slow
 def test_a_log_is_followed_until_the_job_has_ended(shell: Any, client: Client, consumer: Consumer, queue: str) -> None:
     client.submit(queue, {})
     message = consumer.receive(10)

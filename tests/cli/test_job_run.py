@@ -48,6 +48,7 @@ def test_with_wait_a_command_seems_to_run_here(timed: Any, tmp_path: Path) -> No
     assert (row["status"], row["result"]) == ("dead", {"exit_code": 2, "stdout": "a\n", "stderr": ""})
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("pool")
 def test_an_array_of_commands_has_the_index_in_its_words_and_variables(timed: Any) -> None:
     words = ["job", "run", "--queue", "q", "--array", "4-6"]

@@ -19,6 +19,8 @@ from penstock.testing import Broker
 
 from .conftest import Shell
 
+pytestmark = pytest.mark.slow
+
 
 def job(number: int, progress: float | None = None) -> Running:
     return Running(f"work/{number}", f"rank {number} on vm", 90.0, progress, "\x1b[2Jtile")
@@ -53,7 +55,6 @@ def test_it_estimates_the_rest_only_from_what_it_has_seen() -> None:
     assert ", about 1.7 min left" in text(waiting, 22.0)[0]
 
 
-@pytest.mark.slow
 def test_job_wait_follows_a_job_at_a_terminal_and_leaves_it_in_order(shell: Any, queue: str) -> None:
     with connect(shell.endpoint) as client, client.consumer(queue) as consumer:
         client.submit_many(queue, [{}] * 2)

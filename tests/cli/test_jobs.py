@@ -106,7 +106,6 @@ def test_results_of_many_come_in_the_order_of_submission(shell: Any, worked: str
     assert [row["id"] for row in rows] == [f"{worked}/{number}" for number in range(50)]
 
 
-@pytest.mark.quick
 def test_a_failed_job_exits_1_with_its_traceback(shell: Any, worked: str) -> None:
     assert shell("job", "submit", worked, '{"y": 7}', "--wait").returncode == 1
     done = shell("job", "result", f"{worked}/0")
@@ -373,7 +372,6 @@ def test_peek_and_pull_print_the_reason_of_a_dead_letter(shell: Any, worked: str
     assert re.fullmatch(r"0\t-\t\(\d+ bytes\)\n", shell.ok("queue", "peek", dead))
 
 
-@pytest.mark.quick
 def test_all_dead_jobs_of_a_queue_are_retried(shell: Any, worked: str) -> None:
     shell("job", "submit", worked, "-", "--wait", stdin='{"y": 1}\n{"x": 1}\n{"y": 2}\n')
     (row,) = shell.json("job", "retry", worked, "--all")

@@ -7,6 +7,8 @@ import pytest
 from penstock.cli.jobs import search
 from penstock.cli.local.private_daemon import PrivateDaemon
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def busy(daemon: PrivateDaemon, here: Any, name: str) -> list[str]:

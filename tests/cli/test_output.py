@@ -81,6 +81,7 @@ def test_the_name_of_a_header_cannot_look_like_another_line(capsys: pytest.Captu
     assert capsys.readouterr().out == "status\tdead\nheaders.x status done\t1\n"
 
 
+@pytest.mark.slow
 def test_a_body_reaches_a_pipe_byte_by_byte_and_a_terminal_as_text(shell: Any) -> None:
     body = b"\x1b[31mred \xff"
     shell.ok("queue", "create", "raw")
@@ -101,6 +102,7 @@ def test_a_terminal_shows_times_and_sizes_in_their_best_unit(monkeypatch: pytest
     assert re.split("  +", line) == ["8.1 min", "1m30s", "-40 ms", "4.6 MiB"]
 
 
+@pytest.mark.slow
 def test_no_line_ends_with_spaces_which_a_narrow_terminal_would_show_as_empty_lines(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -6,6 +6,8 @@ from typing import Any
 import pytest
 from kit.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 
 def error_of(done: Any) -> Any:
     return json.loads(done.stderr.splitlines()[-1])["error"]
@@ -107,7 +109,6 @@ def test_peek_looks_without_taking(shell: Any, queue: str) -> None:
     assert shell.json("queue", "show", queue)[0]["ready"] == 3
 
 
-@pytest.mark.slow
 def test_every_group_of_a_topic_sees_every_message(shell: Any, name: str) -> None:
     (made,) = shell.json("topic", "create", name, "--retention", "7d")
     assert made["kind"] == "topic"

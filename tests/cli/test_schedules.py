@@ -3,7 +3,11 @@
 import json
 from typing import Any
 
+import pytest
+
 from penstock.testing import Broker
+
+pytestmark = pytest.mark.slow
 
 
 def test_a_schedule_makes_a_job_that_is_taken_and_done(broker: Broker, timed: Any) -> None:

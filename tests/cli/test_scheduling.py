@@ -14,6 +14,8 @@ import penstock
 from penstock.peers.values import unpack
 from penstock.testing import Broker
 
+pytestmark = pytest.mark.slow
+
 
 @contextmanager
 def working(endpoint: str, queue: str) -> Iterator[None]:

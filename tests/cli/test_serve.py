@@ -29,6 +29,9 @@ from penstock.cli.main import cli
 from penstock.compute.pool.registry import PoolState, pool_status
 from penstock.peers.raft.log import SafetyViolation
 
+pytestmark = pytest.mark.slow
+
+
 LIMIT_S = 60.0
 
 
@@ -95,7 +98,6 @@ def serve(start: Start, data: Path, *words: str) -> tuple[Running, str]:
     return run, wait_endpoint(data / "endpoint", run.process, run.log)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_a_signal_ends_the_daemon_cleanly(start: Start, tmp_path: Path, number: int) -> None:
     run, endpoint = serve(start, tmp_path / "data")
@@ -118,7 +120,6 @@ def test_the_daemon_notifies_systemd_when_it_is_ready_and_when_it_stops(
         assert systemd.recv(100) == b"STOPPING=1"
 
 
-@pytest.mark.slow
 def test_the_agent_of_allocators_may_start_before_its_daemon(start: Start, tmp_path: Path) -> None:
     ports = ReservedPorts()
     endpoint = ports.endpoint()
@@ -141,7 +142,6 @@ def test_a_data_folder_that_cannot_be_written_to_is_named(start: Start, tmp_path
     assert "Traceback" not in run.output()
 
 
-@pytest.mark.slow
 def test_a_second_daemon_on_the_same_data_is_refused(start: Start, tmp_path: Path) -> None:
     serve(start, tmp_path / "data")
     second = start("serve", "--data", str(tmp_path / "data"), "--listen", "tcp://127.0.0.1:*")
@@ -167,7 +167,6 @@ def test_an_ipc_endpoint_in_a_missing_folder_is_reported(start: Start, tmp_path:
     assert "another daemon" not in run.output()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("harm", "said"),
     [
@@ -194,7 +193,6 @@ def test_a_data_folder_that_lost_its_data_is_refused(
     assert "penstock cluster add" in again.output() or "join again" in again.output()
 
 
-@pytest.mark.slow
 def test_a_daemon_whose_folder_is_moved_away_stops_and_another_one_may_use_its_place(
     start: Start, tmp_path: Path
 ) -> None:
@@ -260,7 +258,6 @@ def hangup() -> Iterator[None]:
     signal.signal(signal.SIGHUP, former)
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("hangup")
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP, signal.SIGKILL])
 def test_up_runs_jobs_and_leaves_no_process_however_it_ends(start: Start, tmp_path: Path, number: int) -> None:
@@ -294,7 +291,6 @@ def test_up_works_on_the_queue_of_its_tasks(monkeypatch: pytest.MonkeyPatch, tmp
     assert (done.exception, started) == (None, [("study",)])
 
 
-@pytest.mark.slow
 def test_serve_restarts_a_pool_that_dies_and_ends_with_its_daemon(start: Start, tmp_path: Path) -> None:
     config = tmp_path / "daemon.toml"
     config.write_text('[compute]\nranks = 1\nmemory = "1GiB"\ngpus = 0\ntasks = ["penstock.compute.forecast"]\n')
@@ -318,7 +314,6 @@ def test_serve_restarts_a_pool_that_dies_and_ends_with_its_daemon(start: Start, 
     wait_until(lambda: all(gone(pid) for pid in family), "nothing is left")
 
 
-@pytest.mark.slow
 def test_serve_starts_a_pool_for_the_functions_that_its_configuration_allows(start: Start, tmp_path: Path) -> None:
     config = tmp_path / "daemon.toml"
     config.write_text('[compute]\nranks = 1\nallow = ["statistics"]\n')

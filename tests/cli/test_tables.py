@@ -4,9 +4,14 @@ from __future__ import annotations
 
 import json
 
+import pytest
+
 import penstock
 
 from .conftest import Here
+
+pytestmark = pytest.mark.slow
+
 
 REFUSED, NOT_FOUND, WRONG = 7, 3, 2
 

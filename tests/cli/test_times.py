@@ -15,6 +15,8 @@ import penstock
 from penstock.cli.common.options import duration
 from penstock.testing import Broker
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def broker() -> Iterator[Broker]:

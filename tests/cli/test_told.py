@@ -11,6 +11,9 @@ import pytest
 
 from penstock.cli.common.told import told
 
+pytestmark = pytest.mark.slow
+
+
 ROW = {"name": "mails", "ready": 0, "options": {"max_failures": 5}}
 
 

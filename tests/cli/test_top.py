@@ -222,6 +222,7 @@ ON, OFF = "\x1b[?1049h", "\x1b[?1049l"  # the screen beside the one of the shell
 SHOW_CURSOR, WRAP = "\x1b[?25h", "\x1b[?7h"
 
 
+@pytest.mark.slow
 def test_keys_work_at_a_terminal_which_is_restored(shell: Any, queue_name: str) -> None:
     with Window([*PENSTOCK, "top"], {"PENSTOCK_ENDPOINT": shell.endpoint}) as window:
         window.await_text(ON)
@@ -280,11 +281,13 @@ def test_top_goes_on_when_the_daemon_is_away() -> None:
             assert window.await_end() == 0
 
 
+@pytest.mark.slow
 def test_an_interval_that_would_keep_the_daemon_busy_is_refused(shell: Any) -> None:
     done = shell("top", "--interval", "0")
     assert (done.returncode, done.stderr.splitlines()[0]) == (2, "error: --interval is 0 s")
 
 
+@pytest.mark.slow
 def test_in_a_pipe_top_prints_queues_once_and_objects_with_json(shell: Any, queue_name: str) -> None:
     shell.ok("push", queue_name, "x")
     line = shell.ok("top", "--filter", queue_name, "--interval", "50ms")

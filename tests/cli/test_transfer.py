@@ -19,6 +19,9 @@ from penstock.cli.local.private_daemon import PrivateDaemon
 from .conftest import Here, Shell
 from .test_users import USERS, Person
 
+pytestmark = pytest.mark.slow
+
+
 LATER = "3650d"
 EXISTS = 7
 OF_BODY: dict[str, Any] = {"own_id": None, "size": None, "arguments": None}
@@ -111,7 +114,6 @@ def target() -> Iterator[PrivateDaemon]:
         yield daemon
 
 
-@pytest.mark.slow
 def test_another_cluster_takes_everything_over(source: PrivateDaemon, exported: str, target: PrivateDaemon) -> None:
     there = Shell(target.endpoint)
     (counts,) = there.json("import", stdin=exported)
@@ -227,7 +229,6 @@ def admin_of(daemon: PrivateDaemon, home: Path) -> Person:
     return person
 
 
-@pytest.mark.slow
 def test_users_come_with_their_roles_and_jobs(empty: PrivateDaemon, tmp_path: Path) -> None:
     with PrivateDaemon(USERS) as first, PrivateDaemon(USERS) as second:
         there, here = admin_of(first, tmp_path / "first"), admin_of(second, tmp_path / "second")

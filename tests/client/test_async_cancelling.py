@@ -34,6 +34,7 @@ async def cancelled_after(steps: int, coroutine: Coroutine[Any, Any, Any]) -> An
     return None if task.cancelled() else task.result()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("prefetch", [0, 100])
 def test_a_cancelled_receive_loses_no_message(with_client: Play, prefetch: int) -> None:
     number = 100
@@ -74,6 +75,7 @@ async def not_(so: Coroutine[Any, Any, bool]) -> bool:
     return not await so
 
 
+@pytest.mark.slow
 def test_what_is_cancelled_at_any_step_leaves_a_client_that_works(with_client: Play) -> None:
     async def play(client: AsyncClient, queue: str) -> None:
         producer, watch = await client.producer(queue), await client.watch("schedule.*")
@@ -99,6 +101,7 @@ def test_what_is_cancelled_at_any_step_leaves_a_client_that_works(with_client: P
     with_client(play)
 
 
+@pytest.mark.slow
 def test_waits_that_are_cancelled_free_their_places_at_the_daemon(with_client: Play) -> None:
     async def play(client: AsyncClient, queue: str) -> None:
         job = await client.submit(queue, 3)
@@ -172,6 +175,7 @@ def test_an_error_in_the_body_is_the_one_that_is_raised(run: Run, daemon: Privat
     run(main())
 
 
+@pytest.mark.slow
 def test_a_close_that_is_cancelled_disconnects_all_the_same(run: Run, daemon: PrivateDaemon) -> None:
     async def main() -> None:
         for steps in range(STEPS):

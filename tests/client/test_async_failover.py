@@ -18,6 +18,9 @@ from penstock.cli.local.private_daemon import PrivateDaemon
 from .conftest import START_S
 from .loops import FACTORIES, run_in
 
+pytestmark = pytest.mark.slow
+
+
 LIMIT_S = 30.0
 
 
@@ -54,7 +57,6 @@ def test_what_is_under_way_survives_a_daemon_that_is_killed(loop: str, own_daemo
     run_in(loop, main())
 
 
-@pytest.mark.slow
 def test_a_primary_that_is_killed_is_followed_and_nothing_is_lost(cluster: Cluster) -> None:
     sent = 600
 

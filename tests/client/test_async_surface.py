@@ -62,6 +62,7 @@ def test_twins_have_the_same_names(sync: type, twin: type) -> None:
         assert there == {ASYNC[name] for name in dir(sync) if name in ASYNC}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("sync", "twin"), MEMBERS)
 def test_a_method_has_the_parameters_and_the_docstring_of_its_twin(sync: Any, twin: Any) -> None:
     assert parameters(twin) == [(*each[:-1], renamed(each[-1])) for each in parameters(sync)]

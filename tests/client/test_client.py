@@ -336,6 +336,7 @@ def test_jobs_come_as_they_are_completed(client: penstock.Client, queue: str) ->
     assert [job.status() for job in ended].count("dead") == 1
 
 
+@pytest.mark.slow
 def test_jobs_that_were_acked_plainly_are_ended_too(client: penstock.Client, queue: str) -> None:
     jobs = client.submit_many(queue, range(3))
     with pool(client, queue, lambda consumer, message: message.ack()):

@@ -177,6 +177,7 @@ def test_a_thread_that_waits_long_does_not_hold_up_the_others(fake: FakeDaemon, 
     assert isinstance(parked.error, penstock.Closed)
 
 
+@pytest.mark.slow
 def test_a_wait_ends_when_its_time_is_over(fake: FakeDaemon, connection: Connection) -> None:
     fake.handle = lambda request: None
     request = Request("describe", {})
@@ -205,6 +206,7 @@ def test_a_signal_handler_may_use_the_client_that_waits(fake: FakeDaemon, connec
     assert seen == [True]
 
 
+@pytest.mark.slow
 def test_a_wait_may_be_ended_while_its_request_is_being_sent(
     fake: FakeDaemon, connection: Connection, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -8,6 +8,9 @@ import penstock
 from penstock import Client
 from penstock.broker.tables import changes
 
+pytestmark = pytest.mark.slow
+
+
 ROWS = 2_500  # more than an answer has
 
 

@@ -82,6 +82,7 @@ def test_a_watch_ends_with_its_with(client: penstock.Client, queue: str) -> None
     assert watch.receive() is None
 
 
+@pytest.mark.slow
 def test_a_watch_outlives_its_daemon(own_daemon: Any) -> None:
     with penstock.connect(own_daemon.endpoint, retry_for=LIMIT_S) as client:
         client.create_queue("jobs")

@@ -80,6 +80,7 @@ def executor(broker: Broker, client: penstock.Client) -> Iterator[Executor]:
         yield made
 
 
+@pytest.mark.slow
 def test_calls_return_what_the_function_returns(executor: Executor) -> None:
     assert executor.submit(pow, 2, 8).result(LIMIT_S) == 256
     assert executor.submit(int, "ff", base=16).result(LIMIT_S) == 255
@@ -90,6 +91,7 @@ def test_calls_return_what_the_function_returns(executor: Executor) -> None:
     assert set(executor.map(abs, range(-9, 9), unordered=True)) == set(range(10))
 
 
+@pytest.mark.slow
 def test_map_with_a_buffer_submits_only_so_many_calls_ahead(broker: Broker, client: penstock.Client) -> None:
     asked = iter(range(100))
     with Executor(client) as executor:
@@ -167,6 +169,7 @@ def test_a_call_is_tried_again_if_its_pool_was_lost_and_after_exceptions_only_on
         assert isinstance(failing.exception(LIMIT_S), ZeroDivisionError)
 
 
+@pytest.mark.slow
 def test_wait_and_as_completed_know_these_futures(executor: Executor, client: penstock.Client) -> None:
     some = [executor.submit(pow, 2, number) for number in range(100)]
     assert sorted(each.result() for each in futures.as_completed(some, LIMIT_S)) == [2**number for number in range(100)]
@@ -195,6 +198,7 @@ def test_a_queued_call_can_be_cancelled_and_a_leased_one_cannot(broker: Broker, 
     assert client.job(second.job_id).status() == "cancelled"
 
 
+@pytest.mark.slow
 def test_a_job_that_somebody_else_cancels_or_acks_ends_its_future(broker: Broker, client: penstock.Client) -> None:
     with Executor(client) as executor:
         cancelled, acked = executor.submit(pow, 2, 3), executor.submit(pow, 2, 4)
@@ -262,6 +266,7 @@ def test_futures_outlive_an_outage_that_is_longer_than_the_client_tries(
             assert future.result(LIMIT_S) == 8
 
 
+@pytest.mark.slow
 def test_a_program_ends_although_its_daemon_is_gone(broker: Broker, client: penstock.Client) -> None:
     code = (
         f"import penstock; client = penstock.connect({broker.endpoints!r});"
@@ -275,6 +280,7 @@ def test_a_program_ends_although_its_daemon_is_gone(broker: Broker, client: pens
         assert program.wait(LIMIT_S) == 0
 
 
+@pytest.mark.slow
 def test_a_program_that_ctrl_c_has_ended_does_not_wait_for_its_calls(broker: Broker, client: penstock.Client) -> None:
     code = (  # a shell has its programs in the background ignore SIGINT, and these tests may run there
         "import signal; signal.signal(signal.SIGINT, signal.default_int_handler);"
@@ -458,6 +464,7 @@ def test_any_objects_come_back_only_if_the_program_accepts_pickles(broker: Broke
         assert type(safe.submit(lose, "").exception(LIMIT_S)) is JobFailed
 
 
+@pytest.mark.slow
 def test_map_of_a_client_yields_in_order_and_cancels_the_rest_after_a_failure(
     broker: Broker, client: penstock.Client
 ) -> None:

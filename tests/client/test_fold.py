@@ -57,6 +57,7 @@ def with_bound(t: Any, message: Any) -> None:
     t.add("balance", user, cents, low=0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("function", [by_sum, by_reading, with_bound])
 def test_all_messages_are_folded_once_and_many_share_a_transaction(
     client: penstock.Client, function: Callable[..., None]

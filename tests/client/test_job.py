@@ -75,6 +75,7 @@ def test_an_acked_job_is_still_done_after_a_restart() -> None:
         assert [client.job(f"work/{offset}").status() for offset in range(2)] == ["done", "queued"]
 
 
+@pytest.mark.slow
 def test_who_waits_for_many_jobs_learns_of_acked_ones(client: Client, queue: str) -> None:
     jobs = client.submit_many(queue, [1, 2])
     with worker(client, queue, lambda message: message.ack()):
@@ -142,6 +143,7 @@ def test_a_job_for_a_queue_that_does_not_exist_yet_is_told_who_creates_it(client
         client.submit("no-pool-yet", {"x": 1})
 
 
+@pytest.mark.slow
 def test_a_call_survives_a_daemon_that_is_killed(own_daemon: Any) -> None:
     with penstock.connect(own_daemon.endpoint, retry_for=30) as client:
         client.create_queue("work")
@@ -382,6 +384,7 @@ def test_jobs_that_are_cancelled_in_the_buffer_of_a_consumer_are_removed(client:
         message.ack().wait()
 
 
+@pytest.mark.slow
 def test_submitting_through_a_closed_client_raises_closed(own_daemon: Any) -> None:
     client = penstock.connect(own_daemon.endpoint)
     client.create_queue("work")

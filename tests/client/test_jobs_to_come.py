@@ -131,6 +131,7 @@ def test_an_event_loop_can_add_jobs_as_well(broker: Broker, client: Client) -> N
 # -- nobody takes them ---------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "wait",
     [
@@ -197,6 +198,7 @@ def test_many_programs_travel_in_one_request(broker: Broker, client: Client) -> 
     assert [outcome.status for outcome in jobs.outcomes(20)] == ["done", "dead", "dead"]
 
 
+@pytest.mark.slow
 def test_a_queue_takes_jobs_with_any_number_of_memory_sizes(client: Client) -> None:
     """As of programs that compute it from the size of their input."""
     sizes = [1_000_000 * (1_000 + 7 * number) for number in range(1_000)]

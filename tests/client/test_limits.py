@@ -70,6 +70,7 @@ def refusal(daemon: PrivateDaemon) -> penstock.LimitReached | None:
     return caught.value if isinstance(caught.value, penstock.LimitReached) else None
 
 
+@pytest.mark.slow
 def test_the_limits_of_a_daemon_are_named_and_a_new_client_waits_for_a_free_session() -> None:
     with PrivateDaemon("[limits]\nqueues = 1\nsessions = 1\n") as daemon:
         with penstock.connect(daemon.endpoint) as client:

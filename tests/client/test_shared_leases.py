@@ -144,6 +144,7 @@ def test_messages_for_a_task_that_was_cancelled_go_back(with_client: Play) -> No
     with_client(play)
 
 
+@pytest.mark.slow
 def test_three_hundred_long_polls_of_one_client_do_not_wait_for_each_other(with_client: Play) -> None:
     async def play(client: AsyncClient, queue: str) -> None:
         waits = [asyncio.create_task(client.lease_messages(queue, wait=LIMIT_S)) for _ in range(300)]
@@ -156,6 +157,7 @@ def test_three_hundred_long_polls_of_one_client_do_not_wait_for_each_other(with_
     with_client(play)
 
 
+@pytest.mark.slow
 def test_a_client_that_cannot_reach_the_daemon_does_not_say_that_tokens_are_lost(broker: Broker) -> None:
     client = broker.connect()
     sent(client, 1)

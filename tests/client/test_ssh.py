@@ -25,6 +25,9 @@ from penstock.client.connection.ssh_link import SshLogins
 from penstock.peers.errors import InvalidArgument, NotFound, PenstockError, Unauthenticated
 from penstock.peers.texts.ssh_addresses import read_ssh
 
+pytestmark = pytest.mark.slow
+
+
 # It greets, as login shells do, and refuses if there is a file `refuses`. The command outlives a broken connection.
 SSH = """#!/bin/sh
 echo $$ >> "$HOME/started"
@@ -86,7 +89,6 @@ def address(home: Home, daemon: PrivateDaemon, monkeypatch: pytest.MonkeyPatch) 
     wait_until(lambda: not home.alive(), "the end of all ssh")
 
 
-@pytest.mark.slow
 def test_a_lost_connection_comes_back_and_nothing_is_done_twice(address: str, home: Home, queue: str) -> None:
     with penstock.connect(address) as client, client.producer(queue) as producer:
         for first in (0, 30, 60):
@@ -103,7 +105,6 @@ def test_a_lost_connection_comes_back_and_nothing_is_done_twice(address: str, ho
     assert len(home.started) == 3
 
 
-@pytest.mark.slow
 def test_who_comes_back_late_still_has_what_it_has_leased(address: str, home: Home, queue: str) -> None:
     """By default, the daemon waits for 1.5 s after a connection has ended."""
     with penstock.connect(address) as client, client.consumer(queue) as consumer:
@@ -116,7 +117,6 @@ def test_who_comes_back_late_still_has_what_it_has_leased(address: str, home: Ho
         assert client.describe(queue).done == 1
 
 
-@pytest.mark.slow
 def test_an_event_loop_and_a_plain_socket_get_there_as_well(address: str, queue: str) -> None:
     import asyncio
 
@@ -128,7 +128,6 @@ def test_an_event_loop_and_a_plain_socket_get_there_as_well(address: str, queue:
     assert mechanism_of(address) == "NULL"
 
 
-@pytest.mark.slow
 def test_who_logs_in_through_ssh_needs_no_other_address(home: Home, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_CONFIG_HOME", str(home.folder / "config"))
     address = "ssh://ana@login.test/~/waves"
@@ -144,7 +143,6 @@ def test_who_logs_in_through_ssh_needs_no_other_address(home: Home, monkeypatch:
             assert client.whoami().user == "admin"
 
 
-@pytest.mark.slow
 def test_a_refused_login_is_an_error_at_once(address: str, home: Home) -> None:
     (home.folder / "refuses").write_text(f"{DENIED}\n")
     with pytest.raises(Unauthenticated, match=r"log in to login\.test: ana@login: Permission denied") as caught:
@@ -153,7 +151,6 @@ def test_a_refused_login_is_an_error_at_once(address: str, home: Home) -> None:
     assert len(home.started) == 1, "a login node shuts out who comes too often"
 
 
-@pytest.mark.slow
 def test_without_a_daemon_the_error_names_the_machine(
     address: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -163,7 +160,6 @@ def test_without_a_daemon_the_error_names_the_machine(
     assert f"no daemon answers at ipc://{tmp_path}/nobody of {socket.gethostname()}" in caught.value.hint
 
 
-@pytest.mark.slow
 def test_a_forked_child_does_not_keep_the_connection_open(address: str, home: Home) -> None:
     client = penstock.connect(address)
     reader, writer = os.pipe()
@@ -179,7 +175,6 @@ def test_a_forked_child_does_not_keep_the_connection_open(address: str, home: Ho
         os.waitpid(child, 0)
 
 
-@pytest.mark.slow
 def test_others_on_this_machine_cannot_use_the_way(address: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ssh_link, "UNUSED_S", 1.0)
     link = SshLogins().link_to(address)

@@ -251,6 +251,7 @@ def test_a_long_array_is_cut_and_its_lists_with_it(client: penstock.Client, book
     assert (last["ids"][0], last["delay_ms"][-1]) == ("10000", 11_999_000)
 
 
+@pytest.mark.slow
 def test_jobs_that_are_read_from_a_file_need_not_all_be_in_memory(client: penstock.Client, book: Queue) -> None:
     count, ahead = 150_000, 0
 

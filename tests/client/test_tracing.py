@@ -349,6 +349,7 @@ def test_wrong_wishes(monkeypatch: pytest.MonkeyPatch) -> None:
         penstock.connect("ipc:///nowhere")
 
 
+@pytest.mark.slow
 def test_a_program_that_does_not_trace_does_not_load_opentelemetry() -> None:
     program = (
         "import sys, penstock, penstock.compute.rank.worker_process, penstock.compute.pool.pool as pool\n"

@@ -16,6 +16,9 @@ import penstock
 from penstock import InvalidArgument, NotFound
 from penstock.cli.local.private_daemon import PrivateDaemon
 
+pytestmark = pytest.mark.slow
+
+
 Call = Callable[[Any], object]
 NAN, INFINITE = float("nan"), float("inf")
 NO_NAMES = ("", "-x", "a b", "a/b", "é", "x" * 201, "a\0", None, 5, b"jobs")

@@ -8,7 +8,7 @@ import sys
 import threading
 from collections import deque
 from collections.abc import Callable, Collection, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
@@ -26,6 +26,7 @@ from penstock.compute.pool.supervisor import Supervisor
 from penstock.compute.process import stacks
 from penstock.compute.tasks.job_metadata import BatchMetadata
 from penstock.compute.tasks.progress import JobReport
+from penstock.compute.tasks.task_module import load_tasks
 from penstock.peers.installation import install_hint
 from penstock.peers.job_needs import Room
 from penstock.peers.values import pack, unpack
@@ -204,6 +205,11 @@ class Run:
 Start = Callable[..., Run]
 
 
+def _needs_mpi(module: str, name: str) -> bool:
+    task = load_tasks(module).get(name)
+    return task is not None and task.collective
+
+
 @pytest.fixture
 def start(monkeypatch: pytest.MonkeyPatch) -> Iterator[Start]:
     """start(jobs, ranks=2, ...): a pool on these jobs, each (task, arguments) or (task, arguments, time limit)."""
@@ -212,6 +218,8 @@ def start(monkeypatch: pytest.MonkeyPatch) -> Iterator[Start]:
 
     def begin(jobs: Sequence[tuple[Any, ...]], **config: Any) -> Run:
         settings = PoolConfig(**{"endpoint": "", "queue": "work", "tasks": "sample_tasks"} | config)
+        if jobs and "mpi" not in config and not any(_needs_mpi(settings.tasks, job[0]) for job in jobs):
+            settings = replace(settings, mpi=False)  # starting MPI would double the time of the test
         source = MemorySource(jobs, str(settings.queue))
         states: list[PoolState] = []
         plan = plan_of(settings)

@@ -332,6 +332,7 @@ def test_collective_jobs_run_one_after_the_other_as_long_as_some_of_them_are_sus
     assert [each.batch for each in scheduler.assign(0)] == [1, 2]
 
 
+@pytest.mark.slow
 @given(
     ranks=st.integers(2, 5),
     batches=st.lists(

@@ -93,6 +93,7 @@ def test_of_a_long_output_the_beginning_and_the_end_are_kept(broker: Broker, tes
     assert len(stdout) < 2**16
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("script", "code", "expected"),
     [

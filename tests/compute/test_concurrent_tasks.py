@@ -20,7 +20,6 @@ def begin(start: Start) -> Start:
     return partial(start, tasks="waiting_tasks")
 
 
-@pytest.mark.quick
 def test_each_process_runs_as_many_coroutines_as_the_task_allows(begin: Start) -> None:
     run = begin(FETCHES).finish()
     assert {how for how, _ in run.outcomes.values()} == {"done"}

@@ -23,6 +23,7 @@ few = st.integers(1, 3)
 spans = st.lists(st.tuples(st.integers(0, 10**6), st.integers(1, 9), few, few, few, few), max_size=6)
 
 
+@pytest.mark.slow
 @given(spans=spans, data=st.data())
 def test_a_cut_has_the_metadata_of_its_jobs(spans: list[Span], data: st.DataObject) -> None:
     size = sum(count for _, count, *_ in spans)

@@ -175,6 +175,7 @@ def test_a_missing_csv_is_not_found(tmp_path: Path) -> None:
         read_csv(tmp_path / "nowhere.csv")
 
 
+@pytest.mark.slow
 def test_the_series_of_a_process_are_those_its_environment_names(tmp_path: Path) -> None:
     path = tmp_path / "two.csv"
     path.write_text("up,down\n1,9\n2,8\n3,7\n")

@@ -37,6 +37,7 @@ def test_functions_of_an_allowed_module_are_found_by_the_name_that_clients_send(
     assert found(f"allowed_module:{name}") == function
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "name",
     [

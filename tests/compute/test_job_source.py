@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from kit.waiting import wait_until
 
 from penstock.compute.pool.queue_source import QueueSource
@@ -44,6 +45,7 @@ def test_only_confirmed_results_count_also_if_a_rejected_job_was_cancelled_at_th
         source.close()
 
 
+@pytest.mark.slow
 def test_an_error_of_any_length_settles_a_message() -> None:
     with Broker() as broker:
         client = broker.connect()

@@ -15,6 +15,9 @@ import pytest
 from penstock.compute.pool.config import PoolConfig, plan_of
 from penstock.peers.errors import LimitReached
 
+pytestmark = pytest.mark.slow
+
+
 RANK = """
 import os
 from penstock.compute.process.open_files import close_foreign_pipes

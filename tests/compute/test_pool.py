@@ -109,7 +109,7 @@ def test_a_task_finds_the_daemon_of_its_pool_and_the_log_has_the_time(
     client: Client, spawn: Spawn, tmp_path: Path
 ) -> None:
     job = submits.submit(client, n=3)
-    spawn()
+    spawn(mpi=False)
     assert client.job(job.result(timeout=WAIT_S)).result(timeout=WAIT_S) == 9
     line = r"^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z INFO pool work: 2 ranks are ready for work\n"
     assert re.search(line, (tmp_path / "pool.log").read_text(), re.MULTILINE)  # a slow import is noted before it
@@ -131,7 +131,6 @@ def test_calls_may_wait_for_calls_in_a_full_pool(client: Client, spawn: Spawn) -
     wait_until(lambda: [pool.name for pool in client.pools()] == ["functions"], "the lent rank is taken back")
 
 
-@pytest.mark.quick
 def test_a_task_knows_its_job(client: Client, spawn: Spawn) -> None:
     spawn()
     job = who.options(key="k", headers={"a": 1}).submit(client)
@@ -145,13 +144,13 @@ def test_a_task_knows_its_job(client: Client, spawn: Spawn) -> None:
 
 def test_a_gather_task_is_given_what_its_parents_returned(client: Client, spawn: Spawn) -> None:
     parts = square.submit_many(client, [{"n": n} for n in range(20)], gather=(total, {}))
-    spawn()
+    spawn(mpi=False)
     assert parts.gather is not None
     assert parts.gather.result(timeout=WAIT_S) == sum(n * n for n in range(20))
 
 
 def test_a_job_may_have_a_time_limit_of_its_own(client: Client, spawn: Spawn) -> None:
-    spawn()
+    spawn(mpi=False)
     slow = nap.options(time_limit="200ms").submit(client, seconds=60)
     good = nap.options(time_limit="30s").submit(client, seconds=0.01)
     assert "time limit of 0.2 s" in str(error_of(slow))
@@ -159,7 +158,7 @@ def test_a_job_may_have_a_time_limit_of_its_own(client: Client, spawn: Spawn) ->
 
 
 def test_a_failed_job_is_tried_again_and_dies_with_traceback_and_rank(client: Client, spawn: Spawn) -> None:
-    spawn()
+    spawn(mpi=False)
     job = fail.submit(client, message="never")
     error = error_of(job)
     assert "ValueError: never" in error.traceback
@@ -171,7 +170,7 @@ def test_killers_among_good_jobs_die_alone(client: Client, spawn: Spawn, eventua
     good = square.submit_many(client, [{"n": n} for n in range(100)])
     bad = [die.submit(client, how=how) for how in ("exit", "kill")]
     more = square.submit_many(client, [{"n": n} for n in range(100)])
-    pool = spawn()
+    pool = spawn(mpi=False)
     assert [job.result(timeout=WAIT_S) for job in good + more] == [n * n for n in range(100)] * 2
     assert "exited with status 3" in str(error_of(bad[0]))
     assert "killed by SIGKILL" in str(error_of(bad[1]))
@@ -192,14 +191,14 @@ def test_a_job_that_always_ends_the_mpi_ranks_runs_as_often_as_it_may_fail(clien
 
 
 def test_arguments_that_are_wrong_die_at_once(client: Client, spawn: Spawn) -> None:
-    spawn()
+    spawn(mpi=False)
     assert "n is 'x'" in str(error_of(client.submit("work", {"n": "x"}, task="square")))
     assert "a job is a map of arguments" in str(error_of(client.submit("work", [1, 2], task="square")))
 
 
 def test_jobs_of_tasks_that_the_pool_lacks_are_left_to_others(client: Client, spawn: Spawn) -> None:
     other = client.submit("work", {}, task="nowhere")
-    spawn()
+    spawn(mpi=False)
     assert square.submit(client, n=3).result(timeout=WAIT_S) == 9
     assert (other.status(), other.describe().attempt) == ("queued", 0)
     assert "nowhere" in str(other.explain())
@@ -228,7 +227,7 @@ def test_jobs_get_what_they_need(client: Client, spawn: Spawn) -> None:
 def test_a_cancelled_job_takes_no_results_of_others_with_it(
     client: Client, spawn: Spawn, tmp_path: Path, eventually: Eventually
 ) -> None:
-    spawn().wait_ready()
+    spawn(mpi=False).wait_ready()
     jobs = held.submit_many(client, [{"release": str(tmp_path / "release")}] * 8)
     eventually(lambda: client.describe("work").leased, "a lease")
     jobs[3].cancel()
@@ -258,7 +257,7 @@ def test_many_jobs_run_at_once_and_each_can_be_cancelled(client: Client, spawn: 
 
 
 def test_a_lease_is_renewed_while_a_job_runs(client: Client, spawn: Spawn) -> None:
-    spawn(lease=timedelta(milliseconds=600))
+    spawn(mpi=False, lease=timedelta(milliseconds=600))
     job = nap.submit(client, seconds=2.0)
     assert job.result(timeout=WAIT_S) == 2.0
     assert job.describe().failures == 0
@@ -358,14 +357,12 @@ def busy_s(processes: list[psutil.Process]) -> float:
         ({"launcher": "no-such-mpiexec"}, "no program 'no-such-mpiexec'"),
     ],
 )
-@pytest.mark.quick
 def test_a_wrong_configuration_is_refused_before_anything_starts(config: dict[str, Any], expected: str) -> None:
     with pytest.raises(PenstockError) as refusal:
         plan_of(PoolConfig(**({"endpoint": "ipc:///nobody", "queue": "work", "tasks": "sample_tasks"} | config)))
     assert expected in str(refusal.value)
 
 
-@pytest.mark.quick
 def test_a_pool_serves_the_queues_whose_tasks_it_can_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "mixed_tasks.py").write_text(
         "from penstock import task\n"

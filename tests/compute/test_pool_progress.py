@@ -45,7 +45,6 @@ def state_of(pool: PoolProcess) -> PoolState:
     return state
 
 
-@pytest.mark.quick
 def test_progress_and_log_are_seen_while_a_job_runs_and_after(
     client: Client, spawn: Spawn, tmp_path: Path, eventually: Eventually
 ) -> None:

@@ -183,7 +183,6 @@ def test_a_plain_task_cannot_await_a_step() -> None:
 
 @pytest.mark.mpi
 @pytest.mark.slow
-@pytest.mark.quick
 def test_a_pool_goes_on_where_a_dead_process_has_stopped(client: Client, spawn: Callable[..., PoolProcess]) -> None:
     client.create_queue("work", max_failures=2, exist_ok=True)
     alone, together = resumes.submit(client), resumes_together.submit(client)

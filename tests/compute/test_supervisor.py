@@ -45,7 +45,6 @@ def test_jobs_are_spread_over_two_ranks(start: Start) -> None:
     assert run.errors == [""]
 
 
-@pytest.mark.quick
 def test_one_rank_is_enough(start: Start) -> None:
     jobs = [("forecast", {"assets": [place % 100]}) for place in range(300)]
     run = start(jobs, ranks=1, queue="forecast", tasks="penstock.compute.forecast").finish()
@@ -135,7 +134,6 @@ def test_an_exception_without_a_readable_message_fails_its_job_only(start: Start
     assert run.outcomes[2] == ("done", 9)
 
 
-@pytest.mark.quick
 def test_worker_processes_that_replace_crashed_ones_draw_new_random_numbers(start: Start) -> None:
     run = start([("draw", {"crash": place % 25 == 5}) for place in range(100)]).finish()
     drawn = [value for how, value in run.outcomes.values() if how == "done"]
@@ -179,7 +177,6 @@ def test_wrong_arguments_are_rejected_for_good(start: Start) -> None:
     assert "nowhere" in run.outcomes[2][1]["message"]
 
 
-@pytest.mark.quick
 def test_a_batch_task_may_fail_single_jobs(start: Start) -> None:
     run = start([("halve", {"n": n}) for n in range(200)]).finish()
     assert all(run.outcomes[n] == ("done", n // 2) for n in range(0, 200, 2))
@@ -199,7 +196,6 @@ def test_a_batch_that_dies_is_run_one_by_one(start: Start) -> None:
     assert run.state.restarts == 2  # of a worker process
 
 
-@pytest.mark.quick
 def test_a_collective_job_runs_on_all_ranks_and_rank_0_answers(start: Start) -> None:
     run = start([*SQUARES, ("together", {"n": 2}), ("together", {"n": 3}), *SQUARES], ranks=3).finish()
     assert run.outcomes[300] == ("done", [0, 2, 4])
@@ -302,7 +298,7 @@ def test_a_collective_job_beyond_its_time_limit_ends_its_world(start: Start) -> 
 
 @pytest.mark.parametrize("victim", ["launcher", "rank", "worker", "all workers"])
 def test_the_pool_goes_on_after_kill_9(start: Start, victim: str) -> None:
-    run = start([("nap", {"seconds": 0.02})] * 100)
+    run = start([("nap", {"seconds": 0.02})] * 100, mpi=True)
     run.until(lambda: len(run.outcomes) >= 5, "the first jobs to end")
     world = run.supervisor.processes
     victims = {

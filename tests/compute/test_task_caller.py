@@ -93,6 +93,7 @@ def calls_for(culprits: Collection[int], count: int) -> int:
     return len(calls)
 
 
+@pytest.mark.slow
 @given(st.integers(1, 300).flatmap(lambda count: st.tuples(st.just(count), st.sets(st.integers(0, count - 1)))))
 def test_exactly_the_culprits_of_a_batch_fail_and_the_search_has_its_limits(drawn: tuple[int, set[int]]) -> None:
     count, culprits = drawn
@@ -101,6 +102,7 @@ def test_exactly_the_culprits_of_a_batch_fail_and_the_search_has_its_limits(draw
     assert calls <= 1.7 * count + 2 * log2(count) + 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("culprits", "most"),
     [((), 1), ((0,), 21), ((500,), 13), ((1023,), 12), ((300, 301, 302), 23), (range(1024), 1034), (range(512), 533)],

@@ -39,7 +39,6 @@ def running(folder: Path, module: str) -> Iterator[penstock.Client]:
             process.kill()
 
 
-@pytest.mark.quick
 def test_a_bug_costs_one_request_and_the_log_has_its_traceback(tmp_path: Path) -> None:
     with running(tmp_path, BUGGY) as client:
         client.create_queue("jobs")

@@ -186,6 +186,7 @@ def write_and_finish(cluster: Members) -> None:
             client.snapshot_node()
 
 
+@pytest.mark.long
 def test_all_nodes_are_replaced_one_after_the_other_and_again(small_cluster: Members) -> None:
     """A new node reads how the members changed before it came, and must not take later ones for removed."""
     cluster = small_cluster

@@ -27,7 +27,6 @@ def daemon(short: Path) -> Iterator[PrivateDaemon]:
         yield running
 
 
-@pytest.mark.quick
 def test_sigterm_answers_what_waits_and_ends_well(daemon: PrivateDaemon) -> None:
     with RawClient(daemon.endpoint) as raw:
         raw.hello()
@@ -58,7 +57,6 @@ def hang_up(daemon: PrivateDaemon, config: str, told: str) -> str:
     return daemon.log.read_text()[before:]
 
 
-@pytest.mark.quick
 def test_sighup_takes_over_limits_and_names_what_needs_a_restart(daemon: PrivateDaemon) -> None:
     assert max_batch(daemon.endpoint) == 50
     said = hang_up(daemon, '[limits]\nmax_batch = 7\n[storage]\nmap_size = "1GiB"\n', "reload")

@@ -155,6 +155,7 @@ def goes_on(log: Path) -> None:
     wait_until(lambda: len(published(log)) > count, "more messages")
 
 
+@pytest.mark.long
 def test_a_group_works_through_a_year(company: Company, short: Path) -> None:
     client = company.client
     client.ok("penstock topic create diary && penstock queue create commands && penstock queue create reports")

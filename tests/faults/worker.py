@@ -41,6 +41,7 @@ class Setup:
     lease_s: float = 30.0
     retry_for_s: float = 60.0
     body_bytes: int = 200
+    pause_s: float = 0.0  # before each piece of new work
 
     def text(self) -> str:
         return json.dumps(asdict(self))
@@ -63,6 +64,7 @@ class Worker:
 
     def makes_more(self) -> bool:
         """Whether to make more work. Waits while the test wants a rest."""
+        time.sleep(self.setup.pause_s)
         while Path(self.setup.folder, REST).exists() and not self.stopping:
             time.sleep(0.02)
         return not self.stopping

@@ -23,6 +23,9 @@ from penstock.cli.local.private_daemon import PrivateDaemon
 ROUNDS = int(os.environ.get("PENSTOCK_ROUNDS", "2"))
 SEED = int(os.environ.get("PENSTOCK_SEED", "1"))
 LIMIT_S = 60.0
+# Tests of clusters mostly wait for timeouts. At full speed, their producers would meanwhile take both cores from the
+# other tests. Drills, which set PENSTOCK_ROUNDS, run at full speed.
+CLUSTER_PAUSE_S = 0.0 if "PENSTOCK_ROUNDS" in os.environ else 0.01
 POLL_S = 0.005
 PROGRESS_MAX = 200_000  # bytes of history between two faults
 TESTS = Path(__file__).parent.parent
@@ -75,7 +78,8 @@ class Workers(Generic[Daemon]):
 
     def start(self, role: str, name: str, **more: float) -> int:
         """Start a worker; its pid."""
-        setup = Setup(role, name, self.daemon.endpoint, str(self.folder), self.seed, **more)
+        pause_s = CLUSTER_PAUSE_S if isinstance(self.daemon.endpoint, list) else 0.0
+        setup = Setup(role, name, self.daemon.endpoint, str(self.folder), self.seed, **{"pause_s": pause_s, **more})
         path = os.pathsep.join(filter(None, (str(TESTS), os.environ.get("PYTHONPATH"))))
         with (self.folder / f"{name}.log").open("wb") as log:
             self._workers[name] = subprocess.Popen(

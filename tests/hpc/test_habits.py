@@ -70,6 +70,7 @@ def test_a_failing_prolog_does_not_take_node_after_node(desk: Desk) -> None:
         desk.site.run("head", "scontrol update nodename=n1,n2 state=resume")
 
 
+@pytest.mark.long
 def test_jobs_are_done_although_slurm_goes_away_and_administrators_cancel_and_requeue(desk: Desk) -> None:
     (desk.home / "gate").unlink()
     desk.type("penstock alloc add storm --queue short --tasks short --time 10m --max-nodes 2 --idle 2s")

@@ -127,6 +127,7 @@ def test_each_message_is_decoded_as_it_was_encoded(message: AnyMessage, cluster:
     assert decode_message(header, frames)[0] == message
 
 
+@pytest.mark.slow
 @given(appends())
 def test_decoding_also_returns_the_bytes_of_each_entry_for_the_disk(message: AppendEntries) -> None:
     frames = encode_message(message, "c", report())

@@ -9,6 +9,9 @@ import pytest
 from penstock.peers.errors import InvalidArgument, ProtocolError
 from penstock.peers.values import MADE_OF_ARRAYS, pack, unpack
 
+pytestmark = pytest.mark.slow
+
+
 pandas = pytest.importorskip("pandas", reason="`make check` installs pandas")
 sparse = pytest.importorskip("scipy.sparse", reason="`make check` installs scipy")
 

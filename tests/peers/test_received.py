@@ -12,6 +12,9 @@ from penstock.peers import received, wire
 from penstock.peers.errors import ProtocolError
 from penstock.peers.limits import HEADER_BYTES, HEADER_BYTES_EACH, NESTING_MAX, PARENTS_MAX, RANGES_MAX
 
+pytestmark = pytest.mark.slow
+
+
 PLACES = 30_000  # a hundredth of the limit, for tests of small bombs
 
 

@@ -408,6 +408,7 @@ def test_rule_18_a_peer_that_does_not_read_misses_broadcasts_and_stops_nobody(ma
     assert len(slow.received) < count
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_local", [False, True], ids=["tcp", "ipc"])
 def test_rule_18_what_waits_for_a_frozen_peer_is_bounded_by_bytes(
     make: Make, tmp_path: Path, caplog: pytest.LogCaptureFixture, is_local: bool
@@ -435,6 +436,7 @@ def test_rule_18_what_waits_for_a_frozen_peer_is_bounded_by_bytes(
     assert caplog.text.count("wait for the node at") == 1
 
 
+@pytest.mark.slow
 def test_a_subscriber_that_stalled_beyond_all_time_outs_is_alive(make: Make) -> None:
     one, slow = make(1, election_ms=100), make(2, election_ms=100)
     join(one, slow)
@@ -535,6 +537,7 @@ def test_a_peer_whose_process_is_killed_is_lost_and_comes_back(make: Make, spawn
     assert one.lost == [2]
 
 
+@pytest.mark.slow
 def test_a_peer_whose_process_is_stopped_is_lost(make: Make, spawn: Spawn) -> None:
     one = make(1, election_ms=300)
     process = spawn(one)

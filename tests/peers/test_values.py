@@ -34,6 +34,7 @@ hashable = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(
     plain
     | hashable
@@ -269,6 +270,7 @@ def test_tuples_are_sent_as_lists_if_some_readers_know_no_tuples(monkeypatch: py
         pack((1, 2))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("module", ["numpy", "mpi4py", "lmdb"])
 def test_importing_penstock_imports_nothing_heavy(module: str) -> None:
     code = f"import sys, penstock; sys.exit({module!r} in sys.modules)"

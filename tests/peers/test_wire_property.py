@@ -66,6 +66,7 @@ def test_an_unknown_code_is_a_protocol_error() -> None:
     assert issubclass(InvalidArgument, PenstockError)
 
 
+@pytest.mark.slow
 @given(st.recursive(values, lambda it: st.lists(it) | st.dictionaries(st.text(), it), max_leaves=20))
 def test_whatever_is_shown_is_short(value: Any) -> None:
     assert len(shown(value)) <= 80

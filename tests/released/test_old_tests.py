@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from upgrade.old_release import FIRST, PREVIEW, SECOND, unpack_release
+from upgrade.old_release import FIRST, PREVIEW, SECOND, extract, unpack_release
 
 pytestmark = pytest.mark.slow
 
@@ -103,6 +103,7 @@ def is_long(chosen: tuple[str, ...]) -> bool:
 def test_programs_and_tests_of_earlier_releases_pass(chosen: tuple[str, ...], tmp_path: Path) -> None:
     version, *files = chosen
     unpack_release(tmp_path, version)
+    extract(version, tmp_path / "code")  # a copy of its own, in which pytest writes
     left_out = [word for name in EXCLUDED.get(version, ()) for word in ("--deselect", name)]
     options = ["-q", "-p", "earlier_tests", "-p", "no:cacheprovider", "-m", "not slow", "--tb", "short", *left_out]
     done = subprocess.run(

@@ -4,16 +4,13 @@ import pytest
 
 from sim.plan import run
 
-SEEDS = 3  # in one test
 
-
-@pytest.mark.parametrize("chunk", [0, *(pytest.param(chunk, marks=pytest.mark.slow) for chunk in range(1, 3))])
-def test_every_rule_holds_whatever_the_world_does(chunk: int) -> None:
-    for seed in range(chunk * SEEDS, (chunk + 1) * SEEDS):
-        outcome = run(seed)
-        assert outcome.fault is None, f"\n{outcome.story}\nseed {seed}: {outcome.fault}"
-        assert outcome.acked > 0
-        assert outcome.answered > 0
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 6))])
+def test_every_rule_holds_whatever_the_world_does(seed: int) -> None:
+    outcome = run(seed)
+    assert outcome.fault is None, f"\n{outcome.story}\nseed {seed}: {outcome.fault}"
+    assert outcome.acked > 0
+    assert outcome.answered > 0
 
 
 @pytest.mark.slow

@@ -401,6 +401,7 @@ def test_there_are_clusters_of_one_three_and_five() -> None:
         assert client.describe("q").ready == 1
 
 
+@pytest.mark.slow
 def test_a_fault_of_the_broker_is_raised_where_it_is_used_and_at_its_end(caplog: pytest.LogCaptureFixture) -> None:
     def fail() -> None:
         raise ZeroDivisionError

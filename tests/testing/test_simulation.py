@@ -20,9 +20,11 @@ from penstock.testing.simulation.application import Application
 from penstock.testing.simulation.faults import Kind
 from penstock.testing.simulation.simulate import Seed, play
 
+pytestmark = pytest.mark.slow
+
+
 MISTAKES = sorted((Path(__file__).parent / "mistakes").glob("*.py"))
 EXAMPLES = Path(__file__).parents[2] / "examples"
-QUICK = "repeated_order"
 FOUND_WITHIN = 200
 SURVIVED = int(os.environ.get("PENSTOCK_SEEDS", "6"))
 SHOP = """
@@ -66,13 +68,9 @@ def write(folder: Path, text: str) -> Path:
     return file
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "file",
-    [
-        pytest.param(each, id=each.stem, marks=pytest.mark.quick if each.stem in QUICK else pytest.mark.slow)
-        for each in MISTAKES
-    ],
+    [pytest.param(each, id=each.stem, marks=[pytest.mark.long] if at % 3 else []) for at, each in enumerate(MISTAKES)],
 )
 def test_a_mistake_is_found_and_its_repair_survives(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(SimulationFailed) as found:
@@ -84,13 +82,11 @@ def test_a_mistake_is_found_and_its_repair_survives(file: Path, monkeypatch: pyt
     simulate(file, SURVIVED)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", sorted(each.parent.name for each in EXAMPLES.glob("*/simulation.py")))
 def test_the_core_of_an_example_survives(name: str) -> None:
     simulate(EXAMPLES / name / "simulation.py", SURVIVED)
 
 
-@pytest.mark.slow
 def test_a_failure_is_told_with_its_shortest_story() -> None:
     file = str(MISTAKES[0])
     failed = run_command(["simulate", file, "--seeds", "200", "--fault", "kill_worker"], b"", dict(os.environ), 60)
@@ -145,7 +141,6 @@ def night():
         ),
     ],
 )
-@pytest.mark.slow
 def test_what_cannot_be_simulated_is_an_error(tmp_path: Path, text: str, why: str) -> None:
     with pytest.raises(InvalidArgument, match=why):
         simulate(write(tmp_path, text), 1)
@@ -157,7 +152,6 @@ def test_an_unexpected_exception_is_a_failure(tmp_path: Path) -> None:
         simulate(write(tmp_path, "@process\ndef f():\n    print('divides')\n    1 / 0"), 1)
 
 
-@pytest.mark.slow
 def test_the_end_comes_after_long_work(tmp_path: Path) -> None:
     """A program that sleeps works; one that only polls has come to rest."""
     text = """
@@ -183,7 +177,6 @@ def is_done():
     simulate(write(tmp_path, text), 8)
 
 
-@pytest.mark.slow
 def test_threads_and_what_they_wait_with(tmp_path: Path) -> None:
     text = """
 import queue
@@ -232,7 +225,6 @@ def all_is_done():
     simulate(write(tmp_path, text), 10, faults=["kill_worker"])
 
 
-@pytest.mark.slow
 def test_coroutines_run_in_simulated_event_loops(tmp_path: Path) -> None:
     text = """
 import asyncio
@@ -272,7 +264,6 @@ async def all_is_done():
     simulate(write(tmp_path, text), 8)
 
 
-@pytest.mark.slow
 def test_several_processes_find_the_same_failure() -> None:
     file = next(file for file in MISTAKES if file.stem == "charge_without_id")
     seeds = []
@@ -283,7 +274,6 @@ def test_several_processes_find_the_same_failure() -> None:
     assert seeds[0] == seeds[1]
 
 
-@pytest.mark.slow
 def test_a_lock_is_free_when_its_process_is_killed(tmp_path: Path) -> None:
     text = """
 import threading
@@ -305,7 +295,6 @@ def both_have_written():
     simulate(write(tmp_path, text), 40, faults=["kill_worker"])
 
 
-@pytest.mark.slow
 def test_a_task_group_fails_as_its_tasks_do(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     text = """
 import asyncio
@@ -326,7 +315,6 @@ async def fail():
         simulate(write(tmp_path, text.format(True)), seed="0:")
 
 
-@pytest.mark.slow
 def test_a_program_that_never_ends_has_done_enough(tmp_path: Path) -> None:
     text = """
 import asyncio
@@ -406,7 +394,6 @@ def customer():
         assert line in str(failed.value)
 
 
-@pytest.mark.slow
 def test_services_that_ask_for_signals_run(tmp_path: Path) -> None:
     text = """
 import asyncio

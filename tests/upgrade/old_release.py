@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import subprocess
 import sys
+import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
@@ -27,20 +28,38 @@ class OldRelease:
     def __init__(self, folder: Path, version: str) -> None:
         self.version = version
         self.path = folder / "links"
-        code = folder / "code"
-        code.mkdir(parents=True)
-        self.path.mkdir()
-        (self.path / "penstock").symlink_to(code, target_is_directory=True)
+        self.path.mkdir(parents=True)
+        (self.path / "penstock").symlink_to(_shared_code(version), target_is_directory=True)
         metadata = self.path / "penstock-0.1.0.dist-info" / "METADATA"  # the preview reads its version there
         metadata.parent.mkdir()
         metadata.write_text("Metadata-Version: 2.1\nName: penstock\nVersion: 0.1.0\n")
-        with subprocess.Popen(["git", "archive", RELEASES[version]], cwd=ROOT, stdout=subprocess.PIPE) as git:
-            subprocess.run(["tar", "x", "-C", code], stdin=git.stdout, check=True)
 
     @property
     def program(self) -> Sequence[str]:
         """The command line that starts `penstock`."""
         return "env", f"PYTHONPATH={self.path}", sys.executable, "-m", "penstock.cli"
+
+
+def extract(version: str, target: Path) -> None:
+    """Write the files of a release into a new directory."""
+    target.mkdir(parents=True)
+    with subprocess.Popen(["git", "archive", RELEASES[version]], cwd=ROOT, stdout=subprocess.PIPE) as git:
+        subprocess.run(["tar", "x", "-C", target, "--exclude=src/penstock"], stdin=git.stdout, check=True)
+
+
+def _shared_code(version: str) -> Path:
+    """Return the code of a release. All tests share one copy, so that Python compiles it only once."""
+    code = Path(sys.prefix, "releases", RELEASES[version])
+    if not code.exists():
+        code.parent.mkdir(exist_ok=True)
+        with tempfile.TemporaryDirectory(dir=code.parent) as draft:
+            extract(version, Path(draft, "code"))
+            try:
+                Path(draft, "code").rename(code)
+            except OSError:
+                if not code.exists():  # otherwise another test was faster
+                    raise
+    return code
 
 
 def unpack_release(folder: Path, version: str) -> OldRelease:

@@ -43,6 +43,7 @@ def connected(lab: Lab) -> list[str]:
 # -- a broker without users --------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_one_caller_has_a_limited_number_of_waiting_requests(web: TestClient, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(callers, "WAITING_MAX", 1)
     with web.stream("GET", "/v1/events", headers={"Last-Event-ID": "earliest"}) as stream:
@@ -181,6 +182,7 @@ def test_a_link_from_another_site_finds_the_cookie_at_the_second_try(fresh: Test
     assert 'name="token"' in fresh.get("/queues/mail", headers=PAGE | {"Sec-Fetch-Site": "same-origin"}).text
 
 
+@pytest.mark.slow
 def test_only_named_sites_get_answers_for_their_scripts(broker: Broker) -> None:
     site = {"Origin": "https://lab.example"}
     asked = site | {"Access-Control-Request-Method": "GET", "Access-Control-Request-Headers": "authorization"}

@@ -46,6 +46,7 @@ def call(web: TestClient, method: str, path: str, status: int = 200, **content: 
 # -- queues, topics and tables -----------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "options", "default"),
     [
@@ -361,6 +362,7 @@ def test_events_are_a_stream_that_can_be_continued(web: TestClient, client: pens
     assert first(id)[1]["type"] == "queue.paused"
 
 
+@pytest.mark.slow
 def test_users_roles_and_tokens(browser: TestClient, lab: Lab) -> None:
     token = call(browser, "POST", "/login", json={"user": "ana", "password": PASSWORD})["token"]
     ana = {"headers": {"Authorization": f"Bearer {token}"}}
@@ -389,6 +391,7 @@ def test_users_roles_and_tokens(browser: TestClient, lab: Lab) -> None:
 # -- wrong requests ----------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("method", "path", "content", "status"),
     [
@@ -458,6 +461,7 @@ def test_a_method_that_does_not_exist_names_all_that_do(web: TestClient) -> None
     assert (answer.status_code, answer.headers["allow"]) == (405, "DELETE, GET, PATCH, PUT")
 
 
+@pytest.mark.slow
 def test_openapi_describes_every_answer(web: TestClient) -> None:
     document = web.get("/openapi.json").json()
     assert document["openapi"].startswith("3.1")

@@ -37,6 +37,7 @@ def stored(web: TestClient, body: bytes, **headers: str) -> list[str]:
     return [each["text"] for each in found]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "kind",
     ["application/x-ndjson", "application/ndjson", "application/jsonl; charset=utf-8", "Application/JSONLines",
@@ -61,6 +62,7 @@ def test_lines_in_another_encoding_are_refused_by_name(web: TestClient) -> None:
 # -- compressed bodies -------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("encoding", ["gzip", "X-GZIP", "deflate", "identity, gzip", "identity", ""])
 @pytest.mark.parametrize("text", ["", "one", "one" * 200_000])
 def test_a_compressed_message_is_stored_as_it_was(web: TestClient, encoding: str, text: str) -> None:
@@ -134,6 +136,7 @@ def test_deep_values_have_the_same_text_as_others() -> None:
     json.loads(json_text(nested(50)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("levels", [900, 5000])
 def test_arguments_that_are_too_deep_are_refused(web: TestClient, levels: int) -> None:
     body = "[" * levels + "]" * levels

@@ -19,6 +19,9 @@ import penstock
 
 from .conftest import KEY
 
+pytestmark = pytest.mark.slow
+
+
 PAGE = Path(__file__).parents[2] / "docs" / "http.md"
 
 

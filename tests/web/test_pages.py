@@ -395,6 +395,7 @@ def test_options_are_changed_as_they_are_shown(web: TestClient, client: penstock
 EVIL = "<script>alert(1)</script>\x00\x1b[2J\u202e"
 
 
+@pytest.mark.slow
 def test_what_others_have_written_is_shown_as_text_and_cut(web: TestClient, client: penstock.Client) -> None:
     client.create_queue("evil")
     client.create_table("evil.rows").put(EVIL, {EVIL: b"\xff"})

@@ -239,6 +239,7 @@ BODIES = (
 METHODS = ("GET", "POST", "HEAD", "OPTIONS", "PUT", "BREW")
 
 
+@pytest.mark.slow
 def test_no_request_of_a_stranger_ends_in_an_error_of_the_server() -> None:
     random = Random(5)
     settings = (Settings(("tcp://127.0.0.1:1",), key="k" * 20), Settings((), str(ADDRESS)))
@@ -308,6 +309,7 @@ def test_a_used_connection_stays_open_until_there_are_too_many(url: str, monkeyp
         each.close()
 
 
+@pytest.mark.slow
 def test_a_connection_whose_answers_nobody_reads_ends(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(connections, "UNREAD_S", 0.05)
     ask = b"GET /static/console.css HTTP/1.1\r\nHost: localhost\r\n\r\n" * 100
