@@ -6,6 +6,9 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
+
 ROOT = Path(__file__).parents[1]
 PACKAGES = [line.split() for line in (ROOT / ".ci" / "packages").read_text().splitlines() if line[0] != "#"]
 IN_A_CLONE = pytest.mark.skipif(not (ROOT / ".git").exists(), reason="this is no clone of the repository")
@@ -23,14 +26,12 @@ def bare(command: str, **variables: str) -> str:
     return done.stdout
 
 
-@pytest.mark.slow
 @IN_A_CLONE
 def test_a_bare_machine_has_no_program_that_ci_installs() -> None:
     programs = [program for program, *_ in PACKAGES] + ["sbatch"]
     assert bare(f"for each in {' '.join(programs)}; do command -v $each; done; command -v make").count("\n") == 1
 
 
-@pytest.mark.slow
 @IN_A_CLONE
 def test_a_bare_machine_has_an_empty_home_and_no_variable_of_ours() -> None:
     assert bare("ls -A ~; env | grep -c ^PENSTOCK; true", PENSTOCK_ENDPOINT="tcp://127.0.0.1:1") == "0\n"

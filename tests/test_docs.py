@@ -18,6 +18,9 @@ from kit.waiting import wait_until
 from penstock.cli.main import cli
 from penstock.testing import Broker
 
+pytestmark = pytest.mark.slow
+
+
 DOCUMENTS = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("examples/**/*.md")])
 NAMES = [str(path.relative_to(ROOT)) for path in DOCUMENTS]
 PAGE = re.compile(r"\bdocs/\w|\w\.md\b")
@@ -78,7 +81,6 @@ def strings(path: Path) -> list[str]:
     ]
 
 
-@pytest.mark.slow
 def test_no_text_that_users_see_names_a_page() -> None:
     """An installed package has no docs/: say it in place, or name a command."""
     files = [
@@ -120,7 +122,6 @@ def test_the_python_of_the_readme_runs_on_a_new_daemon(
         assert (work.ready + work.done, work.done > 0) == (10_000, True)
 
 
-@pytest.mark.slow
 def test_the_python_of_the_guide_to_tables_runs(capsys: pytest.CaptureFixture[str]) -> None:
     text = (ROOT / "docs" / "tables.md").read_text()
     with Broker() as broker:

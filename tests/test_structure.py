@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import importlib
 from collections import defaultdict
 from collections.abc import Iterator
 from functools import cache
@@ -52,6 +53,15 @@ def test_no_modules_import_each_other_in_a_circle() -> None:
         TopologicalSorter(graph).prepare()
     except CycleError as error:
         raise AssertionError(f"circular imports: {' -> '.join(error.args[1])}") from None
+
+
+@pytest.mark.quick
+def test_every_module_can_be_imported() -> None:
+    """The adapters need libraries that only the slow tests have, and importing `__main__` would run it."""
+    names = [name for name in sources() if not name.startswith("penstock.adapters.") and "__main__" not in name]
+    for name in names:
+        importlib.import_module(name.removesuffix(".__init__"))
+    assert len(names) > 500
 
 
 def test_functions_are_short() -> None:

@@ -29,6 +29,9 @@ from shared.shells import patience, silent_client
 from shared.testing import AWKWARD, another_daemon
 from shared.web import Caller, new_service, serve
 
+pytestmark = pytest.mark.slow
+
+
 ROLES = {"clerk": ["push:letters"]}
 
 
@@ -50,7 +53,6 @@ def web(local: Local) -> TestClient:
     return TestClient(app)
 
 
-@pytest.mark.slow
 def test_a_service_has_the_rights_of_its_caller(local: Local, web: TestClient) -> None:
     assert web.post("/letters").status_code == 401
     assert web.post("/login", json={"user": "ana", "password": "wrong password"}).status_code == 401
@@ -112,7 +114,6 @@ def test_a_body_that_is_no_json_is_explained(web: TestClient) -> None:
 # -- data --------------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 def test_the_data_and_their_users_are_there_after_a_restart(tmp_path: Path) -> None:
     users, folder = [User("ana", "clerk"), User("bob", "other"), User("service", "other")], tmp_path / "data"
     with Local(users, ROLES, folder=folder) as local:
@@ -200,7 +201,6 @@ def test_people_at_a_shell_read_nothing_of_the_client(
     assert [record.message for record in caplog.records] == ["others read it"]
 
 
-@pytest.mark.slow
 def test_a_request_that_no_service_takes_brings_no_advice_about_pools(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -249,7 +249,6 @@ def test_who_waits_for_a_slow_start_is_told(monkeypatch: pytest.MonkeyPatch) -> 
         assert seen.getvalue() == "Starting. On a busy machine that takes a while ...\n"
 
 
-@pytest.mark.slow
 def test_the_page_of_all_requests_needs_no_other_site() -> None:
     sync_api = pytest.importorskip("playwright.sync_api", reason="`make check` installs playwright")
     chromium = next(filter(None, map(shutil.which, ("chromium", "chromium-browser", "google-chrome"))), None)

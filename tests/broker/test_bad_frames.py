@@ -13,6 +13,9 @@ from kit.wrong import FRAMES, cases, frames
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.peers import wire
 
+pytestmark = pytest.mark.slow
+
+
 SETTINGS = """
 [storage]
 map_size = "1GiB"
@@ -47,7 +50,6 @@ def test_frames_that_are_no_request_get_a_protocol_error(raw: RawClient) -> None
     assert counter(raw, "bad_frames") == before + len(FRAMES)
 
 
-@pytest.mark.slow
 def test_wrong_arguments_are_refused_one_after_the_other(raw: RawClient) -> None:
     """The first, the last and the deepest of each argument; all of them are tried without a socket elsewhere."""
     raw.do("create", name="jobs", kind="queue")
@@ -111,7 +113,6 @@ def test_bytes_that_are_not_even_zmq_harm_nobody(daemon: PrivateDaemon, raw: Raw
     assert raw.ask("ping").status == "ok"
 
 
-@pytest.mark.slow
 def test_clients_that_come_and_go_leave_nothing_but_their_sessions(daemon: PrivateDaemon, raw: RawClient) -> None:
     raw.do("create", name="gone", kind="queue")
     for _ in range(20):

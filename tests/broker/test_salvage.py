@@ -24,6 +24,9 @@ from penstock.peers.commands import AppendMessages, DiscardEntries
 from penstock.peers.entry import decode
 from penstock.peers.errors import InvalidArgument
 
+pytestmark = pytest.mark.slow
+
+
 MAP_BYTES = 64 << 20
 
 
@@ -120,7 +123,6 @@ def test_damaged_messages_of_a_queue_are_cancelled_and_the_others_are_delivered(
     assert "damaged" in jobs[1]["reason"]
 
 
-@pytest.mark.slow
 def test_a_restart_and_a_replay_have_the_same_result(disk: Disk) -> None:
     disk.ana.do("create", name="q", kind="queue")
     index = disk.put("q", b"a", b"b")[1]
@@ -171,6 +173,7 @@ def test_jobs_that_wait_for_a_damaged_one_count_it_as_failed(disk: Disk) -> None
     assert disk.read_all("children") == [b"released"]
 
 
+@pytest.mark.quick
 def test_moved_messages_and_dead_letters_are_found_in_their_present_queue(disk: Disk) -> None:
     for name in ("q", "other"):
         disk.ana.do("create", name=name, kind="queue")
@@ -201,7 +204,6 @@ def test_results_in_a_damaged_entry_are_forgotten(disk: Disk) -> None:
     assert len(disk.ana.do("outcomes", queue="q", after=0, limit=10).ok["outcomes"]) == 2
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("headers", [None, [{"a": "b"}, None]])
 def test_a_damaged_message_of_a_topic_is_replaced_by_an_empty_one_with_a_header(
     disk: Disk, headers: wire.Headers
@@ -247,7 +249,6 @@ def test_a_damaged_entry_with_a_result_and_outputs(disk: Disk) -> None:
     assert disk.ana.do("read", topic="news", offset=0).bodies == [b""]
 
 
-@pytest.mark.slow
 def test_an_interrupted_salvage_can_be_repeated(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
     for name, kind in (("q", "queue"), ("news", "topic")):
         disk.ana.do("create", name=name, kind=kind)

@@ -21,6 +21,9 @@ from penstock.peers.transport.curve import new_keys, pair_of, raw
 from penstock.peers.transport.open_files import raise_file_limit
 from penstock.peers.users.addresses import Address, Token
 
+pytestmark = pytest.mark.slow
+
+
 MIB = 1 << 20
 # Who has a key connects within this time, whatever others do. It is more than a busy machine holds a process up, and
 # less than the 5 s after which the daemon disconnects strangers.
@@ -61,7 +64,6 @@ def connect_s(token: Token) -> float:
     return time.monotonic() - start_s
 
 
-@pytest.mark.slow
 def test_who_chooses_the_routing_id_of_the_next_connection_does_not_end_the_daemon(
     daemon: PrivateDaemon, admin: Token, eve: Token, stranger: Token
 ) -> None:
@@ -142,7 +144,6 @@ def test_strangers_that_send_much_in_their_handshake_occupy_no_memory(daemon: Pr
     assert connect_s(admin) < HONEST_S
 
 
-@pytest.mark.slow
 def test_thousands_of_silent_connections_keep_nobody_out(daemon: PrivateDaemon, admin: Token) -> None:
     raise_file_limit()
     with ExitStack() as strangers:

@@ -16,6 +16,9 @@ from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.client import connect
 from penstock.peers.errors import InvalidArgument
 
+pytestmark = pytest.mark.slow
+
+
 WHOLE = ('"many"', "1.5", "true", "-1", "[1]", "{a = 1}", "99999999999", "2026-01-01")
 AMOUNT = ('"lots"', "-1", "true", "[1]", '"5 quarts"', '""', "{a = 1}", "nan")
 FLAG = ("1", '"yes"', "[]", "0.0")

@@ -108,7 +108,6 @@ def test_status_is_that_of_the_primary_whichever_node_is_asked(cluster: PrivateC
     )
 
 
-@pytest.mark.quick
 def test_status_shows_every_member_with_its_role(shell: Shell) -> None:
     record = status(shell)
     assert sorted(member["node"] for member in record["members"]) == [1, 2, 3]
@@ -198,7 +197,6 @@ def test_a_snapshot_reports_a_node_that_is_down_and_is_made_on_the_others(
     assert "node 3 wrote no checkpoint" in done.stderr
 
 
-@pytest.mark.quick
 def test_transfer_makes_another_node_the_primary(cluster: PrivateCluster, shell: Shell) -> None:
     primary = cluster.settle(lag_max=0)
     other = next(node for node in cluster.nodes if node != primary)

@@ -73,6 +73,7 @@ def test_what_deletes_has_one_name_in_the_help() -> None:
     assert shown == {"cluster remove"}  # the node and its data stay
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("path", "verb"), LEAVES, ids=[" ".join(path) for path, _ in LEAVES])
 def test_every_command_has_the_common_options_and_a_help_text(path: tuple[str, ...], verb: click.Command) -> None:
     names = {name for option in verb.params for name in option.opts}

@@ -32,6 +32,7 @@ def test_a_wrong_option_is_no_statement_about_the_daemon(here: Here) -> None:
     assert here("health", "--endpoint", "tcp://127.0.0.1:7470/").returncode == 2
 
 
+@pytest.mark.quick
 def test_a_node_without_a_primary_or_without_room_is_not_ready(monkeypatch: pytest.MonkeyPatch) -> None:
     client = MagicMock()
     client.__enter__.return_value = client

@@ -207,6 +207,7 @@ def far(home: Home, address: str, program: str = "penstock") -> subprocess.Compl
     )
 
 
+@pytest.mark.quick
 def test_the_address_chooses_program_folder_and_login(home: Home) -> None:
     here = home.folder
     assert far(home, "ssh://login").stdout == f"{here}/bin/penstock|{here}||relay\n"
@@ -219,6 +220,7 @@ def test_the_address_chooses_program_folder_and_login(home: Home) -> None:
         shutil.rmtree(here / "my waves")
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("address", "code", "said", "error"),
     [
@@ -246,6 +248,7 @@ def test_only_what_waiting_does_not_mend_is_an_error(
     assert found is None or error is None or found.message.startswith(error.message)
 
 
+@pytest.mark.quick
 def test_a_name_that_was_there_before_may_come_back() -> None:
     logins, missing = SshLogins(), NotFound("ssh: Could not resolve hostname login")
     logins.ended("ssh://login", "", None)
@@ -255,6 +258,7 @@ def test_a_name_that_was_there_before_may_come_back() -> None:
     assert logins.first["ssh://lgoin"] is missing
 
 
+@pytest.mark.quick
 def test_a_missing_folder_and_a_missing_program_have_exit_codes_of_their_own(home: Home) -> None:
     assert far(home, "ssh://login/~/nothing").returncode == 72
     shutil.rmtree(home.folder / "my waves")

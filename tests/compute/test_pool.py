@@ -82,7 +82,6 @@ def all_gone(processes: list[psutil.Process]) -> bool:
     return True
 
 
-@pytest.mark.quick
 def test_jobs_are_submitted_run_and_answered(client: Client, spawn: Spawn) -> None:
     jobs = square.submit_many(client, [{"n": n} for n in range(500)])
     collective = together.submit(client, n=3)

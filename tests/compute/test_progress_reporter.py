@@ -26,6 +26,7 @@ def sender(tmp_path: Path, frames: list[Frame]) -> ReportSender:
     return ReportSender(frames.append, CancelFlags.create(tmp_path / "cancels"))
 
 
+@pytest.mark.slow
 class TestThroughRanks:
     pytestmark = pytest.mark.mpi
 

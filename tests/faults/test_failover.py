@@ -20,6 +20,7 @@ FROZEN_S = (2.0, 3.5)  # longer than an election takes
 PULSE_S = (0.05, 0.5)
 
 
+@pytest.mark.quick
 def test_a_killed_primary_is_replaced(near_workers: Workers[Cluster]) -> None:
     cluster = near_workers.daemon
     for _ in range(ROUNDS):

@@ -19,6 +19,9 @@ from penstock.peers.transport.codec import encode_message
 from penstock.peers.transport.curve import KeyPair, make_keys, read_keys
 from penstock.peers.transport.refusals import CLOSED, STARTING_S, Refusals
 
+pytestmark = pytest.mark.slow
+
+
 Socket = zmq.Socket[bytes]
 Connect = Callable[[Node, int, str, KeyPair | None, bytes], Socket]
 

@@ -17,6 +17,9 @@ from penstock.peers.operations import OPERATIONS, Operation
 from penstock.peers.queue_options import OPTIONS
 from penstock.testing import Broker
 
+pytestmark = pytest.mark.slow
+
+
 DOCS = Path(__file__).parents[2] / "docs"
 PAGE = (DOCS / "protocol.md").read_text()
 ARGUMENTS = (DOCS / "protocol-arguments.md").read_text()

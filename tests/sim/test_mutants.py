@@ -11,6 +11,9 @@ from kit.examples import all_code
 from sim.mutants import BUGS, hunt
 from sim.planting import function_of
 
+pytestmark = pytest.mark.slow
+
+
 FOUND_SOON = (
     "an append is acknowledged before it is on disk",
     "entries of earlier terms are committed by counting",
@@ -35,7 +38,6 @@ FOUND_SOON = (
 )
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(  # these test the simulation and not the product, so a sample is enough for each commit
     "name", [pytest.param(name, marks=[pytest.mark.long] if at % 4 else []) for at, name in enumerate(FOUND_SOON)]
 )

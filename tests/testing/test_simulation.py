@@ -58,6 +58,7 @@ def is_computed():
 """
 
 
+@pytest.mark.quick
 def test_an_mpi_batch_task_is_simulated_on_one_rank(tmp_path: Path) -> None:
     simulate(write(tmp_path, SPREAD), seeds=2)
 
@@ -99,6 +100,7 @@ def test_a_failure_is_told_with_its_shortest_story() -> None:
     assert again.stdout == failed.stdout
 
 
+@pytest.mark.quick
 def test_the_same_seed_gives_the_same_run() -> None:
     application = Application(next(file for file in MISTAKES if file.stem == "lock_has_ended"))
     with application.importable():
@@ -109,6 +111,7 @@ def test_the_same_seed_gives_the_same_run() -> None:
     assert len({outcome.story for outcome in first}) > 1
 
 
+@pytest.mark.quick
 def test_time_passes_in_the_simulation_only(tmp_path: Path) -> None:
     file = write(
         tmp_path,
@@ -147,6 +150,7 @@ def test_what_cannot_be_simulated_is_an_error(tmp_path: Path, text: str, why: st
     assert threading.active_count() < 50
 
 
+@pytest.mark.quick
 def test_an_unexpected_exception_is_a_failure(tmp_path: Path) -> None:
     with pytest.raises(SimulationFailed, match=r"(?s)shop.py:\d+: .*ZeroDivisionError"):
         simulate(write(tmp_path, "@process\ndef f():\n    print('divides')\n    1 / 0"), 1)

@@ -26,6 +26,9 @@ from penstock.web.settings import Settings
 
 from .conftest import HOST, HOSTS, KEY, PASSWORD, Lab
 
+pytestmark = pytest.mark.slow
+
+
 PAGE = {"Accept": "text/html"}
 
 
@@ -43,7 +46,6 @@ def connected(lab: Lab) -> list[str]:
 # -- a broker without users --------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 def test_one_caller_has_a_limited_number_of_waiting_requests(web: TestClient, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(callers, "WAITING_MAX", 1)
     with web.stream("GET", "/v1/events", headers={"Last-Event-ID": "earliest"}) as stream:
@@ -83,7 +85,6 @@ def test_a_process_without_a_broker_is_healthy_but_not_ready(monkeypatch: pytest
         assert "tcp://127.0.0.1:1" in answer.json()["problems"][0]
 
 
-@pytest.mark.slow
 def test_a_running_process_follows_the_cluster_to_new_nodes(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("penstock.client.connection.plain_socket.ANSWER_S", 60)  # a closed port refuses at once
     gone = Address.parse(lab.address)._replace(nodes={"tcp://127.0.0.1:1": new_keys().public})
@@ -182,7 +183,6 @@ def test_a_link_from_another_site_finds_the_cookie_at_the_second_try(fresh: Test
     assert 'name="token"' in fresh.get("/queues/mail", headers=PAGE | {"Sec-Fetch-Site": "same-origin"}).text
 
 
-@pytest.mark.slow
 def test_only_named_sites_get_answers_for_their_scripts(broker: Broker) -> None:
     site = {"Origin": "https://lab.example"}
     asked = site | {"Access-Control-Request-Method": "GET", "Access-Control-Request-Headers": "authorization"}
@@ -204,7 +204,6 @@ def test_no_page_runs_scripts_of_strangers_or_lies_in_a_frame(fresh: TestClient)
 # -- a reverse proxy ---------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("prefix", ["", "/lab"])  # some proxies take it off, others do not
 def test_all_links_lead_below_the_root_path(broker: Broker, prefix: str) -> None:
     settings = Settings(tuple(broker.endpoints), key=KEY, hosts=HOSTS, root_path="/lab")
@@ -234,7 +233,6 @@ def test_a_link_with_a_token_logs_nobody_in(browser: TestClient, lab: Lab) -> No
     assert (answer.status_code, [*browser.cookies]) == (401, [])
 
 
-@pytest.mark.slow
 def test_a_user_logs_in_works_and_logs_out(browser: TestClient, lab: Lab) -> None:
     lab.admin.create_queue("prices", exist_ok=True)
     wanted = browser.get("/queues/prices?sort=age", headers=PAGE)
@@ -273,7 +271,6 @@ def test_a_token_logs_in_and_outlives_the_logout(browser: TestClient, lab: Lab) 
     )
 
 
-@pytest.mark.slow
 def test_programs_send_user_and_password_or_user_and_token(browser: TestClient, lab: Lab) -> None:
     token = lab.admin.users.add_token("curl", user="ana")
     assert browser.get("/v1/whoami", auth=("ana", token)).status_code == 200
@@ -292,7 +289,6 @@ def test_a_token_of_another_cluster_makes_no_connection(browser: TestClient, lab
     assert answer.status_code == 401
 
 
-@pytest.mark.slow
 def test_a_wrong_password_is_an_error_on_the_page(browser: TestClient) -> None:
     answer = browser.post("/login", data={"user": "ana", "password": "four wrong words", "then": "/jobs"})
     assert (answer.status_code, [*browser.cookies]) == (401, [])
