@@ -36,8 +36,17 @@ ENDLESS := -o faulthandler_timeout=0
 demo: $(PACKAGE) ## Compute forecasts on MPI ranks, and check them with numpy.
 	@$(BIN)/penstock demo forecast
 
-test: $(TESTS) ## Run the quick tests, which touch every module, in about two minutes.
+# Two processes take one half each. With pytest-xdist, both would compile and collect all tests, which costs as much as
+# running a third of them. On a machine with many cores, `make test JOBS=8` uses it all the same.
+HALF := tests/alloc tests/broker tests/client tests/peers tests/raft tests/sim
+test: $(TESTS) ## Run the quick tests, which touch every module, in less than two minutes.
+ifeq ($(origin JOBS),command line)
 	$(PYTEST) --tier quick
+else
+	@$(BIN)/pytest -q --tier quick $(HALF) >$(VENV)/half.log 2>&1 & \
+		$(BIN)/pytest -q --tier quick $(addprefix --ignore=,$(HALF)); own=$$?; \
+		wait $$!; other=$$?; cat $(VENV)/half.log; exit $$((own ? own : other))
+endif
 
 help: ## List the targets.
 	@awk -F ':.*## ' '/^## /{ print "\n" substr($$0, 4) } /^[a-z-]+:.*## /{ printf "  %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)

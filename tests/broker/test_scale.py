@@ -180,6 +180,7 @@ def test_a_long_list_of_queues_comes_in_pages() -> None:
     assert pages == 3
 
 
+@pytest.mark.slow
 def test_topics_with_many_groups_make_short_pages() -> None:
     world = World()
     ana = Client(world, "ana")
