@@ -39,7 +39,7 @@ demo: $(PACKAGE) ## Compute forecasts on MPI ranks, and check them with numpy.
 # Two processes take one half each. With pytest-xdist, both would compile and collect all tests, which costs as much as
 # running a third of them. On a machine with many cores, `make test JOBS=8` uses it all the same.
 HALF := tests/alloc tests/broker tests/client tests/peers tests/raft tests/sim
-test: $(TESTS) ## Run the quick tests, which touch every module, in less than two minutes.
+test: $(TESTS) ## Run the quick tests, in less than two minutes.
 ifeq ($(origin JOBS),command line)
 	$(PYTEST) --tier quick
 else
@@ -57,10 +57,10 @@ check: lint types imports docs test test-slow ## Run everything that continuous 
 
 # These tests often wait for other processes, so two cores can run more of them at once.
 test-slow: JOBS := 3
-test-slow: install-all ## Run the tests that `make test` leaves out.
+test-slow: install-all ## Run the tests marked `slow`, in about 25 minutes.
 	$(PYTEST) --tier slow
 
-test-long: install-all ## Run the tests that `make check` leaves out: drills, and further cases of its tests.
+test-long: install-all ## Run the tests marked `long`, which `make check` leaves out.
 	$(PYTEST) $(ENDLESS) --tier long
 
 lint: $(READY) ## Check the style of all code with ruff.
@@ -169,7 +169,7 @@ release: $(EXTRAS) ## Build the packages in dist/, and try them in empty environ
 
 ## The environment
 
-install-all: $(EXTRAS) $(SOURCES)/.ready $(SNAKEMAKE)/.ready ## Install everything that the slow tests need.
+install-all: $(EXTRAS) $(SOURCES)/.ready $(SNAKEMAKE)/.ready ## Install everything that the slow tests need. They do so by themselves.
 
 clean: ## Remove the environment, all builds and all caches.
 	rm -rf $(VENV) .editable build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
