@@ -122,7 +122,7 @@ class JobDispatcher:
         if not shape.is_wide:
             self._last_narrow = kind, limit_s
         # Jobs that are leased one by one would each get a call, and leave all other ranks idle. So they join the jobs
-        # that wait. That gives those new places, which is not possible while cancel flags name the old ones.
+        # that wait. Joining renumbers the waiting jobs, so it is skipped while cancel flags refer to them.
         may_join = shape.is_batch and not self._settlement.cancelled
         if may_join and (earlier := self._scheduler.take_joinable(kind, limit_s)):
             messages = self._in_flight.settle(earlier.batch, earlier.first, earlier.count)
@@ -228,7 +228,7 @@ class JobDispatcher:
         return self._describe(self._running_calls())
 
     def mpi_calls(self) -> list[dict[str, Any]]:
-        """Return the same for the MPI ranks alone."""
+        """Describe the calls that run on the MPI ranks, in the format of `_describe`."""
         return self._describe(call for way in self._mpi_ways for call in way.running())
 
     def _describe(self, running: Iterable[Call]) -> list[dict[str, Any]]:

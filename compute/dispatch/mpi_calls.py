@@ -45,7 +45,7 @@ class MpiCall:
     since_s: float = math.inf  # infinite while the call waits behind another one
     deadline_s: float = math.inf  # when the ranks are ended because of this call
     is_long: bool = False
-    is_cancelled: bool = False  # whether the deadline is that of a cancelled job
+    is_cancelled: bool = False  # whether the call is ended because a job was cancelled
     has_left_messages: bool = False  # whether its ranks abandon their communicator although it has not failed
     seconds: float = 0.0
     faults: list[tuple[int, Fault]] = field(default_factory=list)  # what members have raised, with their ranks

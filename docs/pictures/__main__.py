@@ -1,4 +1,4 @@
-"""Takes the pictures of README.md and docs/ anew: `make docs-pictures`. All of them show one real cluster at work.
+"""Take the pictures of README.md and docs/ again: `make docs-pictures`. All of them show one real cluster at work.
 
 To add a picture, write a module with `take(endpoints, folder)`, and name it in `PICTURES`.
 """
