@@ -6,12 +6,13 @@ import click
 
 from penstock.peers.transport.open_files import raise_file_limit
 
+from . import study
 from .growth import JOBS, growth
-from .loads import LOADS
+from .loads import LOADS, Figures
 from .trial import trial
 
-GROWTH = "growth"
-CASES = (*LOADS, GROWTH)
+GROWTH, STUDY = "growth", "study"
+CASES = (*LOADS, GROWTH, STUDY)
 
 
 @click.command()
@@ -26,10 +27,16 @@ def main(cases: tuple[str, ...], scale: float) -> None:
             click.echo(f"{GROWTH}: seconds of processor time with {jobs // 10:,} jobs, with {jobs:,}, and the ratio")
             for command, few_s, many_s in growth(jobs):
                 click.echo(f"  {command:<45}{few_s:6.2f}{many_s:7.2f}{many_s / few_s:6.1f}")
+        elif name == STUDY:
+            jobs = max(2, round(scale * study.JOBS))
+            _print(f"{name}, {jobs:,} jobs", study.study(jobs))
         else:
             count = max(2, round(scale * LOADS[name].count))
-            figures = " ".join(f"{key}={round(value, 2)}" for key, value in trial(LOADS[name], count).items())
-            click.echo(f"{name}, {count:,} {LOADS[name].unit}: {figures}")
+            _print(f"{name}, {count:,} {LOADS[name].unit}", trial(LOADS[name], count))
+
+
+def _print(title: str, figures: Figures) -> None:
+    click.echo(f"{title}: {' '.join(f'{key}={round(value, 2)}' for key, value in figures.items())}")
 
 
 if __name__ == "__main__":

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from . import of_console, of_top
+from . import of_console, of_timeline, of_top
 from .stage import stage
 
-PICTURES = (of_top, of_console)
+PICTURES = (of_top, of_console, of_timeline)
 
 
 def main() -> None:

@@ -1,7 +1,7 @@
 """The short form of `make bench-sizes`."""
 
 import pytest
-from sizes import growth
+from sizes import growth, study
 from sizes.loads import LOADS, table
 from sizes.trial import trial
 
@@ -25,3 +25,8 @@ def test_all_of_a_load_arrives(name: str) -> None:
 @pytest.mark.long
 def test_each_command_whose_growth_is_measured_works() -> None:
     assert len(growth.times_s(100)) == len(growth.COMMANDS)
+
+
+@pytest.mark.long
+def test_a_study_is_measured() -> None:
+    assert study.study(100).keys() >= {"stats_s", "stats_mb", "timeline_s", "timeline_delay_s"}
