@@ -12,7 +12,7 @@ import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from resource import RUSAGE_CHILDREN, RUSAGE_SELF, getrusage
+from resource import RUSAGE_CHILDREN, getrusage
 from typing import Final, NamedTuple
 
 from .usage import cpu_and_pages, resident_bytes, with_descendants
@@ -66,9 +66,7 @@ class JobMeter:
     def lap(self) -> None:
         if not self._is_enabled:
             return
-        own, reaped = getrusage(RUSAGE_SELF), getrusage(RUSAGE_CHILDREN)
-        self._own_us, self._reaped_us = int(1e6 * (own[0] + own[1])), int(1e6 * (reaped[0] + reaped[1]))
-        self._reaped_bytes = 1024 * reaped.ru_maxrss
+        self._own_us, self._reaped_us, self._reaped_bytes = _counters()
         with self._lock:
             self._since_s, self._runner = time.perf_counter(), 0
             if self._was_read or self._sampled:
@@ -113,11 +111,10 @@ class JobMeter:
         return max(own, self._sampled, reaped if reaped > self._reaped_bytes else 0) or None
 
     def _cpu_us(self, children: dict[int, int]) -> int:
-        own, reaped = getrusage(RUSAGE_SELF), getrusage(RUSAGE_CHILDREN)
+        own_us, reaped_us, _ = _counters()
         # A child that is older than this job has used some of its time for earlier jobs.
-        of_children = int(1e6 * (reaped[0] + reaped[1])) - self._reaped_us
-        of_children += sum(children.values()) - sum(self._children_us.values())
-        return max(0, int(1e6 * (own[0] + own[1])) - self._own_us) + max(0, of_children)
+        of_children = reaped_us - self._reaped_us + sum(children.values()) - sum(self._children_us.values())
+        return max(0, own_us - self._own_us) + max(0, of_children)
 
     def _sample_forever(self) -> None:
         idle, pause_s, known = 0, SAMPLE_S, dict[int, int]()
@@ -171,8 +168,13 @@ def wall_us(at_s: float, now_s: float) -> int:
 
 def total_cpu_us() -> int:
     """Return the CPU time of this process and of the children that it has waited for."""
-    own, reaped = getrusage(RUSAGE_SELF), getrusage(RUSAGE_CHILDREN)
-    return int(1e6 * (own[0] + own[1] + reaped[0] + reaped[1]))
+    return sum(_counters()[:2])
+
+
+def _counters() -> tuple[int, int, int]:
+    """Return the CPU time of this process, and the CPU time and peak memory of the children that it has waited for."""
+    reaped = getrusage(RUSAGE_CHILDREN)
+    return time.process_time_ns() // 1000, int(1e6 * (reaped[0] + reaped[1])), 1024 * reaped.ru_maxrss
 
 
 def _children() -> dict[int, int]:

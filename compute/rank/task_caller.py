@@ -172,6 +172,7 @@ class TaskCaller(ABC):
                 fault = context.run(self.fault, rest.first, error, task, metadata[first] if end - first == 1 else None)
                 if end - first > 1:
                     suspects_end = end
+                    results.skip()
                     continue
                 results.add([fault])
                 culprits.append(metadata[first])
@@ -228,8 +229,17 @@ class HeldResults:
                 self.send()
             else:
                 self._send_with(outcomes, now_s)
-            meter.lap()
-            self._lap_s = self._since_s = self._began_s = time.perf_counter()
+            self._start_lap()
+
+    def skip(self) -> None:
+        """Leave the call that has just finished out of the records, because its jobs will be called again."""
+        with self._lock:
+            self.send()
+            self._start_lap()
+
+    def _start_lap(self) -> None:
+        meter.lap()
+        self._lap_s = self._since_s = self._began_s = time.perf_counter()
 
     def send(self) -> None:
         with self._lock:

@@ -18,6 +18,7 @@ from penstock.broker.node.turn_context import Limits
 from penstock.broker.storage.recovery import load_state_machine
 from penstock.peers import wire
 from penstock.peers.errors import ERRORS
+from penstock.peers.runs import Run
 from penstock.testing.memory_disk import MemoryDisk
 
 pytestmark = pytest.mark.slow
@@ -34,7 +35,7 @@ WEIGHTS = {
     "bye": 1, "end_wait": 4, "clients": 1, "client_kick": 1,
     "job_retry_dead": 5, "move": 6, "job_progress": 9, "job_log": 9, "job_forget": 3, "call": 4, "job_info": 2,
     "job_explain": 2, "transact": 14, "hold": 3, "rows_get": 2, "rows_scan": 3, "rows_changes": 4, "answered": 1,
-    "job_save": 3, "trim": 2, "tasks_declare": 2, "job_rerun": 4,
+    "job_save": 3, "trim": 2, "tasks_declare": 2, "job_rerun": 4, "job_notify": 2, "queue_notify": 2, "pool_report": 3,
 }  # fmt: skip
 JOB_VERBS = ("job_rerun", "job_cancel", "job_retry", "job_forget", "job_info", "job_explain")
 
@@ -101,6 +102,13 @@ class Crowd:
             return {"sequence": dice.choice([*(sequence for route, sequence in self.open if route == client.route), 0])}
         if verb == "client_kick":
             return {"session": session_of(dice.choice(self.clients))}
+        if verb in ("job_notify", "queue_notify"):
+            jobs = {"jobs": [[0, dice.randint(1, 3)]]} if verb == "job_notify" else {}
+            return {"queue": queue, "to": "me", "off": dice.random() < 0.3, **jobs}
+        if verb == "pool_report":
+            counts = dict.fromkeys(("busy", "in_hand", "done", "failed", "started_ms"), 0)
+            pool = {"host": "n1", "pid": 7, "name": "lab", "tasks": "study", "ranks": dice.randint(1, 2)}
+            return {"queues": [queue], "phase": dice.choice(["running", "running", "stopped"]), **pool, **counts}
         if verb == "tasks_declare":
             return {"queue": queue, "tasks": [["", dice.choice([{}, {"priority": 3}, {"max_failures": 1}])]]}
         if verb == "append" and dice.random() < 0.2:
@@ -198,6 +206,10 @@ class Crowd:
             return {"lease": lease.id, "offset": dice.choice(lease.spans).first, **args}
         spans = [[span.first, dice.randint(1, span.end - span.first)] for span in lease.spans]
         args: dict[str, Any] = {"lease": lease.id, "ranges": dice.sample(spans, dice.randint(1, len(spans)))}
+        if verb in ("complete", "nack", "reject") and dice.random() < 0.5:
+            args["runs"] = [
+                Run(*span, 1000 * self.world.now_ms, dice.randrange(9000)) for span in sorted(args["ranges"])
+            ]
         if verb == "complete" and dice.random() < 0.3:
             args["outputs"] = [[dice.choice(NAMES), 1], [dice.choice(NAMES), 2]]
         if verb == "nack":
@@ -294,7 +306,7 @@ def test_the_crowd_does_everything_with_success() -> None:
         crowd = Crowd(seed)
         crowd.play()
         answered += crowd.answered
-    others = ("cluster_", "restore", "schedule_", "user_", "role_", "key_", "passwords_", "job_notify", "queue_notify")
+    others = ("cluster_", "restore", "schedule_", "user_", "role_", "key_", "passwords_")
     asked = {verb for verb in {*WEIGHTS, *COUNTED} if not verb.startswith(others)}
     worked = {verb: answered[verb, "ok"] for verb in asked}
     assert min(worked.values()) >= 3, worked

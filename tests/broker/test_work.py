@@ -25,7 +25,7 @@ SLACK = 200  # lines that an operation may take longer in the large state withou
 HOUR_MS = 3_600_000
 LIMITS = Limits(session_timeout_ms=10**10, user_schedules=10**6, user_queues=10**6, checkpoint_entries=10**6)
 # They end the node, change the cluster, or are answered later.
-LEFT_OUT = {"crash", "snapshot", "cluster_add", "cluster_remove", "cluster_transfer", "job_notify", "queue_notify"}
+LEFT_OUT = {"crash", "snapshot", "cluster_add", "cluster_remove", "cluster_transfer"}
 LAST = ("bye", "hello", "trim", "purge", "delete")  # they end what the others need
 # Arguments of a request that finds something, where those of the catalogue would not do.
 ARGS: dict[str, dict[str, Any]] = {
@@ -36,6 +36,8 @@ ARGS: dict[str, dict[str, Any]] = {
     "transact": {"put": [["stock", "row1", None, None, None]], "send": []},
     "answered": {"once": "1"},
     "job_cancel": {"offset": 9},
+    "job_notify": {"queue": "jobs", "to": "me"},
+    "queue_notify": {"queue": "jobs", "to": "me"},
     "job_forget": {"queue": "leased"},
     "job_rerun": {"queue": "leased", "offset": 2},
     "job_retry": {"queue": "leased", "offset": 1},

@@ -5,6 +5,7 @@ from __future__ import annotations
 import email
 import email.policy
 import json
+import re
 import socketserver
 import threading
 from collections.abc import Iterator
@@ -99,7 +100,7 @@ def test_a_study_is_reported_at_its_first_death_when_it_stalls_and_at_its_end(cl
         "Penstock: study/0-2 has not moved for 62 min",
         "Penstock: study/0-2 has ended: 2 dead, 1 done",
     ]
-    assert "waiting: " in server.got[1][2]
+    assert re.search(r"waiting: .* next job that a consumer gets", server.got[1][2])
     assert "<!channel>" in server.got[0][2]
     assert "\nBcc" not in server.got[0][2]
     assert not [*client.table("penstock.notices").scan()]

@@ -10,6 +10,7 @@ import subprocess
 import sys
 from collections import Counter
 from collections.abc import Iterator
+from itertools import chain
 from pathlib import Path
 from typing import Any
 
@@ -64,6 +65,13 @@ def together(jobs):
     time.sleep(0.006)
     return [None] * len(jobs)
 
+@task(queue="work", batch=True, max_failures=1)
+def picky(jobs):
+    if any(job["is_bad"] for job in jobs) and len(jobs) > 1:
+        time.sleep(1)
+    time.sleep(0.006)
+    return [1 / (not job["is_bad"]) for job in jobs]
+
 @task(queue="work", concurrency=10)
 async def waiting():
     await asyncio.sleep(0.1)
@@ -114,10 +122,12 @@ def run_of(site: Site, task: str, **arguments: Any) -> tuple[penstock.Job, penst
 
 def test_a_record_agrees_with_what_the_job_measures_itself(site: Site) -> None:
     job, run = run_of(site, "hog", how="self")
-    seconds, peak = job.result()
+    peak = job.result()[1]
     assert (run.status, run.pool, run.ranks, run.shared, run.over_memory) == ("done", "lab", (0,), False, True)
     assert run.memory_bytes == pytest.approx(peak, rel=0.05)
-    assert seconds <= run.seconds < seconds + 1  # The upper bound allows for a stalled machine.
+    # A busy machine can delay the worker between its clock and the job's, so the closest of a few runs counts.
+    more = (run_of(site, "hog", how="self") for _ in range(5))
+    assert any(1 <= it.seconds / done.result()[0] < 1.05 for done, it in chain([(job, run)], more))
     assert 0 < (run.cpu_seconds or 0) < run.seconds - 0.9
     assert (run_of(site, "hog", how="little")[1].memory_bytes or 0) < peak - 150e6, "the peak was reset"
     assert site.cli("job", "list", "work", "--task", "hog", "--sort", "memory").count("(over)") >= 1
@@ -142,6 +152,12 @@ def test_jobs_that_share_a_process_are_marked(site: Site, task: str) -> None:
     # The pool decides how many jobs one call of a batch task gets, and a job that is alone in its call shares nothing.
     calls = Counter(run.started_at for run in runs)
     assert all(run.shared == (task == "waiting" or calls[run.started_at] > 1) for run in runs)
+
+
+def test_a_failed_batch_call_does_not_count_for_the_next_call(site: Site) -> None:
+    jobs = site.client.submit_many("work", [{"is_bad": False}, {"is_bad": True}], task="picky")
+    assert jobs.wait(120) == {"done": 1, "dead": 1}
+    assert jobs[0].describe().runs[0].seconds < 1
 
 
 def test_a_study_has_statistics_a_timeline_and_a_notice(site: Site) -> None:

@@ -120,6 +120,7 @@ class World:
         raft = start.raft(1, Timing(), Random(2), self.now_ms)
         about = {"node": 1, "cluster": "test", "primary": "inproc://test", "started_ms": self.now_ms}
         node = Node(start.state_machine, raft, self.disk, self.random, self.limits, Surroundings(about), self.now_ms)
+        node.around.destinations = ("me",)
         self._carry_out(node.begin(self.now_ms))
         return node
 

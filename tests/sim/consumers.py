@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from penstock.client.session.request import Request
+from penstock.peers.runs import Run
 from penstock.peers.wire import pack_payload, unpack_payload
 
 from .clients import Client
@@ -193,4 +194,6 @@ class LeaseConsumer(Holding):
         payload = None
         if plan["op"] == "complete":
             payload = pack_payload([f"{id}|{self.name}".encode() for id in plan["ids"]])
+        if plan["op"] in ("complete", "nack", "reject") and plan["lease"] % 2:  # As a pool does.
+            args = args | {"runs": [Run(*span, 1000 * self.world.now_ms, 500) for span in plan["ranges"]]}
         self.do(plan["op"], args, payload=payload, queue=plan["queue"], group=self.group, ids=plan["ids"])

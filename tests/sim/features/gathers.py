@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from bisect import bisect_left
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
@@ -100,7 +101,9 @@ def judge(ledger: Ledger) -> Iterator[str]:
                 yield f"{delivery} was given before its time, {due_ms}"
             if bad and asked.args["on_failure"] == "cancel":
                 yield f"{delivery} was given though its parents {bad} had failed"
-        is_cancelled = [end[: len(FAILED)] for end in ledger.ended[TOTALS, offset]] == [FAILED]
+        # The reason names one of the parents that have failed, unless a node of an older protocol is in the cluster.
+        reason = "|".join([f"{FAILED}$", *(f"{FAILED}: {name}/{at} " for name, at in bad)])
+        is_cancelled = [bool(re.match(reason, end)) for end in ledger.ended[TOTALS, offset]] == [True]
         if is_cancelled != bool(bad and asked.args["on_failure"] == "cancel"):
             yield f"{TOTALS}/{offset} ended as {ledger.ended[TOTALS, offset]}, and of its parents failed {bad}"
     yield from left_behind(ledger, TOTALS, "", _free(ledger, free))
