@@ -24,6 +24,7 @@ ARRAY = 78  # The msgpack extension code for NumPy arrays ("N" in ASCII).
 MADE_OF_ARRAYS = 79  # The extension code for objects that consist of arrays ("O" in ASCII).
 TUPLES = "PENSTOCK_TUPLES"  # Setting this environment variable to "lists" sends tuples as lists.
 NESTED_MAX = 32  # The maximum nesting depth of tuples and sets. Each level uses 40 KiB of the C stack.
+REUSED_BYTES = 64 << 10  # A packer that has produced more is not used again, because it would keep its large buffer.
 
 WHAT_FITS = "use None, bool, int, float, complex, str, bytes, lists, tuples, sets, dictionaries, dates and numpy arrays"
 
@@ -109,10 +110,19 @@ def pack(value: Any) -> bytes:
     timedelta, numpy arrays, and numpy scalars (which come back as Python numbers). For an unsupported type, this raises
     InvalidArgument with a hint on how to convert it.
     """
+    # Creating a packer takes longer than packing a small value. A packer that is in use is not in the list, so threads
+    # and nested calls never share one.
     try:
-        return _pack(value, 0)
+        packer = _idle_packers.pop()
+    except IndexError:
+        packer = msgpack.Packer(default=partial(_pack_other, 0), strict_types=True)
+    try:
+        packed: bytes = packer.pack(value)
     except (TypeError, ValueError, OverflowError) as error:  # This includes UnicodeEncodeError for lone surrogates.
         raise InvalidArgument(f"this value cannot be packed: {error}", WHAT_FITS) from error
+    if len(packed) <= REUSED_BYTES:
+        _idle_packers.append(packer)
+    return packed
 
 
 def unpack(data: bytes | memoryview) -> Any:
@@ -121,7 +131,7 @@ def unpack(data: bytes | memoryview) -> Any:
     Raises ProtocolError if the bytes are invalid.
     """
     try:
-        return _unpack(data, 0)
+        return _unpack_outermost(data)
     except ProtocolError:
         raise
     except Exception as error:  # msgpack raises a dozen exception types, and all of them mean invalid bytes.
@@ -135,9 +145,9 @@ def _pack(value: Any, depth: int) -> bytes:
     return packed
 
 
-def _unpack(data: bytes | memoryview, depth: int) -> Any:
+def _unpacker(depth: int) -> Callable[[bytes | memoryview], Any]:
     # timestamp=3 converts msgpack timestamps, which other languages send, to UTC datetimes.
-    return msgpack.unpackb(data, ext_hook=partial(_unpack_other, depth), strict_map_key=False, timestamp=3)
+    return partial(msgpack.unpackb, ext_hook=partial(_unpack_other, depth), strict_map_key=False, timestamp=3)
 
 
 @cache
@@ -185,5 +195,9 @@ def _unpack_other(depth: int, code: int, data: bytes) -> Any:
         )
     if depth == NESTED_MAX:
         raise ProtocolError(f"more than {NESTED_MAX} extension types are nested")
-    inner = _unpack(data, depth + 1)
+    inner = _unpacker(depth + 1)(data)
     return made_of(inner) if plain is None else plain.from_plain(inner)
+
+
+_unpack_outermost = _unpacker(0)
+_idle_packers: list[msgpack.Packer] = []

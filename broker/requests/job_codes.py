@@ -67,14 +67,13 @@ def code_of(outcome: Outcome | None, offset: int, message: tuple[Extent, int] | 
 def bundle_versions(payloads: PayloadReader, extent: Extent, start: int, stop: int) -> list[bytes]:
     """Return, for each job in [start, stop), a packed CODE header with the version of its submitted code.
 
-    The item is b"" for a job that was submitted without a bundle of code.
+    The item is b"" for a job that was submitted without a bundle of code. The list is empty if no job has a bundle.
     """
     found: list[bytes] = []
-    if extent.plain:
-        return [b""] * (stop - start)
-    for header, same in groupby(
-        _headers(payloads, extent.entry_index, extent.start + start - extent.first, stop - start)
-    ):
+    messages = extent.entry_index, extent.start + start - extent.first, stop - start
+    if extent.plain or not _may_have(_BUNDLE_KEY, payloads, *messages):
+        return found
+    for header, same in groupby(_headers(payloads, *messages)):
         reference = reference_in(unpackb(header, strict_map_key=False)) if _BUNDLE_KEY in header else None
         found += [_CODE_KEY + packb(reference.version) if reference and reference.version else b""] * len([*same])
     return found
@@ -84,13 +83,21 @@ def _codes_of_results(outcome: Outcome, payloads: PayloadReader) -> Iterator[tup
     own, runs_bundles = code_of_owner(outcome.owner)
     if own is None:
         return
-    if not runs_bundles or outcome.start < 0:
+    results = outcome.entry_index, outcome.start, outcome.count
+    if not runs_bundles or outcome.start < 0 or not _may_have(_CODE_KEY, payloads, *results):
         yield own, outcome.count
         return
     payloads.state.work += outcome.count // 4
-    for header in _headers(payloads, outcome.entry_index, outcome.start, outcome.count):
+    for header in _headers(payloads, *results):
         code = unpackb(header, strict_map_key=False).get(CODE) if _CODE_KEY in header else None
         yield (code if type(code) is str else own), 1
+
+
+def _may_have(key: bytes, payloads: PayloadReader, entry_index: int, start: int, count: int) -> bool:
+    """Return whether a packed key occurs anywhere in the headers of some messages of a log entry."""
+    raw = payloads(entry_index)
+    places = payloads.bounds(entry_index, raw).headers
+    return places is not None and raw.find(key, places[start], places[start + count]) >= 0
 
 
 def _headers(payloads: PayloadReader, entry_index: int, start: int, count: int) -> Iterator[bytes]:

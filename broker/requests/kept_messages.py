@@ -69,7 +69,8 @@ def with_arguments(proposal: Proposal, payloads: PayloadReader) -> Proposal:
             return proposal  # The command will be refused anyway.
         for extent, start, stop in queue.extents.between(first, first + count):
             some = copier.headers(extent, start, stop) if keeps_arguments else [NIL] * (stop - start)
-            headers += map(_with_key, some, bundle_versions(payloads, extent, start, stop)) if runs_bundles else some
+            versions = bundle_versions(payloads, extent, start, stop) if runs_bundles else []
+            headers += map(_with_key, some, versions) if versions else some
     return proposal._replace(command=command._replace(plain=False), payload=with_headers(proposal.payload, headers))
 
 

@@ -15,6 +15,7 @@ from ..types.job_errors import job_failed
 REASON_OF_CANCEL = "it was cancelled"  # the broker's reason when a client has cancelled the job
 NOT_KEPT = "it was purged or forgotten, or it ended longer ago than the result_ttl of its queue"
 PARK_MS = 20_000  # the longest that one request waits at the broker; after that the client repeats it
+_DONE = JobStatus.DONE.value  # Looking up a member of an enumeration is too slow to do for every job.
 
 Unpacker: TypeAlias = Callable[[bytes], Any]  # turns the bytes of a result into its value
 
@@ -55,7 +56,7 @@ class JobOutcome:
     @property
     def value(self) -> Any:
         """The value that the task returned, or `None` if the job did not succeed."""
-        return (self._unpack or values.unpack)(self.data) if self.status == JobStatus.DONE and self.data else None
+        return (self._unpack or values.unpack)(self.data) if self.status == _DONE and self.data else None
 
     @property
     def error(self) -> JobFailed | JobCancelled | NotFound | None:
@@ -64,11 +65,11 @@ class JobOutcome:
         It is `JobFailed` for a dead job, and `JobCancelled` for a cancelled or expired job. It is `NotFound` if a
         consumer acked the job without a result, or the outcome is no longer kept.
         """
+        if self.status == _DONE and self.reason != ACKED:
+            return None
         match self.status:
-            case JobStatus.DONE if self.reason == ACKED:
-                return NotFound(f"job {self.id} is done, and has no result: {ACKED}", "only `complete` stores a result")
             case JobStatus.DONE:
-                return None
+                return NotFound(f"job {self.id} is done, and has no result: {ACKED}", "only `complete` stores a result")
             case JobStatus.DEAD:
                 return job_failed(self.id, self.data, self.reason)
             case JobStatus.CANCELLED:

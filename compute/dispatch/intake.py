@@ -11,6 +11,7 @@ import time
 from collections.abc import Mapping, Sequence
 from functools import cache
 from importlib.util import find_spec
+from itertools import groupby
 from typing import Any
 
 from ...peers.errors import InvalidArgument
@@ -63,8 +64,8 @@ class Intake:
     def sort(self, messages: Sequence[Any]) -> list[Group]:
         """Return the jobs that this pool will run, in groups. Reject or release the other jobs."""
         by_spec: dict[JobSpec, list[Any]] = {}
-        for message in messages:
-            by_spec.setdefault(self._jobs.source.spec_of(message), []).append(message)
+        for spec, same in groupby(messages, self._jobs.source.spec_of):
+            by_spec.setdefault(spec, []).extend(same)
         groups = []
         for spec, found in by_spec.items():
             tasks, name = self._tasks[spec.queue], spec.task or self._defaults[spec.queue]
