@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import os
 import shutil
+import signal
 import subprocess
 import tempfile
 from contextlib import ExitStack
@@ -32,7 +34,7 @@ def take(endpoints: list[str], folder: Path) -> None:
             pool.wait_ready()
         jobs = client.submit_many("study", [{"index": index} for index in range(JOBS)])
         jobs[KILLED_AFTER].wait()
-        pool.kill()
+        os.kill(pool.pid, signal.SIGKILL)
         jobs.wait()
         file = directory / "timeline.html"
         command = ["job", "timeline", jobs.id, "--out", str(file), "--endpoint", ",".join(endpoints)]
