@@ -67,7 +67,7 @@ def code_of(outcome: Outcome | None, offset: int, message: tuple[Extent, int] | 
 def bundle_versions(payloads: PayloadReader, extent: Extent, start: int, stop: int) -> list[bytes]:
     """Return, for each job in [start, stop), a packed CODE header with the version of its submitted code.
 
-    The item is b"" for a job that was submitted without a bundle of code. The list is empty if no job has a bundle.
+    The item is b"" for a job that was submitted without a bundle of code. If no job has one, the list may be empty.
     """
     found: list[bytes] = []
     messages = extent.entry_index, extent.start + start - extent.first, stop - start
@@ -83,11 +83,14 @@ def _codes_of_results(outcome: Outcome, payloads: PayloadReader) -> Iterator[tup
     own, runs_bundles = code_of_owner(outcome.owner)
     if own is None:
         return
-    results = outcome.entry_index, outcome.start, outcome.count
-    if not runs_bundles or outcome.start < 0 or not _may_have(_CODE_KEY, payloads, *results):
+    if not runs_bundles or outcome.start < 0:
         yield own, outcome.count
         return
     payloads.state.work += outcome.count // 4
+    results = outcome.entry_index, outcome.start, outcome.count
+    if not _may_have(_CODE_KEY, payloads, *results):
+        yield own, outcome.count
+        return
     for header in _headers(payloads, *results):
         code = unpackb(header, strict_map_key=False).get(CODE) if _CODE_KEY in header else None
         yield (code if type(code) is str else own), 1

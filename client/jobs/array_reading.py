@@ -12,7 +12,7 @@ from __future__ import annotations
 import os
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from itertools import islice, repeat
+from itertools import islice
 from tempfile import TemporaryFile
 from typing import IO, Any, Final, NamedTuple
 
@@ -112,9 +112,9 @@ class _Stream:
         bodies = wire.unpack_payload(answer.data)[0] if answer.data else []
         found: list[JobOutcome] = []
         for first, count, status, reason in answer.body["outcomes"]:
-            data = bodies[len(found) : len(found) + count] if bodies else repeat(None)
-            offsets = range(first, first + count)
-            found += map(JobOutcome, repeat(self._queue), offsets, repeat(status), data, repeat(reason))
+            for offset in range(first, first + count):
+                at = len(found)
+                found.append(JobOutcome(self._queue, offset, status, bodies[at] if bodies else None, reason))
         return found, bool(answer.body.get("more"))
 
 

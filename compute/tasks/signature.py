@@ -5,8 +5,8 @@ from __future__ import annotations
 import inspect
 import sys
 import typing
-from collections.abc import Callable, KeysView, Mapping, Sequence
-from typing import Any, NoReturn
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
 
 from ...peers.errors import InvalidArgument
 from .plain_values import can_travel, is_converted
@@ -106,24 +106,18 @@ class Signature:
 
     def check(self, arguments: Mapping[str, Any]) -> None:
         """Raise InvalidArgument if an argument is unknown, missing or of the wrong type."""
-        # Comparing sets is slow, so the usual case of a job that gives all arguments is recognized first.
-        is_known = self.known.issuperset(arguments)
-        if not (is_known and len(arguments) == len(self.known)) and not (
-            (is_known or self.takes_any) and self.needed.issubset(arguments)
-        ):
-            self._refuse_names(arguments.keys())
-        checks = self.checks
-        for name, value in arguments.items():
-            if name in checks and not checks[name](value):
-                raise InvalidArgument(f"{self.name}: {name} is {_shortened(value)}", f"give {self.expected[name]}")
-
-    def _refuse_names(self, given: KeysView[str]) -> NoReturn:
+        given = arguments.keys()
         if not self.takes_any and not given <= self.known:
             unknown = ", ".join(sorted(map(repr, given - self.known)))
             more = ARRAY_INDEX if "index" in given - self.known else ""
             raise InvalidArgument(f"{self.name} has no argument {unknown}", f"it is {self.text}{more}")
-        missing = ", ".join(sorted(map(repr, self.needed - given)))
-        raise InvalidArgument(f"{self.name} needs the argument {missing}", f"it is {self.text}")
+        if not self.needed <= given:
+            missing = ", ".join(sorted(map(repr, self.needed - given)))
+            raise InvalidArgument(f"{self.name} needs the argument {missing}", f"it is {self.text}")
+        for name, value in arguments.items():
+            check = self.checks.get(name)
+            if check is not None and not check(value):
+                raise InvalidArgument(f"{self.name}: {name} is {_shortened(value)}", f"give {self.expected[name]}")
 
 
 def signature_of(function: Callable[..., Any], follow_wrapped: bool = True) -> inspect.Signature:
