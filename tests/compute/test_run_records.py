@@ -65,12 +65,15 @@ def together(jobs):
     time.sleep(0.006)
     return [None] * len(jobs)
 
+failed_calls = []
+
 @task(queue="work", batch=True, max_failures=1)
 def picky(jobs):
-    if any(job["is_bad"] for job in jobs) and len(jobs) > 1:
-        time.sleep(1)
-    time.sleep(0.006)
-    return [1 / (not job["is_bad"]) for job in jobs]
+    if len(jobs) > 1 and not failed_calls:
+        failed_calls.append(len(jobs))
+        time.sleep(2)
+        raise ValueError("the first call with several jobs fails")
+    return [len(failed_calls)] * len(jobs)
 
 @task(queue="work", concurrency=10)
 async def waiting():
@@ -122,9 +125,10 @@ def run_of(site: Site, task: str, **arguments: Any) -> tuple[penstock.Job, penst
 
 def test_a_record_agrees_with_what_the_job_measures_itself(site: Site) -> None:
     job, run = run_of(site, "hog", how="self")
-    peak = job.result()[1]
+    seconds, peak = job.result()
     assert (run.status, run.pool, run.ranks, run.shared, run.over_memory) == ("done", "lab", (0,), False, True)
     assert run.memory_bytes == pytest.approx(peak, rel=0.05)
+    assert seconds <= run.seconds < seconds + 1  # The upper bound allows for a stalled machine.
     # A busy machine can delay the worker between its clock and the job's, so the closest of a few runs counts.
     more = (run_of(site, "hog", how="self") for _ in range(5))
     assert any(1 <= it.seconds / done.result()[0] < 1.05 for done, it in chain([(job, run)], more))
@@ -155,9 +159,9 @@ def test_jobs_that_share_a_process_are_marked(site: Site, task: str) -> None:
 
 
 def test_a_failed_batch_call_does_not_count_for_the_next_call(site: Site) -> None:
-    jobs = site.client.submit_many("work", [{"is_bad": False}, {"is_bad": True}], task="picky")
-    assert jobs.wait(120) == {"done": 1, "dead": 1}
-    assert jobs[0].describe().runs[0].seconds < 1
+    jobs = site.client.submit_many("work", [{}] * 60, task="picky")
+    assert 1 in jobs.results(120), "a call has failed and was split"
+    assert max(run.seconds for job in jobs for run in job.describe().runs) < 2
 
 
 def test_a_study_has_statistics_a_timeline_and_a_notice(site: Site) -> None:
