@@ -62,7 +62,7 @@ def _finish(client: penstock.Client, jobs: int) -> None:
 def _beside(client: penstock.Client, command: list[str]) -> Figures:
     """Run a command, while `client` keeps sending requests."""
     began_s, delay_s = time.monotonic(), 0.0
-    with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL) as process:
         peak_kib = 0
         # The process is not reaped in the loop, so that its status file stays readable.
         while not os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT):
