@@ -20,17 +20,7 @@ tests. For the command line, run `penstock --help`.
 import types as _types
 import typing as _typing
 
-from penstock.client import *  # noqa: F403
-from penstock.client.login.keys import change_password as change_password
-from penstock.client.login.keys import login as login
-from penstock.compute.tasks.current_job import CurrentJob as CurrentJob
-from penstock.compute.tasks.current_job import JobLogHandler as JobLogHandler
-from penstock.compute.tasks.current_job import current_job as current_job
-from penstock.compute.tasks.current_job import current_jobs as current_jobs
-from penstock.compute.tasks.hooks import around_job as around_job
-from penstock.compute.tasks.hooks import around_worker as around_worker
-from penstock.compute.tasks.retry_later import RetryLater as RetryLater
-from penstock.compute.tasks.task import task as task
+from penstock import client as _client
 from penstock.peers.errors import AlreadyExists as AlreadyExists
 from penstock.peers.errors import Closed as Closed
 from penstock.peers.errors import CommandFailed as CommandFailed
@@ -53,15 +43,41 @@ from penstock.peers.errors import StorageFull as StorageFull
 from penstock.peers.errors import Timeout as Timeout
 from penstock.peers.errors import TooLarge as TooLarge
 from penstock.peers.errors import Unauthenticated as Unauthenticated
-from penstock.peers.job_needs import Room as Room
+from penstock.peers.lazy_names import lazy_names as _lazy_names
 from penstock.peers.version import VERSION
 
 __version__ = VERSION
 
-# Type checkers cannot evaluate this list. They infer the public names from `import *` and `import NAME as NAME`.
-if not _typing.TYPE_CHECKING:
+# These names are imported on first use. Type checkers infer them from `import *` and `import NAME as NAME`, and a test
+# checks that both branches agree.
+if _typing.TYPE_CHECKING:
+    from penstock.client import *  # noqa: F403
+    from penstock.client.login.keys import change_password as change_password
+    from penstock.client.login.keys import login as login
+    from penstock.compute.tasks.current_job import CurrentJob as CurrentJob
+    from penstock.compute.tasks.current_job import JobLogHandler as JobLogHandler
+    from penstock.compute.tasks.current_job import current_job as current_job
+    from penstock.compute.tasks.current_job import current_jobs as current_jobs
+    from penstock.compute.tasks.hooks import around_job as around_job
+    from penstock.compute.tasks.hooks import around_worker as around_worker
+    from penstock.compute.tasks.retry_later import RetryLater as RetryLater
+    from penstock.compute.tasks.task import task as task
+    from penstock.peers.job_needs import Room as Room
+else:
+    _MODULES = {
+        ".client": " ".join(_client.__all__),
+        ".client.login.keys": "change_password login",
+        ".compute.tasks.current_job": "CurrentJob JobLogHandler current_job current_jobs",
+        ".compute.tasks.hooks": "around_job around_worker",
+        ".compute.tasks.retry_later": "RetryLater",
+        ".compute.tasks.task": "task",
+        ".peers.job_needs": "Room",
+    }
+    __getattr__, __dir__ = _lazy_names(globals(), _MODULES)
     __all__ = [
         name
-        for name, value in sorted(globals().items())
-        if (name[0] != "_" or name == "__version__") and name != "VERSION" and not isinstance(value, _types.ModuleType)
+        for name in __dir__()
+        if (name[0] != "_" or name == "__version__")
+        and name != "VERSION"
+        and not isinstance(globals().get(name), _types.ModuleType)
     ]

@@ -16,9 +16,8 @@ from .client import Client
 from .connection.async_methods import AsyncClosing, AsyncMethods, awaited, like, opened
 from .connection.base_connection import Consistency
 from .connection.steps import Steps
-from .jobs.async_jobs import AsyncJob, AsyncJobArray, AsyncSchedules
+from .jobs.async_jobs import AsyncCompleted, AsyncJob, AsyncJobArray, AsyncSchedules
 from .jobs.commands import CommandResult
-from .jobs.completed import AsyncCompleted
 from .jobs.functions import FUNCTIONS_QUEUE
 from .messages.async_messages import AsyncConsumer, AsyncMessage, AsyncProducer, AsyncWatch
 from .messages.replay import Replay, Start, Stop

@@ -39,12 +39,12 @@ from .types.checks import several
 from .types.headers import with_headers
 from .types.info import Staleness
 from .types.job_ids import Span
-from .types.job_search import JobFilter
 from .types.message_options import JobOptions
 from .users import BaseUsers
 
 if TYPE_CHECKING:
     from .reuse.stored import StoredResults
+    from .types.job_search import JobFilter
 
 P = TypeVar("P", bound=BaseProducer[Any])
 C = TypeVar("C", bound=BaseConsumer[Any, Any])

@@ -10,14 +10,12 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import count
 from os import PathLike
-from typing import Any, Unpack
+from typing import TYPE_CHECKING, Any, Unpack
 
 from ..peers.errors import PenstockError
 from ..peers.job_needs import Room
 from ..peers.queue_options import pack_options
 from ..peers.units import Duration, Moment
-from ..peers.users.audit import Report
-from .audit import AuditReading, verify
 from .base_client import BaseClient
 from .connection import operations
 from .connection.base_connection import Consistency
@@ -41,17 +39,12 @@ from .messages.producer import Producer
 from .messages.replay import Replay, Start, Stop, pack_start
 from .messages.shared_leases import NOTHING, LeasedMessage, lease_messages, settle
 from .overview import Overview, open_overview
-from .tables.fold import Folding, FoldTransaction
 from .tables.holds import Hold, open_hold
 from .tables.rows import Leased, lease_of
 from .tables.table import Table, create_table
 from .tables.transaction import Transaction, answered
-from .types.audit import AuditRecord
-from .types.cluster_info import ClusterInfo, SnapshotInfo
-from .types.demand import KindDemand
 from .types.info import PoolInfo
 from .types.job_ids import parse_array_id, parse_id
-from .types.job_search import JobFilter, JobPage, JobTraits
 from .types.message_options import ArrayOptions, JobOptions
 from .types.queues import (
     AnyOptions,
@@ -63,8 +56,17 @@ from .types.queues import (
     TopicInfo,
     TopicOptions,
 )
-from .types.users import Identity
 from .users import Users
+
+if TYPE_CHECKING:
+    from ..peers.users.audit import Report
+    from .audit import AuditReading
+    from .tables.fold import FoldTransaction
+    from .types.audit import AuditRecord
+    from .types.cluster_info import ClusterInfo, SnapshotInfo
+    from .types.demand import KindDemand
+    from .types.job_search import JobFilter, JobPage, JobTraits
+    from .types.users import Identity
 
 
 class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray, Schedules, Watch, Users], Closing):
@@ -684,6 +686,8 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
             NotFound: The topic or a table does not exist.
             QueueFull: A table or queue has reached a limit.
         """
+        from .tables.fold import Folding, FoldTransaction
+
         consumer = self._run(self._open_consumer(topic, group, start))
         folding = Folding(self._connection, consumer, FoldTransaction, wait, trim)
         try:
@@ -1081,6 +1085,8 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
             PermissionDenied: You are not an admin.
             InvalidArgument: An argument is invalid.
         """
+        from .audit import AuditReading
+
         return self._audited(AuditReading(user, ops, since, limit, key))
 
     def _audited(self, reading: AuditReading) -> Iterator[AuditRecord]:
@@ -1097,6 +1103,8 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
         Returns:
             A report with the range of records, the hash of the newest record, and the problems found.
         """
+        from .audit import verify
+
         return self._run(verify(expected))
 
     def logout(self) -> None:

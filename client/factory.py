@@ -2,26 +2,26 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import socket
 import sys
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from ..peers import wire
 from ..peers.errors import InvalidArgument
 from ..peers.transport.open_files import check_free_files
 from ..peers.units import Duration, duration_ms
-from .async_client import AsyncClient
 from .client import Client
-from .connection.async_connection import AsyncConnection
 from .connection.async_methods import Opening, like
 from .connection.base_connection import FILES
 from .connection.connection import Connection
 from .login.keys import remember, resolve
 from .trace_choice import chosen_tracing
+
+if TYPE_CHECKING:
+    from .async_client import AsyncClient
 
 SELECTOR_LOOP = "use a selector loop: asyncio.run(main(), loop_factory=asyncio.SelectorEventLoop)"
 
@@ -97,6 +97,12 @@ def connect_async(
     name: str | None = None,
     tracing: bool | None = None,
 ) -> Opening[AsyncClient]:
+    # Programs without an event loop do not import asyncio.
+    import asyncio
+
+    from .async_client import AsyncClient
+    from .connection.async_connection import AsyncConnection
+
     async def connected() -> AsyncClient:
         # Windows uses ProactorEventLoop by default, which cannot watch sockets.
         if isinstance(asyncio.get_running_loop(), getattr(asyncio, "ProactorEventLoop", ())):

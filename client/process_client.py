@@ -6,7 +6,6 @@ again after a fork or a change of the settings.
 
 from __future__ import annotations
 
-import asyncio
 import atexit
 import logging
 import os
@@ -15,14 +14,18 @@ from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractContextManager, ExitStack
 from inspect import signature
-from typing import Any, Final, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 
 from ..peers.errors import InvalidArgument, PenstockError
-from .async_client import AsyncClient
+from .base_client import BaseClient
 from .client import Client
-from .connection.async_connection import AsyncConnection
 from .connection.forks import after_fork_in_child
 from .factory import connect, connect_async
+
+if TYPE_CHECKING:
+    import asyncio
+
+    from .async_client import AsyncClient
 
 log = logging.getLogger("penstock")
 
@@ -91,6 +94,8 @@ class Defaults:
 
     async def async_client(self) -> AsyncClient:
         """Return the default AsyncClient of the running event loop, connecting if needed."""
+        import asyncio
+
         loop, key = asyncio.get_running_loop(), self._key()
         known = self._of_loops.get(loop)
         if known is None or known[0] != key or _is_broken(known[1]):
@@ -142,6 +147,9 @@ async def _kept_open(settings: Mapping[str, Any] | Client) -> AsyncGenerator[Asy
 
     An event loop closes its unfinished generators when it shuts down, so the client lives as long as the loop.
     """
+    from .async_client import AsyncClient
+    from .connection.async_connection import AsyncConnection
+
     if isinstance(settings, Client):
         its = settings._connection
         client = AsyncClient(AsyncConnection(its._endpoints, its._hello, its.retry_for_ms, its.credentials))
@@ -187,7 +195,7 @@ def set_default_client(
     known = signature(connect).parameters
     if unknown := options.keys() - known.keys():
         raise InvalidArgument(f"there is no option {min(unknown)!r}", f"options are {', '.join(known)}")
-    if isinstance(endpoint, AsyncClient) or (isinstance(endpoint, Client) and options):
+    if isinstance(endpoint, BaseClient) and (options or not isinstance(endpoint, Client)):
         raise InvalidArgument("the default client needs the arguments of connect(), or a Client without options")
     restoring = ExitStack()
     restoring.callback(defaults.change(endpoint if isinstance(endpoint, Client) else {"endpoint": endpoint, **options}))

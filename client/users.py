@@ -6,7 +6,7 @@ import time
 from collections.abc import Iterable
 from concurrent.futures import Future
 from threading import Thread
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from ..peers.access import PASSWORD, TOKEN
 from ..peers.errors import InvalidArgument, NotFound
@@ -21,7 +21,9 @@ from .connection.steps import Steps, Wait
 from .connection.sync_methods import SyncMethods
 from .login.keys import known_address
 from .session.request import Request
-from .types.users import ClientInfo, RoleInfo, TokenInfo, UserInfo
+
+if TYPE_CHECKING:
+    from .types.users import ClientInfo, RoleInfo, TokenInfo, UserInfo
 
 
 class BaseUsers:
@@ -31,6 +33,8 @@ class BaseUsers:
         self._connection: Any = connection
 
     def _add(self, name: str, password: str | None, roles: Iterable[str]) -> Steps[UserInfo]:
+        from .types.users import UserInfo
+
         public = None if password is None else (yield from self._public_key(name, password))
         answer = yield Request("user_set", {"name": name, "create": True, "roles": _texts(roles, "roles")})
         if public is not None:
@@ -70,6 +74,8 @@ class BaseUsers:
         return made.result()
 
     def _change(self, name: str, **changes: Any) -> Steps[UserInfo]:
+        from .types.users import UserInfo
+
         answer = yield Request("user_set", {"name": name, **changes})
         return UserInfo.from_body(answer.body)
 
@@ -79,6 +85,8 @@ class BaseUsers:
         return tuple(answer.body.get("stopped_schedules", ()))
 
     def _list(self) -> Steps[list[UserInfo]]:
+        from .types.users import UserInfo
+
         return [*map(UserInfo.from_body, (yield from operations.ask("users"))["items"])]
 
     def _get(self, name: str) -> Steps[UserInfo]:
@@ -88,13 +96,19 @@ class BaseUsers:
         raise NotFound(f"there is no user {name!r}", "look at the list of users for the name")
 
     def _roles(self) -> Steps[list[RoleInfo]]:
+        from .types.users import RoleInfo
+
         return [*map(RoleInfo.from_body, (yield from operations.ask("roles"))["items"])]
 
     def _set_role(self, name: str, grants: Iterable[str]) -> Steps[RoleInfo]:
+        from .types.users import RoleInfo
+
         answer = yield Request("role_set", {"name": name, "grants": _texts(grants, "grants")})
         return RoleInfo.from_body(answer.body)
 
     def _tokens(self, user: str | None) -> Steps[list[TokenInfo]]:
+        from .types.users import TokenInfo
+
         keys = (yield from operations.ask("keys", **({} if user is None else {"user": user})))["items"]
         return [TokenInfo.from_body(key) for key in keys if key["kind"] == TOKEN]
 
@@ -119,6 +133,8 @@ class BaseUsers:
         return bool((yield from operations.ask("whoami"))["passwords"])
 
     def _clients(self) -> Steps[list[ClientInfo]]:
+        from .types.users import ClientInfo
+
         found: list[ClientInfo] = []
         more = True
         while more:

@@ -1,4 +1,4 @@
-"""Declares the operations that clients can request: their arguments, and the command that each one becomes.
+"""Declares the operations that clients can request: who may request them, and their arguments.
 
 Each entry starts with a rule that says who may request the operation (`peers/access.py`). No request reaches a handler
 without passing its rule.
@@ -7,8 +7,8 @@ To add an operation that changes the state:
 
 1. Declare its command in `peers/commands.py`, and give it the next free number in `KINDS` there.
 2. Add an entry to `OPERATIONS`. Use the kind `QueueName` for an argument that names a queue or topic, so that the rule
-   is applied to it. If the arguments are exactly the command's fields, the entry needs nothing else. Otherwise, add a
-   function to `broker/requests/proposals.py` that builds the command.
+   is applied to it. If the arguments are exactly the command's fields, add the command to `DIRECT` in
+   `broker/requests/proposals.py`. Otherwise, add a function there that builds the command.
 3. Write the handler in `broker/commands/`, and add it to the table in `state_machine.py`.
 4. Add a method to `client/client.py`.
 5. Add the method's name to `client/async_client.py`.
@@ -22,11 +22,9 @@ Also describe the operation in docs/internals/protocol.md, because a test compar
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
-from functools import partial
+from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
-from . import commands as cmd
 from . import limits
 from .access import ADMINS, ANYONE, HOLDER, KINDS_OF_KEYS, MANAGE, OVERSEER, PULL, PUSH, READ, SEE, Rule, may
 from .errors import InvalidArgument, shown
@@ -107,13 +105,11 @@ class Operation:
     def __init__(
         self,
         rule: Rule,
-        command: Callable[..., cmd.Command] | None,
         effect: Effect | None,
         payload: bool,
         args: dict[str, Kind | Optional],
     ) -> None:
         self.rule = rule
-        self.command = command  # None for a read, or if a function in the broker builds the command.
         self.counted = effect is not None
         self.effect = effect or Effect()
         self.payload = payload
@@ -124,7 +120,7 @@ class Operation:
             name: arg.default for name, arg in args.items() if isinstance(arg, Optional) and arg.default is not None
         }
         # The name of the argument that says how many messages the operation handles, or "" if there is none.
-        self.bulk = next((name for name in ("limit", "count") if command is not None and name in self.kinds), "")
+        self.bulk = next((name for name in ("limit", "count") if name in self.kinds), "")
         # One item for each place where an argument names a queue: (argument name, position in the argument, required
         # rights, right that suffices for the caller's own objects). The position is ITSELF, EACH, or an index into each
         # of the argument's rows.
@@ -198,17 +194,16 @@ OF_OPTIONS = {name: right for name, option in OPTIONS.items() for _, right in _q
 
 
 def _uncounted(rule: Rule, **args: Kind | Optional) -> Operation:
-    return Operation(rule, None, None, False, args)
+    return Operation(rule, None, False, args)
 
 
 def _counted(
     rule: Rule,
-    command: Callable[..., cmd.Command] | None = None,
     effect: Effect = CHANGES,
     payload: bool = False,
     **args: Kind | Optional,
 ) -> Operation:
-    return Operation(rule, command, effect, payload, args)
+    return Operation(rule, effect, payload, args)
 
 
 def _limit(high: int, default: int = 1_000) -> Optional:
@@ -294,15 +289,15 @@ OPERATIONS = {
         may(MANAGE), name=NAME, kind=OneOf(QUEUE, TOPIC, TABLE), options=Optional(MAP), lease=Optional(LEASE)
     ),
     "configure": _counted(may(MANAGE), name=NAME, options=Optional(MAP)),
-    "delete": _counted(may(MANAGE), cmd.Delete, SWEEPS, name=NAME),
-    "purge": _counted(may(MANAGE), cmd.Purge, SWEEPS, name=NAME),
-    "pause": _counted(may(MANAGE), partial(cmd.Pause, paused=True), name=NAME),
-    "resume": _counted(may(MANAGE), partial(cmd.Pause, paused=False), name=NAME),
+    "delete": _counted(may(MANAGE), SWEEPS, name=NAME),
+    "purge": _counted(may(MANAGE), SWEEPS, name=NAME),
+    "pause": _counted(may(MANAGE), name=NAME),
+    "resume": _counted(may(MANAGE), name=NAME),
     "group_create": _counted(may(PULL), topic=NAME, group=OTHER_NAME, start=START, at=AT),
     "group_seek": _counted(GROUP_OWNER, topic=NAME, group=OTHER_NAME, start=START, at=AT),
-    "group_retry": _counted(GROUP_OWNER, cmd.RetryGroup, topic=NAME, group=OTHER_NAME, limit=_limit(limits.RETRY_MAX)),
-    "group_delete": _counted(GROUP_OWNER, cmd.DeleteGroup, topic=NAME, group=OTHER_NAME),
-    "trim": _counted(may(MANAGE), cmd.TrimTopic, SWEEPS, topic=NAME, before=POSITION),
+    "group_retry": _counted(GROUP_OWNER, topic=NAME, group=OTHER_NAME, limit=_limit(limits.RETRY_MAX)),
+    "group_delete": _counted(GROUP_OWNER, topic=NAME, group=OTHER_NAME),
+    "trim": _counted(may(MANAGE), SWEEPS, topic=NAME, before=POSITION),
     "list": _uncounted(ANYONE, kind=Optional(OneOf(QUEUE, TOPIC, TABLE)), limit=LIMIT, after=AFTER_NAME),
     "overview": _uncounted(ANYONE, after=Optional(Text(100), ""), until=Optional(POSITION, 0), limit=LIMIT),
     "describe": _uncounted(may(SEE), name=NAME, group=Optional(Name(empty=True))),
@@ -326,7 +321,7 @@ OPERATIONS = {
         messages=Integer(1, 10**9), bytes=BYTES, lease_ms=_limit(limits.DELAY_MAX_MS, 30_000), wait_ms=WAIT_MS,
         shared=Optional(FLAG, False), room=Optional(ROOM),
     ),
-    "ack": _counted(HOLDER, cmd.Ack, SETTLES, lease=LEASE, ranges=Ranges()),
+    "ack": _counted(HOLDER, SETTLES, lease=LEASE, ranges=Ranges()),
     "nack": _counted(
         HOLDER, effect=SETTLES,
         lease=LEASE, ranges=Ranges(), delay_ms=Optional(Integer(0, limits.DELAY_MAX_MS)), error=Optional(BIN),
@@ -421,9 +416,9 @@ OPERATIONS = {
         may(PULL), queue=NAME, offset=POSITION, lease=LEASE, name=Optional(SAVED_NAME, ""), payload=True
     ),
     "job_saved": _uncounted(READER, queue=NAME, offset=POSITION, name=Optional(SAVED_NAME, "")),
-    "job_cancel": _counted(JOB_OWNER, cmd.Cancel, queue=NAME, offset=POSITION, count=_limit(limits.CANCEL_MAX, 1)),
+    "job_cancel": _counted(JOB_OWNER, queue=NAME, offset=POSITION, count=_limit(limits.CANCEL_MAX, 1)),
     "job_retry": _counted(
-        JOB_OWNER, cmd.Retry,
+        JOB_OWNER,
         queue=NAME, offset=POSITION, count=_limit(limits.RETRY_MAX, 1), fresh=Optional(FLAG, False),
     ),
     "job_rerun": _counted(
@@ -433,13 +428,13 @@ OPERATIONS = {
         time_limit_ms=Optional(SET_BY_CLIENTS[TIME_LIMIT]),
     ),
     "job_retry_dead": _counted(
-        may(MANAGE), cmd.RetryDead, queue=NAME, limit=_limit(limits.RETRY_MAX), fresh=Optional(FLAG, False)
+        may(MANAGE), queue=NAME, limit=_limit(limits.RETRY_MAX), fresh=Optional(FLAG, False)
     ),
-    "move": _counted(may(MANAGE), cmd.Move, queue=NAME, target=QueueName(PUSH), limit=_limit(limits.MOVE_MAX)),
+    "move": _counted(may(MANAGE), queue=NAME, target=QueueName(PUSH), limit=_limit(limits.MOVE_MAX)),
     "call": _counted(
         may(PUSH), queue=NAME, count=_limit(1, 1), **MESSAGE, jobs=Optional(FLAG), wait_ms=WAIT_MS, payload=True
     ),
-    "job_forget": _counted(JOB_OWNER, cmd.ForgetJobs, queue=NAME, offset=POSITION, count=_limit(limits.CANCEL_MAX, 1)),
+    "job_forget": _counted(JOB_OWNER, queue=NAME, offset=POSITION, count=_limit(limits.CANCEL_MAX, 1)),
     # notices
     "destinations": _uncounted(ANYONE),
     "job_notify": _counted(JOB_READER, queue=NAME, jobs=Ranges(), to=OTHER_NAME, off=Optional(FLAG, False)),
@@ -526,10 +521,10 @@ OPERATIONS = {
         tz=Optional(Text(100), "UTC"), missed=Optional(OneOf("once", "all", "skip"), "once"),
         overlap=Optional(FLAG, True), replace=Optional(FLAG, False), first_ms=Optional(MOMENT), **MESSAGE, payload=True,
     ),
-    "schedule_remove": _counted(JOB_OWNER, cmd.RemoveSchedule, name=OTHER_NAME),
-    "schedule_pause": _counted(JOB_OWNER, partial(cmd.PauseSchedule, paused=True, reason=""), name=OTHER_NAME),
-    "schedule_resume": _counted(JOB_OWNER, partial(cmd.PauseSchedule, paused=False, reason=""), name=OTHER_NAME),
-    "schedule_run": _counted(JOB_OWNER, cmd.RunSchedule, name=OTHER_NAME),
+    "schedule_remove": _counted(JOB_OWNER, name=OTHER_NAME),
+    "schedule_pause": _counted(JOB_OWNER, name=OTHER_NAME),
+    "schedule_resume": _counted(JOB_OWNER, name=OTHER_NAME),
+    "schedule_run": _counted(JOB_OWNER, name=OTHER_NAME),
     "schedule_give": _counted(ADMINS, name=OTHER_NAME, user=OTHER_NAME),
     "schedules": _uncounted(ANYONE, limit=LIMIT, after=AFTER_NAME),
     "schedule": _uncounted(JOB_READER, name=OTHER_NAME),
@@ -537,13 +532,13 @@ OPERATIONS = {
     "whoami": _uncounted(ANYONE),
     "users": _uncounted(ADMINS),
     "user_set": _counted(
-        ADMINS, cmd.SetUser, ACCESS, name=OTHER_NAME, roles=Optional(ListOf(OTHER_NAME, limits.ROLES_MAX, 0)),
+        ADMINS, ACCESS, name=OTHER_NAME, roles=Optional(ListOf(OTHER_NAME, limits.ROLES_MAX, 0)),
         disabled=Optional(FLAG), create=Optional(FLAG, False),
     ),
-    "user_remove": _counted(ADMINS, cmd.RemoveUser, ACCESS, name=OTHER_NAME),
+    "user_remove": _counted(ADMINS, ACCESS, name=OTHER_NAME),
     "roles": _uncounted(ADMINS),
-    "role_set": _counted(ADMINS, cmd.SetRole, ACCESS, name=OTHER_NAME, grants=ListOf(GRANT, limits.GRANTS_MAX, 0)),
-    "role_remove": _counted(ADMINS, cmd.RemoveRole, ACCESS, name=OTHER_NAME),
+    "role_set": _counted(ADMINS, ACCESS, name=OTHER_NAME, grants=ListOf(GRANT, limits.GRANTS_MAX, 0)),
+    "role_remove": _counted(ADMINS, ACCESS, name=OTHER_NAME),
     "audit": _uncounted(
         ADMINS,
         first=Optional(POSITION, 0), limit=LIMIT, since_ms=Optional(MOMENT),
@@ -551,15 +546,15 @@ OPERATIONS = {
     ),
     "keys": _uncounted(ANYONE, user=Optional(OTHER_NAME)),
     "key_add": _counted(
-        ANYONE, cmd.AddKey, ACCESS, public=BIN, kind=OneOf(*KINDS_OF_KEYS), user=Optional(OTHER_NAME),
+        ANYONE, ACCESS, public=BIN, kind=OneOf(*KINDS_OF_KEYS), user=Optional(OTHER_NAME),
         name=Optional(Text(100), ""), scope=Optional(ListOf(GRANT, limits.SCOPE_MAX)),
         expires_ms=Optional(MOMENT),
     ),
     "key_remove": _counted(
-        ANYONE, cmd.RemoveKey, ACCESS, public=Optional(BIN), user=Optional(OTHER_NAME), name=Optional(Text(100, 1)),
+        ANYONE, ACCESS, public=Optional(BIN), user=Optional(OTHER_NAME), name=Optional(Text(100, 1)),
         logins=Optional(FLAG, False),
     ),
-    "passwords_allow": _counted(ADMINS, cmd.AllowPasswords, ACCESS, allowed=FLAG),
+    "passwords_allow": _counted(ADMINS, ACCESS, allowed=FLAG),
 }  # fmt: skip
 ONCE = Text(limits.ONCE_MAX, 1)
 

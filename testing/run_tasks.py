@@ -94,7 +94,7 @@ class Worker:
         self._putting_back = putting_back or PuttingBack()
         every = {name: task for some in tasks.values() for name, task in some.items()}
         applies = hooks_for([namespace or {}, *(namespace_of(task.function) for task in every.values())])
-        hooks = Hooks(asyncio.Runner()) if namespace is None else Hooks(asyncio.Runner(), applies)
+        hooks = Hooks() if namespace is None else Hooks(applies)
         self._calling = Calling(origin, hooks, FailureLog())
         self._caller = DirectCaller(every, self._calling, comm or LoneComm())
 

@@ -63,6 +63,30 @@ def test_every_name_of_the_client_is_in_the_public_api() -> None:
     assert not {"client", "compute", "VERSION"} & {*penstock.__all__}
 
 
+@pytest.mark.parametrize("package", [penstock, penstock.client])
+def test_type_checkers_see_the_names_that_are_imported_on_first_use(package) -> None:
+    source = Path(package.__file__).read_text().replace("_typing.TYPE_CHECKING", "True")
+    eager = {"__name__": package.__name__, "__package__": package.__name__}
+    exec(source, eager)
+    public = {name: value for name, value in eager.items() if name[0] != "_" and name not in ("VERSION", "contexts")}
+    assert public == {name: getattr(package, name) for name in package.__all__ if name != "__version__"}
+
+
+@pytest.mark.parametrize(
+    ("code", "unwanted"),
+    [
+        ("from penstock import connect, task", {"asyncio", "penstock.client.executor", "penstock.broker"}),
+        ("import penstock.compute.rank.worker_process", {"asyncio", "penstock.client.client"}),
+        ("import penstock.broker.daemon.loop", {"asyncio", "penstock.client.client"}),
+    ],
+)
+@pytest.mark.slow
+def test_a_process_imports_only_what_it_needs(code, unwanted) -> None:
+    script = f"{code}; import sys; print(*sys.modules)"
+    modules = subprocess.run([sys.executable, "-P", "-c", script], capture_output=True, text=True, check=True).stdout
+    assert not unwanted & {*modules.split()}
+
+
 @pytest.mark.parametrize("extra", ["dev", "check", "release"])
 def test_the_extras_for_developers_have_the_tools_of_their_dependency_groups(extra: str) -> None:
     def tools(group: str) -> list[str]:

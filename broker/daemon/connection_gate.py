@@ -34,11 +34,11 @@ from collections.abc import Callable, Mapping
 from heapq import heappop, heappush
 
 import zmq
-from zmq.utils.monitor import parse_monitor_message
 
 from ...peers.access import PASSWORD
 from ...peers.transport.curve import NO_ROOM
 from ...peers.transport.kernel_socket import KernelSocket
+from ...peers.transport.monitor import socket_event
 from ..node.limit_checks import RESERVED
 from ..node.turn_context import Counters
 from ..state.access import Caller
@@ -233,20 +233,20 @@ class ConnectionGate:
 
     def _follow(self, message: list[bytes]) -> None:
         """Handle a socket monitor event: a connection was accepted or closed, or an endpoint was unbound."""
-        event = parse_monitor_message(message)
-        fd = event["value"]
-        if event["event"] == ACCEPTED:
+        event = socket_event(message)
+        fd = event.value
+        if event.event == ACCEPTED:
             found = KernelSocket.of(fd)
             if found is not None:
                 self._arrivals[fd] = self._ungreeted[fd] = Arrival(next(self._numbers), found)
                 self._backlog.watch(found)
-        elif event["event"] == DISCONNECTED:
+        elif event.event == DISCONNECTED:
             self._ungreeted.pop(fd, None)
             self._backlog.forget(fd)
             arrival = self._arrivals.pop(fd, None)
             if arrival is not None and arrival.name is not None:
                 self.ended.append((time.monotonic(), arrival.name))
-        elif event["event"] == UNBOUND:
+        elif event.event == UNBOUND:
             self.unbound += 1
 
     def _admit(self, question: list[bytes], has_waited: bool = False) -> None:

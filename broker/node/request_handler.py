@@ -31,7 +31,7 @@ from ..requests import free_ids, job_explain, key_rights, membership, notices, p
 from ..requests.kept_messages import with_arguments
 from ..requests.overview import Overview
 from ..requests.payload_reader import PayloadReader, ReadResult
-from ..requests.proposals import PROPOSALS, Args, MakeProposal, Proposal
+from ..requests.proposals import DIRECT, PROPOSALS, Args, MakeProposal, Proposal
 from ..requests.reruns import rerun
 from ..requests.schedule_runner import ScheduleRunner
 from ..state.access import AccessTable, Caller
@@ -225,8 +225,8 @@ class RequestHandler:
                 looked_at += len(context.state.schedules.by_name)
                 context.state.work += ACCESS_WORK + looked_at
             args = self._checked(route, request, operation, caller)
-            if operation.command is not None:
-                command, payload = operation.command(**args), b""
+            if request.op in DIRECT:
+                command, payload = DIRECT[request.op](**args), b""
                 if operation.bulk:
                     context.state.work += BULK_WORK * int(args[operation.bulk])
             elif request.op in NOTIFYING:

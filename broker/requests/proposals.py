@@ -7,6 +7,7 @@ operations whose command depends on the payload, on configured limits, or on a c
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from functools import partial
 from itertools import pairwise
 from operator import itemgetter
 from typing import Any, NamedTuple
@@ -32,6 +33,34 @@ NO_PAYLOAD = b""
 OWN_NAMES = "penstock."
 # The protocol version that added imports and queues that end with a lease. Release 0.1 has neither.
 NEW_COMMANDS_PROTOCOL = 2
+
+# The operations whose arguments are exactly the fields of their command.
+DIRECT: dict[str, Callable[..., Command]] = {
+    "delete": cmd.Delete,
+    "purge": cmd.Purge,
+    "pause": partial(cmd.Pause, paused=True),
+    "resume": partial(cmd.Pause, paused=False),
+    "group_retry": cmd.RetryGroup,
+    "group_delete": cmd.DeleteGroup,
+    "trim": cmd.TrimTopic,
+    "ack": cmd.Ack,
+    "job_cancel": cmd.Cancel,
+    "job_retry": cmd.Retry,
+    "job_retry_dead": cmd.RetryDead,
+    "move": cmd.Move,
+    "job_forget": cmd.ForgetJobs,
+    "schedule_remove": cmd.RemoveSchedule,
+    "schedule_pause": partial(cmd.PauseSchedule, paused=True, reason=""),
+    "schedule_resume": partial(cmd.PauseSchedule, paused=False, reason=""),
+    "schedule_run": cmd.RunSchedule,
+    "user_set": cmd.SetUser,
+    "user_remove": cmd.RemoveUser,
+    "role_set": cmd.SetRole,
+    "role_remove": cmd.RemoveRole,
+    "key_add": cmd.AddKey,
+    "key_remove": cmd.RemoveKey,
+    "passwords_allow": cmd.AllowPasswords,
+}
 
 
 class Bounds(NamedTuple):

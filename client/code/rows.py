@@ -5,17 +5,17 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from hashlib import sha256
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from ...peers.bundles import TABLE_OPTIONS, Reference
 from ...peers.errors import AlreadyExists, InvalidArgument, NotFound
 from ...peers.limits import CHANGES_MAX, DELAY_MAX_MS
 from ...peers.queue_options import TABLE
-from ..connection.base_connection import BaseConnection
 from ..connection.steps import Steps
 from ..session.request import Request
-from ..tables.rows import Scan
-from ..tables.transaction import BaseTransaction
+
+if TYPE_CHECKING:
+    from ..connection.base_connection import BaseConnection
 
 ROW_BYTES: Final = 4 << 20
 LARGE_BYTES: Final = 128 << 10  # a value of at least this size is stored once in a table if several calls use it
@@ -38,6 +38,7 @@ def store(
 
 def put(connection: BaseConnection, table: str, key: str, value: Any, kept_s: float) -> Steps[None]:
     """Write one row, and create the table if it is missing."""
+    from ..tables.transaction import BaseTransaction
 
     def write() -> Steps[None]:
         transaction = BaseTransaction(connection)
@@ -55,6 +56,8 @@ def put(connection: BaseConnection, table: str, key: str, value: Any, kept_s: fl
 
 def get(connection: BaseConnection, table: str, key: str) -> Steps[Any]:
     """Return the value of one row, or None if the row or the table is missing."""
+    from ..tables.rows import Scan
+
     with suppress(NotFound):
         for row in (yield from Scan(connection, table, key, "", False, 1).more()):
             return row.value
@@ -63,6 +66,8 @@ def get(connection: BaseConnection, table: str, key: str) -> Steps[Any]:
 
 def remove(connection: BaseConnection, table: str, keys: Sequence[str]) -> Steps[None]:
     """Delete rows that `store` has written."""
+    from ..tables.transaction import BaseTransaction
+
     for start in range(0, len(keys), CHANGES_MAX):
         transaction = BaseTransaction(connection)
         for key in keys[start : start + CHANGES_MAX]:
@@ -75,6 +80,8 @@ def fetch(connection: BaseConnection, place: Reference, digest: str, write: Call
 
     Raises InvalidArgument if the value is gone or does not match the hash.
     """
+    from ..tables.rows import Scan
+
     scan, found, size = Scan(connection, place.table, place.prefix(digest), "", False, None), sha256(), 0
     with suppress(NotFound):
         while not scan.over:

@@ -10,13 +10,15 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Coroutine, Generator
 from functools import wraps
 from types import CoroutineType, TracebackType
-from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
 
 from ...peers.errors import PenstockError
-from .async_connection import AsyncConnection
 from .base_connection import Consistency
 from .closing import raise_or_log
 from .steps import Steps
+
+if TYPE_CHECKING:
+    from .async_connection import AsyncConnection
 
 P = ParamSpec("P")
 R = TypeVar("R")

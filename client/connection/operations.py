@@ -18,16 +18,11 @@ from ...peers.headers import ONLY_TASK
 from ...peers.limits import DEMAND_MAX, ITEMS_MAX, RETRY_MAX, STATUSES_MAX
 from ...peers.operations import NEWEST, OLDEST
 from ...peers.queue_options import option_text
+from .. import types
 from ..session.request import Request
 from ..types.checks import how_many
-from ..types.cluster_info import ClusterInfo, SnapshotInfo
-from ..types.demand import KindDemand
 from ..types.info import JobInfo, PoolInfo, PoolOffer, Reason, ScheduleInfo
-from ..types.job_details import JobDetails
 from ..types.job_ids import Span, spans_of
-from ..types.job_search import JobFilter, JobPage, filter_args
-from ..types.queues import GroupInfo, Info, QueueInfo, TableInfo, TopicInfo, info_from_body
-from ..types.users import Identity
 from .steps import AllOf, Steps
 
 log = logging.getLogger("penstock")
@@ -37,22 +32,22 @@ HOSTS_REVISION = 9  # the first protocol revision in which pools report the host
 # -- queues and topics -------------------------------------------------------------------------------------------------
 
 
-def create_queue(name: str, options: Mapping[str, Any], exist_ok: bool, lease: int | None) -> Steps[QueueInfo]:
+def create_queue(name: str, options: Mapping[str, Any], exist_ok: bool, lease: int | None) -> Steps[types.QueueInfo]:
     more = {} if lease is None else {"lease": lease}
     info = yield from create(name, "queue", options, exist_ok, **more)
-    assert isinstance(info, QueueInfo), info
+    assert isinstance(info, types.QueueInfo), info
     return info
 
 
-def create_topic(name: str, options: Mapping[str, Any], exist_ok: bool) -> Steps[TopicInfo]:
+def create_topic(name: str, options: Mapping[str, Any], exist_ok: bool) -> Steps[types.TopicInfo]:
     info = yield from create(name, "topic", options, exist_ok)
-    assert isinstance(info, TopicInfo), info
+    assert isinstance(info, types.TopicInfo), info
     return info
 
 
 def create(
     name: str, kind: str, options: Mapping[str, Any], exist_ok: bool, **more: Any
-) -> Steps[QueueInfo | TopicInfo | Any]:
+) -> Steps[types.QueueInfo | types.TopicInfo | Any]:
     """Create a queue, topic or table, and return its description."""
     try:
         answer = yield _request("create", name=name, kind=kind, options=options, **more)
@@ -60,7 +55,7 @@ def create(
         if not exist_ok:
             raise
     else:
-        return info_from_body(answer.body)
+        return types.info_from_body(answer.body)
     info = yield from describe(name)
     if info.kind != kind:
         raise AlreadyExists(f"{name!r} is a {info.kind}", "choose another name")
@@ -68,7 +63,7 @@ def create(
     return info
 
 
-def warn_of_other_options(info: QueueInfo | TopicInfo | Any, wanted: Mapping[str, Any]) -> None:
+def warn_of_other_options(info: types.QueueInfo | types.TopicInfo | Any, wanted: Mapping[str, Any]) -> None:
     """Log a warning if an existing queue, topic or table has other options than `wanted` (in wire format)."""
     differing = [name for name, value in wanted.items() if not _is_same(name, info.options.get(name, value), value)]
     if differing:
@@ -85,40 +80,40 @@ def _is_same(name: str, one: Any, other: Any) -> bool:
     return bool(one == other)
 
 
-def change(op: str, name: str, **args: Any) -> Steps[QueueInfo | TopicInfo | Any]:
+def change(op: str, name: str, **args: Any) -> Steps[types.QueueInfo | types.TopicInfo | Any]:
     """Send `configure`, `pause` or `resume`, and return the new description."""
     answer = yield _request(op, name=name, **args)
-    return info_from_body(answer.body)
+    return types.info_from_body(answer.body)
 
 
-def list_queues() -> Steps[list[QueueInfo]]:
-    return [info for info in (yield from listing("queue")) if isinstance(info, QueueInfo)]
+def list_queues() -> Steps[list[types.QueueInfo]]:
+    return [info for info in (yield from listing("queue")) if isinstance(info, types.QueueInfo)]
 
 
-def list_topics() -> Steps[list[TopicInfo]]:
-    return [info for info in (yield from listing("topic")) if isinstance(info, TopicInfo)]
+def list_topics() -> Steps[list[types.TopicInfo]]:
+    return [info for info in (yield from listing("topic")) if isinstance(info, types.TopicInfo)]
 
 
-def list_tables() -> Steps[list[TableInfo]]:
-    return [info for info in (yield from listing("table")) if isinstance(info, TableInfo)]
+def list_tables() -> Steps[list[types.TableInfo]]:
+    return [info for info in (yield from listing("table")) if isinstance(info, types.TableInfo)]
 
 
-def listing(kind: str) -> Steps[list[Info | TableInfo]]:
-    found: list[Info | TableInfo] = []
+def listing(kind: str) -> Steps[list[types.Info | types.TableInfo]]:
+    found: list[types.Info | types.TableInfo] = []
     more = True
     while more:
         answer = yield _request("list", kind=kind, after=found[-1].name if found else "")
-        found += map(info_from_body, answer.body["items"])
+        found += map(types.info_from_body, answer.body["items"])
         more = bool(answer.body["more"])
     return found
 
 
-def describe(name: str) -> Steps[QueueInfo | TopicInfo | Any]:
+def describe(name: str) -> Steps[types.QueueInfo | types.TopicInfo | Any]:
     answer = yield _request("describe", name=name)
-    return info_from_body(answer.body)
+    return types.info_from_body(answer.body)
 
 
-def describe_all(names: Iterable[str]) -> Steps[list[Info]]:
+def describe_all(names: Iterable[str]) -> Steps[list[types.Info]]:
     """Describe several queues and topics with concurrent requests, skipping any that have been deleted."""
     requests = [Request("describe", {"name": name}) for name in names]
     with contextlib.suppress(NotFound):
@@ -126,13 +121,13 @@ def describe_all(names: Iterable[str]) -> Steps[list[Info]]:
     for error in [request.error for request in requests]:
         if error is not None and not isinstance(error, NotFound):
             raise error
-    infos = [info_from_body(request.body) for request in requests if request.error is None]
-    return [info for info in infos if isinstance(info, Info)]  # a table may have taken a deleted queue's name
+    infos = [types.info_from_body(request.body) for request in requests if request.error is None]
+    return [info for info in infos if isinstance(info, types.Info)]  # a table may have taken a deleted queue's name
 
 
-def describe_table(name: str) -> Steps[TableInfo]:
+def describe_table(name: str) -> Steps[types.TableInfo]:
     info = yield from describe(name)
-    if not isinstance(info, TableInfo):
+    if not isinstance(info, types.TableInfo):
         raise InvalidArgument(f"{name} is a {info.kind} and has no rows", "name a table")
     return info
 
@@ -147,29 +142,29 @@ def trim(topic: str, before: int) -> Steps[int]:
     return int(answer.body["trimmed"])
 
 
-def list_groups(topic: str) -> Steps[list[GroupInfo]]:
+def list_groups(topic: str) -> Steps[list[types.GroupInfo]]:
     return list((yield from describe(topic)).groups)
 
 
-def create_group(topic: str, group: str, start: Mapping[str, Any], exist_ok: bool) -> Steps[GroupInfo]:
+def create_group(topic: str, group: str, start: Mapping[str, Any], exist_ok: bool) -> Steps[types.GroupInfo]:
     try:
         answer = yield _request("group_create", topic=topic, group=group, **start)
     except AlreadyExists:
         if not exist_ok:
             raise
     else:
-        return GroupInfo.from_body(answer.body)
+        return types.GroupInfo.from_body(answer.body)
     return (yield from describe_group(topic, group))
 
 
-def describe_group(name: str, group: str) -> Steps[GroupInfo]:
+def describe_group(name: str, group: str) -> Steps[types.GroupInfo]:
     answer = yield _request("describe", name=name, group=group)
-    return GroupInfo.from_body(answer.body["groups"][0])
+    return types.GroupInfo.from_body(answer.body["groups"][0])
 
 
-def seek_group(topic: str, group: str, start: Mapping[str, Any]) -> Steps[GroupInfo]:
+def seek_group(topic: str, group: str, start: Mapping[str, Any]) -> Steps[types.GroupInfo]:
     answer = yield _request("group_seek", topic=topic, group=group, **start)
-    return GroupInfo.from_body(answer.body)
+    return types.GroupInfo.from_body(answer.body)
 
 
 def retry_group(topic: str, group: str, limit: int | None) -> Steps[int]:
@@ -181,23 +176,23 @@ def retry_group(topic: str, group: str, limit: int | None) -> Steps[int]:
 
 
 def search_jobs(
-    queue: str, newest: bool, limit: int, after: int | None, arguments: bool, wanted: JobFilter
-) -> Steps[JobPage]:
-    args = {"queue": queue, "order": NEWEST if newest else OLDEST, "limit": limit, **filter_args(**wanted)}
+    queue: str, newest: bool, limit: int, after: int | None, arguments: bool, wanted: types.JobFilter
+) -> Steps[types.JobPage]:
+    args = {"queue": queue, "order": NEWEST if newest else OLDEST, "limit": limit, **types.filter_args(**wanted)}
     if arguments:
         args["bodies"] = True
     answer = yield Request("jobs", args if after is None else {**args, "after": after})
-    return JobPage.from_body(queue, answer.body)
+    return types.JobPage.from_body(queue, answer.body)
 
 
-def find_all_jobs(queue: str, wanted: JobFilter) -> Steps[tuple[list[Span], list[JobInfo]]]:
+def find_all_jobs(queue: str, wanted: types.JobFilter) -> Steps[tuple[list[Span], list[JobInfo]]]:
     """Return the offsets of all matching jobs as ascending ranges, and a JobInfo for each of the oldest ITEMS_MAX jobs.
 
     The search goes from newest to oldest, so it finishes even while new jobs keep arriving.
     """
     offsets: list[int] = []
     first: deque[Mapping[str, Any]] = deque(maxlen=ITEMS_MAX)
-    args = {"queue": queue, "order": NEWEST, "limit": ITEMS_MAX, "after": -1, **filter_args(**wanted)}
+    args = {"queue": queue, "order": NEWEST, "limit": ITEMS_MAX, "after": -1, **types.filter_args(**wanted)}
     more = True
     while more:
         body = (yield Request("jobs", args)).body
@@ -208,7 +203,7 @@ def find_all_jobs(queue: str, wanted: JobFilter) -> Steps[tuple[list[Span], list
 
 
 def find_next_jobs(
-    queue: str, limit: int, after: int | None, wanted: JobFilter
+    queue: str, limit: int, after: int | None, wanted: types.JobFilter
 ) -> Steps[tuple[list[Span], list[JobInfo]]]:
     """Find the first `limit` matching jobs after the offset `after`.
 
@@ -216,7 +211,9 @@ def find_next_jobs(
     """
     left = how_many(limit, "limit")
     found: list[JobInfo] = []
-    args = {"queue": queue, "order": OLDEST, **filter_args(**wanted)} | ({} if after is None else {"after": after})
+    args = {"queue": queue, "order": OLDEST, **types.filter_args(**wanted)} | (
+        {} if after is None else {"after": after}
+    )
     more = left > 0
     while more:
         body = (yield Request("jobs", {**args, "limit": min(left, ITEMS_MAX)})).body
@@ -231,12 +228,12 @@ def count_jobs(queue: str) -> Steps[dict[str, int]]:
     return dict(answer.body["counts"])
 
 
-def demand(queues: Iterable[str]) -> Steps[list[KindDemand]]:
-    found: list[KindDemand] = []
+def demand(queues: Iterable[str]) -> Steps[list[types.KindDemand]]:
+    found: list[types.KindDemand] = []
     names = iter(dict.fromkeys(queues))
     while some := list(islice(names, DEMAND_MAX)):
         answer = yield _request("demand", queues=some)
-        found += map(KindDemand.from_body, answer.body["kinds"])
+        found += map(types.KindDemand.from_body, answer.body["kinds"])
     return found
 
 
@@ -315,9 +312,9 @@ def _in_parts(op: str, counted: str, limit: int | None, **args: Any) -> Steps[li
     return bodies
 
 
-def describe_job(queue: str, offset: int) -> Steps[JobDetails]:
+def describe_job(queue: str, offset: int) -> Steps[types.JobDetails]:
     answer = yield _request("job_info", queue=queue, offset=offset)
-    return JobDetails.from_body(queue, answer.body)
+    return types.JobDetails.from_body(queue, answer.body)
 
 
 def save_value(queue: str, offset: int, lease: int, name: str, data: bytes) -> Steps[None]:
@@ -444,12 +441,12 @@ def crash() -> Steps[None]:
         yield Request("crash", {}, single=True)
 
 
-def whoami() -> Steps[Identity]:
-    return Identity.from_body((yield _request("whoami")).body)
+def whoami() -> Steps[types.Identity]:
+    return types.Identity.from_body((yield _request("whoami")).body)
 
 
-def cluster() -> Steps[ClusterInfo]:
-    return ClusterInfo.from_body((yield _request("cluster")).body)
+def cluster() -> Steps[types.ClusterInfo]:
+    return types.ClusterInfo.from_body((yield _request("cluster")).body)
 
 
 def transfer(to: int) -> Steps[int | None]:
@@ -462,8 +459,8 @@ def transfer(to: int) -> Steps[int | None]:
     return (yield from cluster()).primary
 
 
-def snapshot() -> Steps[SnapshotInfo]:
-    return SnapshotInfo.from_body((yield _request("snapshot")).body)
+def snapshot() -> Steps[types.SnapshotInfo]:
+    return types.SnapshotInfo.from_body((yield _request("snapshot")).body)
 
 
 def _request(op: str, **args: Any) -> Request:

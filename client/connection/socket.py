@@ -9,16 +9,15 @@ from __future__ import annotations
 import errno
 import itertools
 import os
-from typing import Any
 
 import zmq
-from zmq.utils.monitor import parse_monitor_message
 
 from ...peers.errors import LimitReached, Unauthenticated
 from ...peers.texts.endpoints import Endpoint, parse
 from ...peers.texts.ssh_addresses import is_ssh
 from ...peers.transport.curve import NO_ROOM
 from ...peers.transport.host_search import HostSearch
+from ...peers.transport.monitor import socket_event
 from .credentials import Credentials, mismatch
 from .polling import Poll, watch
 from .ssh_link import SshLink, SshLogins
@@ -157,14 +156,14 @@ class NodeSocket:
             self._connect(search.found)
         if not self._get(monitor, zmq.EVENTS) & POLL_IN:
             return None
-        event: Any = parse_monitor_message(monitor.recv_multipart(NOBLOCK))
-        kind = int(event["event"])
-        if kind == zmq.EVENT_HANDSHAKE_FAILED_AUTH and int(event["value"]) == NO_ROOM:
+        event = socket_event(monitor.recv_multipart(NOBLOCK))
+        kind = event.event
+        if kind == zmq.EVENT_HANDSHAKE_FAILED_AUTH and event.value == NO_ROOM:
             message = f"{self.endpoint} takes no further connection of this user now"
             self.refusal = LimitReached(message, CLOSE_SOME, retryable=True)
         elif kind == zmq.EVENT_HANDSHAKE_FAILED_AUTH and self._credentials is not None:
             self.refusal = self._credentials.refused(self.endpoint)
-        elif kind in FAILED_HANDSHAKES and int(event["value"]) != errno.ETIMEDOUT:
+        elif kind in FAILED_HANDSHAKES and event.value != errno.ETIMEDOUT:
             greeting = search.greeting if isinstance(search, SshLink) else None
             self.refusal = mismatch(self.endpoint, self._credentials, greeting)
         elif kind == zmq.EVENT_HANDSHAKE_SUCCEEDED and self._credentials is not None:

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Iterable
-from typing import Any, Generic
+from typing import Any, Generic, Self
 
 from ...peers.units import Duration
 from ..connection.async_methods import AsyncMethods, awaited, like
 from ..connection.steps import once_each
+from .completed import BaseCompleted, Completed
 from .job import BaseJob, Job, T
 from .job_array import BaseJobArray, JobArray
 from .outcomes import JobOutcome
@@ -121,3 +122,22 @@ class AsyncSchedules(AsyncMethods, BaseSchedules[AsyncJob]):
     resume = awaited(Schedules.resume)
     give = awaited(Schedules.give)
     run = awaited(Schedules.run, AsyncJob)
+
+
+class AsyncCompleted(AsyncMethods, BaseCompleted[AsyncJob]):
+    """The asyncio version of `Completed`. Use `async for` to get each job as soon as it has finished."""
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> AsyncJob:
+        job = self._ended.popleft() if self._ended else await self._run(self._next())
+        if job is None:
+            raise StopAsyncIteration
+        return job
+
+    ended = awaited(Completed.ended, list[AsyncJob])
+
+    async def aclose(self) -> None:
+        """Stop waiting for the remaining jobs. The jobs themselves keep running."""
+        self._forget()

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable, Iterator
-from typing import Any, Generic, Self
+from typing import Any, Generic
 
 from ...peers.units import Duration
-from ..connection.async_methods import AsyncMethods, awaited
 from ..connection.base_connection import BaseConnection
 from ..connection.steps import Deadline, Steps
 from ..connection.sync_methods import SyncMethods
-from .async_jobs import AsyncJob
 from .completions import WAIT_MS, Completions, J
 from .job import BaseJob, Job
 
@@ -81,24 +79,5 @@ class Completed(SyncMethods, BaseCompleted[Job], Iterator[Job]):
         return self._run(self._all_ended(timeout))
 
     def close(self) -> None:
-        """Stop waiting for the remaining jobs. The jobs themselves keep running."""
-        self._forget()
-
-
-class AsyncCompleted(AsyncMethods, BaseCompleted[AsyncJob]):
-    """The asyncio version of `Completed`. Use `async for` to get each job as soon as it has finished."""
-
-    def __aiter__(self) -> Self:
-        return self
-
-    async def __anext__(self) -> AsyncJob:
-        job = self._ended.popleft() if self._ended else await self._run(self._next())
-        if job is None:
-            raise StopAsyncIteration
-        return job
-
-    ended = awaited(Completed.ended, list[AsyncJob])
-
-    async def aclose(self) -> None:
         """Stop waiting for the remaining jobs. The jobs themselves keep running."""
         self._forget()

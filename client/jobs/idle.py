@@ -5,14 +5,12 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from ...peers.errors import InvalidArgument, PenstockError, Timeout
 from ...peers.headers import COMMAND, pool_option
 from ...peers.job_status import JobStatus
 from ...peers.limits import RANGES_MAX
-from ..connection.background import Background
-from ..connection.base_connection import BaseConnection
 from ..connection.operations import describe_job, explain, search_jobs
 from ..connection.steps import Deadline, Steps, Wait, within
 from ..session.request import Request
@@ -20,6 +18,9 @@ from ..types.info import Reason
 from ..types.job_ids import Span, parse_id
 from .commands import COMMANDS_QUEUE
 from .functions import FUNCTIONS_QUEUE
+
+if TYPE_CHECKING:
+    from ..connection.base_connection import BaseConnection
 
 NO_CONSUMER = "no_consumer"
 # reason codes of `Job.explain` that persist until someone acts
@@ -41,6 +42,8 @@ lend_rank: Callable[[str], bool] | None = None
 
 def with_idle_warning(connection: BaseConnection, queue: str, offset: int, steps: Steps[T]) -> Steps[T]:
     """Run `steps`, which wait for a job, and log a warning meanwhile if no pool takes the job."""
+    from ..connection.background import Background
+
     looking = Background(connection, look(queue, offset, PATIENCE_S))
     try:
         return (yield from steps)

@@ -26,13 +26,14 @@ from ..connection.steps import Deadline, Steps, once_each, within
 from ..connection.sync_methods import SyncMethods
 from ..session.request import OneWayRequest, Request
 from ..types.info import JobInfo, Reason
-from ..types.job_details import JobDetails
 from .idle import explained, with_idle_warning
 from .outcomes import PARK_MS, JobOutcome, Unpacker
 
 if TYPE_CHECKING:
     # type checkers know this module, and Python 3.11's TypeVar does not support defaults
     from typing_extensions import TypeVar
+
+    from ..types.job_details import JobDetails
 
     T = TypeVar("T", default=Any)  # the type of the job's result
 else:

@@ -10,7 +10,7 @@ import logging
 from bisect import bisect_left, bisect_right
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Any, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Self, TypeVar, overload
 from weakref import WeakValueDictionary
 
 from ...peers.errors import PenstockError
@@ -27,11 +27,13 @@ from ..types.job_ids import Span, array_id, distinct, parse_id, spans_of
 from .array_reading import ArrayReading, ArrayWait, InOrder, JobRange, ranges_of
 from .completions import statuses
 from .job import BaseJob, Job
-from .job_table import JobTable
 from .outcomes import JobOutcome, Unpacker
 from .reruns import changes_of, rerun, statuses_of
 from .submit import check_revision
 from .summaries import mixed_code
+
+if TYPE_CHECKING:
+    from .job_table import JobTable
 
 log = logging.getLogger("penstock")
 
@@ -154,6 +156,8 @@ class BaseJobArray(Sequence[J]):
 
     def _table(self) -> JobTable:
         """Return a reader that yields a table row for each job."""
+        from .job_table import JobTable
+
         return JobTable(self.queue, self._spans, self._is_repeated())
 
     def _wait(self, timeout: Duration | None) -> Steps[dict[str, int]]:

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from ...peers.errors import ProtocolError
 from ..connection.steps import Steps
 from ..session.request import Request
 from ..types.job_ids import Span, array_id
-from ..types.job_search import JobFilter, filter_args
+
+if TYPE_CHECKING:
+    from ..types.job_search import JobFilter
 
 BLOCK: Final = 1024  # the broker counts statuses in blocks of this many jobs
 CODES_SHOWN: Final = 5
@@ -112,6 +114,8 @@ def count_matches(queue: str, wanted: JobFilter, after: int | None) -> Steps[tup
 
     Returns the count and the `after` for the next call, which is None at the end.
     """
+    from ..types.job_search import filter_args
+
     args = {"queue": queue, **filter_args(**wanted), **({} if after is None else {"after": after})}
     body = (yield Request("job_matches", args)).body
     return int(body["count"]), int(body["next"]) if body["more"] else None

@@ -7,14 +7,14 @@ gives.
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
 import zmq
-from zmq.utils.monitor import parse_monitor_message
 
 from ...peers.errors import InvalidArgument, NotFound
 from ...peers.texts.endpoints import parse
 from ...peers.texts.ssh_addresses import is_ssh
+from ...peers.transport.monitor import socket_event
 from ...peers.users.addresses import ADDRESS_PREFIX, Address
 from ..connection.credentials import Credentials, mechanism_of
 
@@ -103,9 +103,9 @@ def _has_key(context: zmq.Context[zmq.Socket[bytes]], endpoint: str, key: str, c
     node.connect(endpoint)
     try:
         while events.poll(PROBE_MS):
-            event: Any = parse_monitor_message(events.recv_multipart())
-            if event["event"] in (*PROVEN, *ENDED):
-                return event["event"] in PROVEN
+            event = socket_event(events.recv_multipart())
+            if event.event in (*PROVEN, *ENDED):
+                return event.event in PROVEN
         return False
     finally:
         node.disable_monitor()

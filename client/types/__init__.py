@@ -2,3 +2,36 @@
 
 This package imports only from `penstock.peers`.
 """
+
+from typing import TYPE_CHECKING
+
+from ...peers.lazy_names import lazy_names
+
+# Defining a dataclass takes about a millisecond. Code that writes `types.NAME` pays for that only when it runs.
+if TYPE_CHECKING:
+    from .cluster_info import ClusterInfo as ClusterInfo
+    from .cluster_info import SnapshotInfo as SnapshotInfo
+    from .demand import KindDemand as KindDemand
+    from .job_details import JobDetails as JobDetails
+    from .job_search import JobFilter as JobFilter
+    from .job_search import JobPage as JobPage
+    from .job_search import filter_args as filter_args
+    from .queues import GroupInfo as GroupInfo
+    from .queues import Info as Info
+    from .queues import QueueInfo as QueueInfo
+    from .queues import TableInfo as TableInfo
+    from .queues import TopicInfo as TopicInfo
+    from .queues import info_from_body as info_from_body
+    from .users import Identity as Identity
+else:
+    __getattr__, __dir__ = lazy_names(
+        globals(),
+        {
+            ".cluster_info": "ClusterInfo SnapshotInfo",
+            ".demand": "KindDemand",
+            ".job_details": "JobDetails",
+            ".job_search": "JobFilter JobPage filter_args",
+            ".queues": "GroupInfo Info QueueInfo TableInfo TopicInfo info_from_body",
+            ".users": "Identity",
+        },
+    )

@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, Literal, NamedTuple, Protocol, TypeAlias, TypedDict
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol, TypeAlias, TypedDict
 
 from ...peers.errors import InvalidArgument, shown
 from ...peers.message_options import PROPERTIES
@@ -14,7 +14,9 @@ from ...peers.units import Duration, Moment
 from .checks import several
 from .job_ids import parse_array_id
 from .moments import read_due
-from .queues import QueueOptions
+
+if TYPE_CHECKING:
+    from .queues import QueueOptions
 
 OnFailure = Literal["cancel", "release"]
 Backoff = Literal["constant", "exponential"]

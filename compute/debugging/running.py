@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import pickle
 import sys
@@ -103,7 +102,7 @@ def prepared(
             task = None
         else:
             task = _task_of_pool(job, name, module, None if is_current else info["code"])
-        hooks = Hooks(asyncio.Runner())
+        hooks = Hooks()
         stack.callback(hooks.close)
         running = Running(origin, (metadata,), _Printer(), task=task.name if task else str(name))
 

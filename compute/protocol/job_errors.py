@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
+import os
 import signal
 import socket
 import traceback
@@ -23,7 +23,8 @@ Stacks = Mapping[int, str]  # Python stack traces by rank. See process/stacks.py
 OUTPUT_MAX = 20_000
 # The directories of Penstock's code that calls tasks.
 _CALLERS = {Path(__file__).parents[1] / folder for folder in ("rank", "tasks", "debugging")}
-_OWN_CODE = _CALLERS | {Path(asyncio.__file__).parent}  # asyncio is included because its event loop calls coroutines.
+# asyncio is included because its event loop calls coroutines.
+_OWN_CODE = _CALLERS | {Path(os.__file__).with_name("asyncio")}
 
 
 def pack_exception(error: BaseException, rank: int) -> bytes:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import atexit
 import logging
 import os
@@ -25,7 +24,7 @@ def start_calling(settings: PoolSettings, origin: JobOrigin) -> Calling:
 
     Failures in a local executor's pool are not logged, because its futures carry the errors.
     """
-    calling = Calling(origin, Hooks(asyncio.Runner()), FailureLog() if settings.logs_prints else None)
+    calling = Calling(origin, Hooks(), FailureLog() if settings.logs_prints else None)
     adopt(calling, settings)
     return calling
 

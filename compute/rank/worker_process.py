@@ -26,9 +26,9 @@ import threading
 import time
 from collections.abc import Callable, Mapping
 from dataclasses import replace
-from functools import partial
+from functools import cached_property, partial
 from types import TracebackType
-from typing import Any, NoReturn
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from ...client.jobs import idle
 from ...client.trace_choice import tracing_of_pool
@@ -51,13 +51,15 @@ from ..tasks.task import Task, without_mpi
 from ..tasks.task_module import allow_mpi_start
 from .bundled_jobs import BundledJobs
 from .calling import Calling
-from .concurrent_runner import ConcurrentRunner
 from .lender import Lender
 from .lifetime import adopt, exit_worker, start_calling
 from .printed import log_what_jobs_print
 from .progress_reporter import JobReporter, ReportSender
 from .shown_logs import prepare_logging
 from .task_caller import RESULTS_S, HeldResults, TaskCaller
+
+if TYPE_CHECKING:
+    from .concurrent_runner import ConcurrentRunner
 
 log = logging.getLogger("penstock")
 
@@ -87,7 +89,12 @@ class WorkerProcess(TaskCaller):
         self._send_held: Callable[[], None] = lambda: None
         self._any_held = threading.Event()
         self._report_sender = ReportSender(lambda frame: write(stream, frame), cancel_flags)
-        self._concurrent = ConcurrentRunner(self, tasks, stream, self.send_soon, self._count)
+
+    @cached_property
+    def _concurrent(self) -> ConcurrentRunner:
+        from .concurrent_runner import ConcurrentRunner  # It imports asyncio, which most workers never need.
+
+        return ConcurrentRunner(self, self._tasks, self._stream, self.send_soon, self._count)
 
     def serve(self) -> int:
         """Run jobs until the supervisor closes the socket or this process must be replaced. Return the exit code."""

@@ -10,7 +10,6 @@ from __future__ import annotations
 import logging
 import math
 import time
-from asyncio import to_thread
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from contextvars import ContextVar
@@ -18,9 +17,8 @@ from functools import partial
 from hashlib import sha256
 from inspect import iscoroutinefunction
 from types import TracebackType
-from typing import Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
-from ...client import JobOutcome, connect
 from ...client.jobs.printed import STDERR
 from ...client.types.job_ids import array_id
 from ...peers.errors import InvalidArgument, JobCancelled
@@ -33,6 +31,9 @@ from ..process.threads import computing_with
 from .job_metadata import JobMetadata, needs_of
 from .progress import LINE_MAX, clean
 from .saved_values import JobOrigin, SavedValues, check_loop, check_name
+
+if TYPE_CHECKING:
+    from ...client import JobOutcome
 
 # The output of a batch task goes to the logs of at most this many of its jobs, to limit the log volume.
 LOGGED_MAX: Final = 10
@@ -157,6 +158,8 @@ class CurrentJob:
         Each outcome has a `status`, and a `value` or an `error`. Use this with `on_failure="release"`, where parents
         may have failed. Raises `Timeout` if the outcomes do not arrive within `timeout`.
         """
+        from ...client import connect
+
         with connect(self._origin.endpoints, name="penstock-task") as client:
             return [outcome for parent in self.parents for outcome in client.job_array(parent).outcomes(timeout)]
 
@@ -203,6 +206,8 @@ class CurrentJob:
             return unpack(self._saved.save(name, call) if data is None else data)
 
     async def _awaited_step(self, name: str, call: Callable[[], Awaitable[Any]]) -> Any:
+        from asyncio import to_thread
+
         with self._saved.step(name):
             data = await to_thread(self._saved.find, name)
             if data is None:

@@ -6,19 +6,22 @@ after the tasks are imported. That object also keeps the context variables with 
 
 from __future__ import annotations
 
-import asyncio
 import inspect
 import threading
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
 from contextvars import Context, copy_context
+from functools import cached_property
 from types import TracebackType
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from ...peers.errors import InvalidArgument, shown
 from .current_job import CurrentJob
 from .signature import signature_of
+
+if TYPE_CHECKING:
+    import asyncio
 
 F = TypeVar("F", bound=Callable[..., Any])
 T = TypeVar("T")
@@ -113,14 +116,19 @@ class Hooks:
     `context` has the context variables as they were after the import and the `around_worker` hooks.
     """
 
-    def __init__(self, runner: asyncio.Runner, applies: Callable[[Hook], bool] = lambda hook: True) -> None:
+    def __init__(self, applies: Callable[[Hook], bool] = lambda hook: True) -> None:
         self.of_job: list[Hook] = []
-        self.runner = runner
         self.context = copy_context()
         self._applies = applies
         self._adopted = 0
         self._thread = threading.get_ident()
         self._open = ExitStack()
+
+    @cached_property
+    def runner(self) -> asyncio.Runner:
+        import asyncio  # A worker that has only synchronous tasks starts faster without it.
+
+        return asyncio.Runner()
 
     def adopt(self) -> None:
         """Start the hooks that were registered since the last call. Errors from `around_worker` hooks propagate."""
@@ -140,7 +148,8 @@ class Hooks:
         try:
             self._open.close()
         finally:
-            self.runner.close()
+            if "runner" in vars(self):
+                self.runner.close()
 
     def call(self, job: CurrentJob, function: Callable[[], T], hooks: Sequence[Hook] | None = None) -> T:
         """Call a function inside the `around_job` hooks."""
@@ -221,6 +230,8 @@ class _InLoop:
         self._task = self._loop.create_task(self._hold())
 
     async def _hold(self) -> None:
+        import asyncio
+
         try:
             await self._manager.__aenter__()
         except BaseException as error:

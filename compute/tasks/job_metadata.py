@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import repeat
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
-from ...client.messages.delivery import Span
 from ...peers.headers import NEEDS, client_header
 from ...peers.job_needs import NOTHING, Needs
+
+if TYPE_CHECKING:
+    from ...client.messages.delivery import Span
 
 Headers = Mapping[str, Any] | None
 

@@ -7,7 +7,6 @@ saved.
 
 from __future__ import annotations
 
-import asyncio
 import os
 import threading
 import time
@@ -15,7 +14,6 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
-from ...client import Client, connect
 from ...client.connection import operations
 from ...peers.errors import InvalidArgument, StorageFull, shown
 from ...peers.headers import FIRST_JOB
@@ -25,6 +23,7 @@ from .ending import NEVER, Ending
 from .job_metadata import JobMetadata
 
 if TYPE_CHECKING:
+    from ...client import Client
     from ...client.tracing import Tracing
 
 # How long to retry saving a value during a broker outage. Giving up would make the job repeat finished work.
@@ -59,6 +58,8 @@ class JobOrigin:
     @property
     def client(self) -> Client:
         """A client for the broker, created on first use and reused for later jobs."""
+        from ...client import connect
+
         with self._lock:
             if self._client is None or self._pid != os.getpid():  # a task may fork
                 self._client = connect(self.endpoints, name="penstock-task", retry_for=RETRY_FOR)
@@ -173,6 +174,8 @@ def check_name(name: str) -> None:
 
 def check_loop(name: str) -> None:
     """Raise InvalidArgument if no event loop is running, so that the step could not be awaited."""
+    import asyncio
+
     try:
         asyncio.get_running_loop()
     except RuntimeError:

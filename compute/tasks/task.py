@@ -19,11 +19,7 @@ from contextvars import ContextVar
 from functools import cached_property, partial, update_wrapper
 from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, Protocol, TypeAlias, TypeVar, Unpack, overload
 
-from ...client import AsyncClient, AsyncJob, Client, Job
-from ...client.code.program import BundledTask
 from ...client.code.surroundings import script
-from ...client.jobs.submit import Gather, TaskName
-from ...client.process_client import defaults
 from ...client.reuse.options import TaskReuse, check_version, keeping, reuse_ms_of
 from ...client.types.checks import several
 from ...client.types.message_options import ArrayOptions, Backoff, JobOptions, OwnRetryOptions
@@ -35,6 +31,10 @@ from .rebuilding import hints_of, needs_rebuilding
 from .signature import Signature
 from .task_mistakes import refuse_impossible, refuse_no_function
 from .typed_results import unpack_result
+
+if TYPE_CHECKING:
+    from ...client import AsyncClient, AsyncJob, Client, Job
+    from ...client.jobs.submit import Gather, TaskName
 
 P = ParamSpec("P")
 # Covariant: a task with `async def` is a Task[P, Async[T]], whatever kind of coroutine its function makes.
@@ -426,6 +426,8 @@ class TaskSubmitter(Generic[P, R]):
 
         The arguments and errors are those of `Task.enqueue`.
         """
+        from ...client.process_client import defaults
+
         queue, (sent, task) = self.task.queue, self._prepare(values, arguments)
         held = None if defaults.outbox is None else defaults.outbox.store(queue, sent, task, self._options)
         return held or defaults.client().submit(queue, sent, task=task, **self._options)
@@ -439,6 +441,8 @@ class TaskSubmitter(Generic[P, R]):
 
         The arguments and errors are those of `Task.enqueue`.
         """
+        from ...client.process_client import defaults
+
         queue, (sent, task) = self.task.queue, self._prepare(values, arguments)
         held = None if defaults.outbox is None else await defaults.outbox.astore(queue, sent, task, self._options)
         return held or await (await defaults.async_client()).submit(queue, sent, task=task, **self._options)
@@ -474,6 +478,9 @@ class TaskSubmitter(Generic[P, R]):
 
     def _name(self, is_typed: bool) -> TaskName:
         """Return the task's name, carrying the headers and the result decoder for its jobs."""
+        from ...client.code.program import BundledTask
+        from ...client.jobs.submit import TaskName
+
         task = self.task
         if module := _importing.get():
             raise InvalidArgument(

@@ -32,7 +32,7 @@ UNEXPORTED: Final = (
     "client.jobs.schedules:Schedules",
     "client.jobs.schedules:ScheduleOptions",
     "client.jobs.completed:Completed",
-    "client.jobs.completed:AsyncCompleted",
+    "client.jobs.async_jobs:AsyncCompleted",
     "client.jobs.async_jobs:AsyncSchedules",
     "client.users:Users",
     "client.users:AsyncUsers",

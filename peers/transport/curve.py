@@ -18,7 +18,8 @@ from ..durable_file import write_durably
 from ..errors import AlreadyExists, InvalidArgument
 from ..texts.decoding import text_of
 from ..texts.secret_files import mode_if_open
-from .refusals import REMOVED, UNLISTED
+
+UNLISTED, REMOVED = 400, 500  # ZAP status codes (RFC 27), which libzmq passes to the refused node.
 
 DOMAIN = b"penstock"
 ZAP_ENDPOINT = "inproc://zeromq.zap.01"  # RFC 27 prescribes this address.

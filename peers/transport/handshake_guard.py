@@ -17,9 +17,9 @@ import threading
 import time
 
 import zmq
-from zmq.utils.monitor import parse_monitor_message
 
 from .kernel_socket import KernelSocket
+from .monitor import socket_event
 
 RECEIVED_MAX = 16 << 20  # The maximum total bytes that all new connections may have sent.
 # The interval between checks of how much the new connections have sent. It grows by this much for every 20 new
@@ -93,7 +93,7 @@ class HandshakeGuard:
     def _read(self, monitor: zmq.Socket[bytes]) -> None:
         """Start watching the newly accepted connections."""
         while monitor.poll(0):
-            connection = KernelSocket.of(parse_monitor_message(monitor.recv_multipart())["value"])
+            connection = KernelSocket.of(socket_event(monitor.recv_multipart()).value)
             if connection is not None:
                 self._young[connection] = time.monotonic() + self._young_s
 

@@ -12,11 +12,11 @@ import time
 
 import zmq
 
+from .curve import REMOVED
 from .node_identity import Objection
 
 REPEAT_S = 60.0
 LOGGED_MAX = 100  # The maximum number of distinct log messages to remember, so that attackers cannot exhaust memory.
-UNLISTED, REMOVED = 400, 500  # ZAP status codes (RFC 27), which libzmq passes to the refused node.
 AUTH, PROTOCOL, CLOSED = (
     int(event)
     for event in (

@@ -26,7 +26,6 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple
 
 import zmq
-from zmq.utils.monitor import parse_monitor_message
 
 from ..errors import InvalidArgument
 from .codec import AnyMessage, PeerMessage, encode_message
@@ -37,6 +36,7 @@ from .incoming import IncomingConnections
 from .listening import as_asked, bind
 from .message_filter import MessageFilter
 from .messages import IdentityMessage
+from .monitor import socket_event
 from .named_hosts import NamedHosts
 from .node_identity import NodeIdentities, Objection
 from .refusals import AUTH, FAILURES, PROTOCOL, Refusals
@@ -450,14 +450,14 @@ class PeerTransport:
         self._authenticator.answer(self._read(socket))
 
     def _read_monitor(self, monitor: Socket, node: int) -> None:
-        news = parse_monitor_message(self._read(monitor))
-        event = news["event"]
+        news = socket_event(self._read(monitor))
+        event = news.event
         if event == CONNECTED:
             self._connected.add(node)
             self.refusals.connected(node)
             self.identities.greet(node, answer=True)
         elif event & FAILURES:
-            self.refusals.handshake_failed(node, self.addresses[node].listen, event, news["value"])
+            self.refusals.handshake_failed(node, self.addresses[node].listen, event, news.value)
             if event in GIVEN_UP:
                 self._given_up.setdefault(node, time.monotonic() + self._sockets.election_ms / 1000)
         elif event == DISCONNECTED and node in self._connected:

@@ -20,8 +20,10 @@ from contextlib import ExitStack, contextmanager
 from typing import Any
 from unittest.mock import patch
 
+import penstock
+
 from ...client import factory
-from ...client.connection import io_loop
+from ...client.connection import async_connection, io_loop
 from ...client.messages import at_exit
 from .connection import SimulatedAsyncConnection, SimulatedConnection, SimulatedSocket
 from .event_loop import EventLoop
@@ -98,6 +100,9 @@ def _endpoints(*_: Any) -> tuple[list[str], None]:
 @contextmanager
 def simulated(world: World) -> Iterator[None]:
     """Install the patches, so that this thread and the processes of `world` run in the simulation."""
+    # A module that was first imported under the patches would keep simulated locks.
+    for name in dir(penstock):
+        getattr(penstock, name)
     monotonic = _inside(lambda w: w.monotonic_ms / 1000, time.monotonic)
     places: list[tuple[Any, str, Any]] = [
         (time, "time", _inside(lambda w: (w.monotonic_ms + WALL_MS) / 1000, time.time)),
@@ -121,7 +126,7 @@ def simulated(world: World) -> Iterator[None]:
         (signal, "signal", _inside(_signal, real_signal)),
         (builtins, "print", _inside(_print, real_print)),
         (factory, "Connection", SimulatedConnection),
-        (factory, "AsyncConnection", SimulatedAsyncConnection),
+        (async_connection, "AsyncConnection", SimulatedAsyncConnection),
         (asyncio.events, "new_event_loop", _inside(lambda w: EventLoop(), asyncio.new_event_loop)),
         (asyncio, "new_event_loop", _inside(lambda w: EventLoop(), asyncio.new_event_loop)),
         (factory, "resolve", _endpoints),

@@ -1111,9 +1111,9 @@ def test_a_local_read_obeys_the_same_rights(office: Office) -> None:
 def test_an_operation_needs_a_rule() -> None:
     """48"""
     with pytest.raises(TypeError):
-        Operation(None, False, False, {})  # type: ignore[call-arg, arg-type]
+        Operation(None, False, {})  # type: ignore[call-arg, arg-type]
     with pytest.raises(TypeError, match="which right"):
-        Operation(OPERATIONS["ack"].rule, None, True, False, {"queue": QueueName()})
+        Operation(OPERATIONS["ack"].rule, None, False, {"queue": QueueName()})
 
 
 def test_every_argument_that_names_a_queue_is_known_as_such() -> None:

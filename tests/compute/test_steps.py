@@ -119,7 +119,7 @@ def test_a_step_waits_for_room_to_save_its_result(monkeypatch: pytest.MonkeyPatc
             if error := answers.pop(0):
                 raise error
 
-    monkeypatch.setattr(saved_values, "connect", lambda *_, **__: Daemon())
+    monkeypatch.setattr("penstock.client.connect", lambda *_, **__: Daemon())
     monkeypatch.setattr(saved_values, "FULL_PAUSE_S", 0)
     with Running(JobOrigin(()), [JobMetadata("work", 0, 1, None)]):
         assert penstock.current_job().step("mail", int, 7) == 7

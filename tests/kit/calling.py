@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-
 from penstock.compute.protocol.pool_settings import PoolSettings
 from penstock.compute.rank.calling import Calling
 from penstock.compute.tasks.hooks import Hooks
@@ -14,4 +12,4 @@ SETTINGS = PoolSettings("", (), "", [], (), 1 << 20)
 
 def plain_calling() -> Calling:
     """Return a `Calling` without hooks that logs no failures."""
-    return Calling(JobOrigin(()), Hooks(asyncio.Runner()), None)
+    return Calling(JobOrigin(()), Hooks(), None)

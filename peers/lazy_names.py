@@ -1,0 +1,33 @@
+"""Lets a package import each of its public names on first use (PEP 562)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from importlib import import_module
+from importlib.util import find_spec
+from typing import Any
+
+
+def lazy_names(
+    namespace: dict[str, Any], modules: Mapping[str, str]
+) -> tuple[Callable[[str], Any], Callable[[], list[str]]]:
+    """Return the functions `__getattr__` and `__dir__` for the package whose globals are `namespace`.
+
+    `modules` maps the relative name of a module to the names that it provides, separated by spaces. The package's own
+    submodules are imported on first use, too.
+    """
+    package = namespace["__name__"]
+    homes = {name: module for module, names in modules.items() for name in names.split()}
+
+    def get(name: str) -> Any:
+        if name in homes:
+            home = import_module(homes[name], package)
+            value = getattr(home, name) if hasattr(home, name) else import_module(f".{name}", home.__name__)
+        elif name.isidentifier() and not name.startswith("_") and find_spec(f"{package}.{name}") is not None:
+            value = import_module(f".{name}", package)
+        else:
+            raise AttributeError(f"module {package!r} has no attribute {name!r}", name=name)
+        namespace[name] = value
+        return value
+
+    return get, lambda: sorted({*namespace, *homes})
