@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import dataclasses
 import difflib
-import tomllib
 from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -16,6 +15,7 @@ from typing import Any, TypeVar
 from ..peers.errors import InvalidArgument
 from ..peers.kinds import Name
 from ..peers.texts.decoding import read_text
+from ..peers.texts.settings_files import expand_home, parse_toml
 from . import config_values as values
 from .config import Cluster, Compute, Config, Destination, Limits, Node, Notify, Peer, Pool, Security, Storage
 
@@ -39,8 +39,8 @@ def parse(text: str, source: str) -> Config:
     Raises InvalidArgument, using `source` as the file name in the message.
     """
     try:
-        tables = tomllib.loads(text)
-    except tomllib.TOMLDecodeError as error:
+        tables = parse_toml(text)
+    except ValueError as error:
         raise InvalidArgument(
             f"{source}: this is not valid TOML: {error}",
             "a key or a section appears twice: delete one of them"
@@ -48,7 +48,7 @@ def parse(text: str, source: str) -> Config:
             else "put strings in quotation marks; `penstock init` writes an example of a daemon.toml",
         ) from error
     try:
-        return _config(tables)
+        return _with_home(_config(tables), Path(source).parent)
     except InvalidArgument as error:
         raise InvalidArgument(f"{source}: {error.message}", error.hint) from error
 
@@ -59,7 +59,7 @@ def override(
     """Return `config` with values from the command line or the environment applied. Raises InvalidArgument."""
     node = config.node
     if data is not None:
-        node = replace(node, data=values.text(data, "data"))
+        node = replace(node, data=expand_home(values.text(data, "data"), "data", Path()))
     if listen:
         node = replace(node, listen=values.endpoints(list(listen), "listen"))
     if advertise is not None:
@@ -90,6 +90,25 @@ def _config(tables: Mapping[str, Any]) -> Config:
     config = _with_own_endpoints(config, tables)
     _check(config)
     return config
+
+
+def _with_home(config: Config, directory: Path) -> Config:
+    """Expand `~` in the paths of a configuration whose file is in `directory`."""
+    data = expand_home(config.node.data, "node.data", Path(), directory)
+    key_file = expand_home(config.security.key_file, "security.key_file", directory)
+    destinations = tuple(
+        replace(
+            each,
+            password_file=expand_home(each.password_file, f"notify.{each.name}.password_file", directory),
+            command=(
+                *(expand_home(word, f"notify.{each.name}.command", directory) for word in each.command[:1]),
+                *each.command[1:],
+            ),
+        )
+        for each in config.notify.destinations
+    )
+    node, security = replace(config.node, data=data), replace(config.security, key_file=key_file)
+    return replace(config, node=node, security=security, notify=Notify(destinations))
 
 
 def _with_own_endpoints(config: Config, tables: Mapping[str, Any]) -> Config:

@@ -27,7 +27,7 @@ from .jobs.functions import TaskLike, function_job
 from .jobs.job import BaseJob
 from .jobs.job_array import BaseJobArray
 from .jobs.schedules import BaseSchedules
-from .jobs.submit import Gather, PackedJobs, TaskName, submit_many, unpacker_of, with_queue
+from .jobs.submit import Gather, PackedJobs, TaskName, submit_many, unpacker_of, with_queue, with_starting_pool
 from .messages.base_consumer import BaseConsumer
 from .messages.delivery import Delivery
 from .messages.events import BaseWatch, EventStream
@@ -250,6 +250,8 @@ class BaseClient(Generic[P, C, M, J, A, S, W, U]):
         if isinstance(task, BundledTask):
             given = yield from self._with_bundle(queue, task, given)
         steps = partial(call, self._connection, queue, args, task, timeout, keep, given)
+        if create is False:
+            steps = partial(with_starting_pool, self._connection, steps, timeout)
         return (yield from with_queue(queue, create, steps, task))
 
     def _program(self, queue: str, is_isolated: bool) -> Program:
@@ -341,6 +343,8 @@ class BaseClient(Generic[P, C, M, J, A, S, W, U]):
 
             stored = self._stored_results(queue)
             steps = partial(submit_reusing, stored, self._submitter(queue), packed, task, given, is_single)
+        if create is False:
+            steps = partial(with_starting_pool, self._connection, steps)
         jobs = self._array(queue, *(yield from with_queue(queue, create, steps, task)))
         jobs._unpack = unpacker_of(task)
         if isinstance(task, TaskName) and isinstance(create, Mapping) and create.get("rate") is not None:

@@ -22,6 +22,7 @@ from ...peers.errors import PenstockError
 
 DATA = "data.mdb"  # The LMDB file, which holds the log and the checkpoint.
 JOURNAL = "data.journal"  # Holds the latest log entries until they are committed to the LMDB file.
+DEFAULT_NAME = "penstock-data"
 LOCK = "daemon.lock"  # Contains the PID of the process that is using the directory.
 INCOMING = "incoming"  # A subdirectory for a new data file that is not in use yet.
 OTHERS = 0o077  # The permission bits for everyone except the owner.
@@ -86,6 +87,7 @@ class FolderLock:
         """Create the directory if necessary, and lock it. Raises StartError if another process holds the lock."""
         self._descriptors: list[int] = []
         try:
+            is_new = not os.path.exists(folder)
             make_folder(folder)
             _check_owner(folder)
             with contextlib.suppress(NoLock):  # NFS can lock files, but not directories.
@@ -96,6 +98,8 @@ class FolderLock:
             size = os.pwrite(file, str(os.getpid()).encode(), 0)
             # Truncate after writing, because an emptied file might not get its space back on a full disk.
             os.ftruncate(file, size)
+            if is_new and folder.name == DEFAULT_NAME:  # This directory is usually inside the user's project.
+                (folder / ".gitignore").write_text("*\n", encoding="utf-8")
         except BlockingIOError as error:
             self.close()
             if _is_only_read(folder):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import threading
 import time
-import tomllib
 from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -14,6 +13,7 @@ import click
 from ...peers.access import ALLOCATORS, Grant
 from ...peers.errors import InvalidArgument, NotFound
 from ...peers.texts.decoding import read_text
+from ...peers.texts.settings_files import expand_home, parse_toml
 from ..common import output
 from ..common.exit_codes import OK, SIGNALLED, stop_by_signal
 from ..common.options import Command, CommandGroup, Options, complete_names, confirm, duration, memory
@@ -40,9 +40,10 @@ def _read_file(ctx: click.Context, param: click.Parameter, path: Path | None) ->
     """Read the TOML file given with --from and use its keys as the defaults of the options."""
     if path is None:
         return
+    text = read_text(path)
     try:
-        found = tomllib.loads(read_text(path))
-    except tomllib.TOMLDecodeError as error:
+        found = parse_toml(text)
+    except ValueError as error:
         raise InvalidArgument(f"{path} is not valid TOML: {error}") from error
     known = {each.name: each for each in ctx.command.params}
     if unknown := [key for key in found if key.replace("-", "_") not in known]:
@@ -60,6 +61,13 @@ def _as_given(path: Path, option: click.Parameter, value: Any) -> Any:
     if wrong := [each for each in values if not isinstance(each, (str, int, float))]:
         example = '["one", "two"]' if takes_several else '"one"'
         raise InvalidArgument(f"{path} has {wrong[0]!r} for the key {option.name}", f"write {option.name} = {example}")
+    if isinstance(option.type, click.types.IntParamType):
+        if isinstance(value, bool) or (isinstance(value, float) and not value.is_integer()):
+            raise InvalidArgument(
+                f"{path} has {value!r} for the key {option.name}", f"write a whole number, such as {option.name} = 2"
+            )
+    elif isinstance(option.type, click.Path) and not isinstance(value, str):
+        raise InvalidArgument(f"{path} has {value!r} for the key {option.name}", f'write {option.name} = "{value}"')
     return [str(each) for each in values] if takes_several else value
 
 
@@ -220,7 +228,8 @@ def add(options: Options, /, name: str, table: str, replace: bool, **values: Any
     for key in ("time", "idle", "save"):
         values[f"{key}_ms"] = round(values.pop(key) * 1000)
     values |= {"queues": values.pop("queue"), "memory_bytes": values.pop("memory")}
-    values |= {"manager": values["manager"] or found_manager(), "folder": str(values["folder"].absolute())}
+    folder = Path(expand_home(str(values["folder"]), "folder", Path()))
+    values |= {"manager": values["manager"] or found_manager(), "folder": str(folder.absolute())}
     settings = Allocator(**values, resumed_ms=_now_ms())
     check_options(MANAGERS[settings.manager], settings.options)
     for grant in settings.scope:

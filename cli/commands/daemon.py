@@ -19,10 +19,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
+from click.core import ParameterSource
 
 from ...broker import config_file
 from ...broker.config import Config, Pool, key_path
-from ...peers.errors import InvalidArgument, NotFound
+from ...peers.errors import InvalidArgument, NotFound, PermissionDenied
 from ...peers.headers import COMMAND, pool_option
 from ...peers.stderr_log import log_to_stderr
 from ...peers.users.addresses import ADDRESS_FILE, LOGIN_FILE
@@ -39,11 +40,13 @@ from ..local.processes import (
     memory_option,
     memory_per_process_option,
     parent_option,
+    ranks_option,
     reload_option,
     spawn,
 )
 
 if TYPE_CHECKING:
+    from ...client import Client
     from ...client.types.cluster_info import ClusterInfo
     from ...compute.pool.config import PoolConfig, PoolPlan
     from ..local.confinement import Confinement
@@ -130,13 +133,7 @@ def serve(
 @click.option(
     "--allow-commands", is_flag=True, help="Also run any command submitted with `job run`, as the current user."
 )
-@click.option(
-    "--ranks",
-    default=2,
-    show_default=True,
-    type=click.IntRange(min=1),
-    help="Number of ranks (workers), which is how many jobs run at once.",
-)
+@ranks_option
 @memory_option
 @gpus_option
 @jobs_per_process_option
@@ -177,7 +174,7 @@ def up(
     \b
     Examples:
       penstock up
-      penstock up --tasks my_tasks --ranks 4
+      penstock up --tasks my_tasks --ranks auto
     """
     from ...client.jobs.commands import COMMANDS_QUEUE
     from ...client.jobs.functions import FUNCTIONS_QUEUE
@@ -199,6 +196,7 @@ def up(
     pool = Pool(queue or tuple(plan.tasks), (tasks,), allow, allow_commands, ranks, memory, gpus, jobs_per_process)
     pool = replace(pool, mpi="auto" if plan.config.mpi else "none")
     confined = _confinement(source, settings, plan) if allow else None
+    is_default = click.get_current_context().get_parameter_source("ranks") is ParameterSource.DEFAULT
 
     def ready(endpoint: str, queues: Sequence[str]) -> None:
         named = shown or queues
@@ -206,7 +204,12 @@ def up(
         where = "" if has_users or endpoint == DEFAULT_ENDPOINT else f" --endpoint {shlex.quote(endpoint)}"
         submit = _first_job(plan, named[0], where)
         use = _how_to_log_in(settings, named, submit) if has_users else _how_to_use(endpoint, named, submit, where)
-        for line in [*use, *([] if shown else lacking), "Ctrl-C stops both."]:
+        for line in [
+            *use,
+            *([] if shown else lacking),
+            *(_unused_cores(ranks) if is_default else []),
+            "Ctrl-C stops both.",
+        ]:
             output.note(line)
         if options.json:
             output.print_json({"endpoint": endpoint, "queues": queues, "data": settings.node.data})
@@ -219,6 +222,14 @@ def up(
     return _with_pools(source, settings, (pool,), ready, "+".join(shown), _flags(for_pool), confined)
 
 
+def _unused_cores(ranks: int) -> list[str]:
+    """Return a note about `--ranks auto` if the pool leaves most cores unused, and otherwise an empty list."""
+    from ...compute.process.resources import cores_of
+
+    cores = cores_of()
+    return [f"The pool uses {ranks} of {cores} cores. To use all of them, add --ranks auto."] * (cores > 2 * ranks)
+
+
 def _flags(values: Mapping[str, Any]) -> list[str]:
     """Return the command-line options that `up` passes on unchanged to `pool start`."""
     given = {f"--{name.replace('_', '-')}": value for name, value in values.items() if value not in (None, False)}
@@ -226,9 +237,12 @@ def _flags(values: Mapping[str, Any]) -> list[str]:
 
 
 @click.command(cls=Command)
+@click.option("--all", "is_all", is_flag=True, help="On a terminal, also show the storage details and all counters.")
 @click.pass_obj
-def status(options: Options) -> None:
-    """Show a broker's role, data directory, storage and counters.
+def status(options: Options, is_all: bool) -> None:
+    """Show a broker's role, pools, storage and counters.
+
+    A terminal shows a summary, unless you pass --all. A pipe and --json always get all values except the pools.
 
     With several --endpoint options, shows the first node that answers, even if it is not the primary. `primary` is the
     primary's address, if known.
@@ -237,12 +251,41 @@ def status(options: Options) -> None:
 
     with options.connect(read_only=True) as client:
         found, cluster = client.status(), client.cluster()
+        if sys.stdout.isatty() and not options.json:
+            output.one(_overview(client, found), False)
+            if not is_all:
+                output.note("`penstock queue list` shows the jobs, and `penstock status --all` shows all counters.")
+                warn_of_risk(cluster)
+                return
+            output.print_line("")
     if not options.json:
         for name in ("commit_seconds", "wait_seconds", "run_seconds"):
             if name in found:  # Nodes of earlier releases do not report these histograms.
                 found[name] = Histogram.from_body(found[name]).summary()
     output.one(found, options.json)
     warn_of_risk(cluster)
+
+
+def _overview(client: Client, found: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the summary that `penstock status` shows on a terminal. `found` is the broker's status."""
+    names = ("version", "node", "role", "primary", "uptime_ms", "data", "queues", "topics", "schedules")
+    overview = {name: found[name] for name in names if name in found}
+    overview["pools"] = _pools_text(client) if found["role"] == "primary" else "only the primary knows them"
+    overview["room_bytes"] = found["storage"].get("room_bytes")
+    problems = ("failed_entry", "skipped_entries", "stopped_schedules")
+    return overview | {name: found[name] for name in problems if found.get(name)}
+
+
+def _pools_text(client: Client) -> str:
+    try:
+        pools = client.pools()
+    except (PermissionDenied, InvalidArgument) as error:  # An old broker does not know the request.
+        return f"unknown: {error.message}"
+    if not pools:
+        return "none; start one with `penstock pool start --tasks MODULE`"
+    busy, ranks = sum(pool.busy for pool in pools), sum(pool.ranks for pool in pools)
+    queues = sorted({queue for pool in pools for queue in pool.queues})
+    return f"{len(pools)}, with {busy} of {ranks} ranks busy, for {', '.join(queues)}"
 
 
 def warn_of_risk(cluster: ClusterInfo) -> None:
@@ -422,8 +465,9 @@ def _with_pools(
     try:
         data = Path(settings.node.data)
         return supervise(
-            arguments, data, pools, others, ready, key_file, settings.has_users, pool_name, flags, confined
-        )
+            arguments, data, pools, others, ready, key_file, settings.has_users, pool_name, flags, confined,
+            settings.node.listen,
+        )  # fmt: skip
     except DaemonEnded as ended:
         if ended.exit_code < 0 or click.get_current_context().obj.json:
             raise

@@ -11,7 +11,7 @@ import click
 
 from ...peers.errors import InvalidArgument
 from ...peers.headers import KEY
-from ...peers.texts.decoding import byte_lines, is_wide
+from ...peers.texts.decoding import byte_lines, is_wide, read_bytes
 from ..common import output
 from ..common.exit_codes import SIGNALLED, stop_by_signal
 from ..common.flags import given
@@ -55,11 +55,7 @@ def push(options: Options, /, name: str, body: str | None, file: Path | None, on
       cat addresses.txt | penstock push mails - --once monday
     """
     chosen = given(values)
-    if body is not None and file is None:
-        one = body.encode(errors="surrogateescape")
-    elif body is None and file is not None:
-        one = file.read_bytes()
-    else:
+    if (body is None) == (file is None):
         raise InvalidArgument("one body is needed", "give BODY, or - for the lines of stdin, or --file FILE")
     if "id" in chosen and body == "-":
         raise InvalidArgument("--id cannot be used for the lines of stdin", "each message needs an id of its own")
@@ -67,10 +63,12 @@ def push(options: Options, /, name: str, body: str | None, file: Path | None, on
         raise InvalidArgument("--id and --once cannot be used together", "use only one of them")
     before = 0
     with options.connect() as client, client.producer(name) as producer:
+        one = (body or "").encode(errors="surrogateescape") if file is None else read_bytes(file, client.max_message)
         if body == "-":
             stdin = sys.stdin.buffer
             convert = "iconv -f UTF-16 -t UTF-8 | " if is_wide(stdin) else ""
-            with output.counted(byte_lines(stdin), "lines") as lines, stored_lines(once, before_tail=convert):
+            read = byte_lines(stdin, size_max=client.max_message)
+            with output.counted(read, "lines") as lines, stored_lines(once, before_tail=convert):
                 found = producer.send_all(lines, once=once, timeout=options.timeout, **chosen)
             (sent, last), before = found, found.repeated
         elif once is not None:

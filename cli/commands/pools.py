@@ -29,6 +29,7 @@ from ..local.processes import (
     memory_option,
     memory_per_process_option,
     parent_option,
+    ranks_option,
     reload_option,
 )
 
@@ -97,13 +98,7 @@ def pool() -> None:
     help="Run any command submitted with `job run`. Anyone who can push to the queue can then run commands as the "
     "current user.",
 )
-@click.option(
-    "--ranks",
-    default=2,
-    show_default=True,
-    type=click.IntRange(min=1),
-    help="Number of ranks (workers), which is how many jobs run at once.",
-)
+@ranks_option
 @memory_option
 @gpus_option
 @click.option("--no-mpi", is_flag=True, help="Leave tasks that need MPI to other pools.")

@@ -20,7 +20,7 @@ import msgpack
 from ...peers import values
 from ...peers.durable_file import writing_durably
 from ...peers.errors import AlreadyExists, InvalidArgument, PenstockError, PermissionDenied
-from ...peers.texts.decoding import text_lines
+from ...peers.texts.decoding import ESCAPED, LINE_MAX, text_lines
 from ..common import output
 from ..common.exit_codes import Refused
 from ..common.options import Command, Options
@@ -107,7 +107,8 @@ def import_(options: Options, users: bool) -> None:
 
     count = _line_count(sys.stdin.buffer)
     with options.connect() as client, output.progress() as bar, _repeatable():
-        counts = Importer(client, users).run(bar.track(text_lines(sys.stdin.buffer), total=count, description="lines"))
+        lines = text_lines(sys.stdin.buffer, size_max=max(LINE_MAX, ESCAPED * client.max_message + (1 << 20)))
+        counts = Importer(client, users).run(bar.track(lines, total=count, description="lines"))
     output.one(counts, options.json)
 
 

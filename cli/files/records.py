@@ -17,7 +17,7 @@ from ...client.connection.steps import Steps
 from ...client.session.request import Request
 from ...peers import wire
 from ...peers.access import ADMIN
-from ...peers.errors import AlreadyExists, InvalidArgument, PermissionDenied, shown
+from ...peers.errors import AlreadyExists, InvalidArgument, PenstockError, PermissionDenied, shown
 from ...peers.limits import RESTORED_MAX
 from ...peers.queue_options import TABLE
 from .first_format import from_first_format
@@ -48,6 +48,7 @@ class Importer:
         # Maps each schedule's name to the deduplication id of the request that creates it.
         self._schedules: dict[str, str] = {}
         self._to_resume: list[str] = []
+        self._lines_read = 0
 
     def run(self, lines: Iterable[str]) -> dict[str, int]:
         """Import `lines` and return the number of created objects by type.
@@ -60,7 +61,27 @@ class Importer:
         if who.user and not all(ADMIN in grants for grants in (who.grants, who.scope) if grants is not None):
             # Only admins may import. Check that now, before anything is created.
             raise PermissionDenied(f"{who.user} may not import", "ask an admin to run the import")
-        for kind, some in groupby(self._lines(iter(lines)), _kind):
+        try:
+            self._import(self._lines(self._counted(lines)))
+        except PenstockError:
+            raise
+        except (AttributeError, KeyError, TypeError, ValueError) as error:
+            raise InvalidArgument(
+                f"a field is missing or invalid at or before line {self._lines_read}: {type(error).__name__}: {error}",
+                "delete what was created, and repeat the export",
+            ) from error
+        for name in self._to_resume:
+            self._change("resume", {"name": name})
+        self._change("transact", {}, wire.pack_payload([]), "end")
+        return dict(self._counts)
+
+    def _counted(self, lines: Iterable[str]) -> Iterator[str]:
+        for line in lines:
+            self._lines_read += 1
+            yield line
+
+    def _import(self, lines: Iterator[Line]) -> None:
+        for kind, some in groupby(lines, _kind):
             match kind:
                 case "create":
                     self._create([line.record for line in some])
@@ -78,10 +99,6 @@ class Importer:
                     for args, payload, counts in requests(some):
                         self._change("restore", args, payload)
                         self._counts.update({COUNTED[kind]: counts[kind] for kind in counts.keys() & COUNTED})
-        for name in self._to_resume:
-            self._change("resume", {"name": name})
-        self._change("transact", {}, wire.pack_payload([]), "end")
-        return dict(self._counts)
 
     def _change(self, op: str, args: Record, payload: bytes | None = None, id: str = "") -> Record:
         """Send a request that the broker applies only once, however often this file is imported.
@@ -216,6 +233,11 @@ def _until_end(lines: Iterator[str]) -> Iterator[Line]:
             return
         if kind not in ("create", "table", "once", "schedule", *OF_QUEUES):
             raise InvalidArgument(f"line {number} is {shown(line.strip())}", "repeat the export")
+        for field in ("text", "base64"):
+            if not isinstance(record.get(field, ""), str):
+                raise InvalidArgument(
+                    f'line {number}: "{field}" is {shown(record[field])}', 'give a string, such as "", or export again'
+                )
         yield Line(record, len(line))
     raise InvalidArgument(
         f"the input ends after {number} lines and is incomplete", "delete what was created, and repeat the export"

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import logging
+import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Final
 
-from ...peers.errors import PenstockError
-from ..common import output
+import click
+
+from ...peers.errors import PenstockError, visible
 from ..common.options import Options
 
 if TYPE_CHECKING:
@@ -39,7 +41,8 @@ def explain_if_idle(client: Client, waiting: Callable[[], Iterable[Job]], option
                 reasons.pop("", None)
         if not stopping.is_set():
             for why in reasons:
-                output.note(why)
+                # A progress bar replaces sys.stderr to keep messages above the bar. `err=True` would bypass that.
+                click.echo(visible(why), file=sys.stderr)
 
     if not options.json:
         threading.Thread(target=look, name="penstock-idle-jobs", daemon=True).start()

@@ -27,6 +27,29 @@ from ..common.options import memory
 PENSTOCK: Final = (sys.executable, "-P", "-m", "penstock.cli")
 STOP_S: Final = 15.0  # Seconds after SIGTERM for a broker to write a checkpoint, or for a pool to release its jobs.
 
+
+class _Ranks(click.IntRange):
+    """A number of ranks, or `auto` for one rank on each core that this process may use."""
+
+    name = "number or 'auto'"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        if value != "auto":
+            return super().convert(value, param, ctx)
+        from ...compute.process.resources import cores_of  # Imported late to keep startup fast.
+
+        return cores_of()
+
+
+ranks_option = click.option(
+    "--ranks",
+    default=2,
+    show_default=True,
+    type=_Ranks(min=1),
+    metavar="N|auto",
+    help="Number of ranks (workers), which is how many jobs run at once. 'auto' starts one rank for each core that "
+    "this process may use on this machine.",
+)
 parent_option = click.option("--parent-pid", type=int, hidden=True, help="Exit when this parent process exits.")
 memory_option = click.option(
     "--memory",

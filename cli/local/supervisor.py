@@ -22,6 +22,7 @@ import subprocess
 import threading
 import time
 from collections.abc import Callable, Sequence
+from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 from types import FrameType
@@ -29,6 +30,7 @@ from typing import Final
 
 from ...broker.config import Pool
 from ...broker.storage.late_files import LateFiles
+from ...client.login.starting_pools import announce_pool
 from ...compute.pool.launcher import MPI_IS_OPTIONAL
 from ...compute.pool.registry import pool_status
 from ...compute.process.process_table import how_it_ended
@@ -105,6 +107,7 @@ def supervise(
     pool_name: str = "",
     flags: Sequence[str] = (),
     confined: Confinement | None = None,
+    listen: Sequence[str] = (),
 ) -> int:
     """Run a broker and `pools` until SIGTERM or SIGINT, or until the broker exits. Return the broker's exit code.
 
@@ -117,7 +120,8 @@ def supervise(
 
     `key_file` is the node's secret key, which the pools use if the broker has users. With `confined`, they get a token
     instead. `has_users` makes the pools wait until the broker has created its users. `pool_name` replaces the name that
-    a pool derives from its queues, and `flags` are extra options for the pools.
+    a pool derives from its queues, and `flags` are extra options for the pools. Clients of the endpoints
+    `listen` wait for missing queues until the pools are ready, or until a pool has exited.
     """
     stopping = False
     again = threading.Event()  # Set by a second Ctrl-C or SIGTERM.
@@ -132,6 +136,8 @@ def supervise(
     refuse_second(data, [tasks for pool in pools for tasks in pool.tasks])
     file = data / ENDPOINT_FILE
     file.unlink(missing_ok=True)
+    starting, is_starting = ExitStack(), True
+    starting.enter_context(announce_pool(listen))
     daemon = spawn(serve)
     pool_processes: list[_PoolProcess] = []
     try:
@@ -155,13 +161,18 @@ def supervise(
                 has_key = _give_token(data, key_file, files) if confined is None else confined.make_token()
             for each in pool_processes if has_key or not (has_users or confined) else ():
                 each.restart_if_ended(time.monotonic())
-            if ready is not None and (queues := _queues_of_all(pool_processes)) is not None:
+            queues = _queues_of_all(pool_processes) if is_starting or ready is not None else None
+            if queues is not None or any(each.failures for each in pool_processes):
+                is_starting = False
+                starting.close()
+            if ready is not None and queues is not None:
                 ready(endpoint, queues)
                 ready = None
             time.sleep(POLL_S)
         if not stopping:
             log.error("the broker (process %d) %s; its pools are stopped", daemon.pid, how_it_ended(daemon.returncode))
     finally:
+        starting.close()
         # Listen for a second signal only now. The first one may arrive twice, from the terminal and from the shell.
         if pool_processes:
             for number in (signal.SIGTERM, signal.SIGINT):

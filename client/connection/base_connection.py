@@ -218,6 +218,11 @@ class BaseConnection(ABC):
 _connections: weakref.WeakSet[BaseConnection] = weakref.WeakSet()
 
 
+def has_connections() -> bool:
+    """Return whether this process has a connection to a broker."""
+    return bool(_connections)
+
+
 def _after_fork_in_child() -> None:
     for connection in list(_connections):
         connection.forked()

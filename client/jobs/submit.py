@@ -21,10 +21,11 @@ from ...peers.job_needs import NEED_OPTIONS, pack_needs
 from ...peers.job_status import UNFINISHED
 from ...peers.operations import ONCE
 from ...peers.queue_options import pack_options
+from ...peers.units import Duration
 from ...peers.version import PROTOCOLS, TASKS_PROTOCOL
 from ..connection.base_connection import BaseConnection
 from ..connection.operations import create_queue, find_jobs
-from ..connection.steps import Steps
+from ..connection.steps import Deadline, Steps, Wait
 from ..messages.batcher import IN_FLIGHT_MAX
 from ..messages.in_order import InOrder, args_of, parts
 from ..messages.producer import BaseProducer, R
@@ -41,6 +42,9 @@ T = TypeVar("T")
 
 SUBMIT_BYTES = 4 * 2**20  # the maximum size of the arguments in one batch
 SUBMIT_MAX = 5_000
+POOL_START_S = 120  # the longest wait for a starting pool to create a missing queue
+POOL_POLL_S = 0.2
+NO_QUEUE = "there is no queue"  # the start of the error message about a missing queue
 OF_POOL = ("time_limit", *NEED_OPTIONS)  # the options that say what a job needs from its pool
 # options that become headers or that the client handles, rather than request arguments
 WORK = ("key", "headers", *OF_POOL, "if_exists", "once")
@@ -187,6 +191,32 @@ def check_revision(connection: BaseConnection, what: str) -> None:
     """Raise InvalidArgument if the broker is older than 0.4.0. `what` names the feature for the message."""
     if connection.stands and connection.session.revision < PROTOCOLS[TASKS_PROTOCOL].revision:
         raise InvalidArgument(f"the broker cannot {what}", "upgrade all its nodes to Penstock 0.4.0 or later")
+
+
+def with_starting_pool(
+    connection: BaseConnection, steps: Callable[[], Steps[T]], timeout: Duration | None = None
+) -> Steps[T]:
+    """Run `steps()`, which submits jobs. If the queue is missing, repeat that while a pool on this machine is starting.
+
+    The pool may be about to create the queue. `timeout` limits the wait, which never exceeds `POOL_START_S`.
+    """
+    deadlines: list[Deadline] = []
+    was_starting = False
+    while True:
+        try:
+            return (yield from steps())
+        except NotFound as error:
+            if error.stored or not error.message.startswith(NO_QUEUE):
+                raise
+            from ..login.starting_pools import is_pool_starting  # imported here because few programs need it
+
+            deadlines = deadlines or [Deadline(POOL_START_S), Deadline(timeout)]
+            is_starting = is_pool_starting(connection._endpoints)
+            # try once more after the start, since the pool may have created the queue just after the refusal
+            if not (is_starting or was_starting) or any(deadline.over for deadline in deadlines):
+                raise
+            was_starting, error.__traceback__ = is_starting, None
+        yield Wait(lambda: False, POOL_POLL_S)
 
 
 def with_queue(queue: str, create: Any, steps: Callable[[], Steps[T]], task: str | None = None) -> Steps[T]:

@@ -9,7 +9,6 @@ import contextlib
 import json
 import os
 import re
-import tomllib
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -18,6 +17,7 @@ from ...peers.durable_file import alone_in, make_folder, write_durably
 from ...peers.errors import InvalidArgument, NotFound
 from ...peers.texts.decoding import text_of
 from ...peers.texts.secret_files import mode_if_open
+from ...peers.texts.settings_files import parse_toml
 from ...peers.users.addresses import Token
 
 NAME = re.compile(r"[\w.-]{1,100}")
@@ -58,18 +58,20 @@ def load() -> Contexts:
                     f"{file} can be read by others (mode {mode})",
                     f"chmod 600 {file}; log in again if somebody may have read it",
                 )
-            content = tomllib.loads(text_of(opened.read(), str(file)))
+            content = parse_toml(text_of(opened.read(), str(file)))
         rows = content.get("contexts", {})
         tokens = {name: Token.parse(row["token"]) for name, row in rows.items()}
         published = {name: str(row["published"]) for name, row in rows.items() if "published" in row}
         return Contexts(str(content.get("current", "")), tokens, published)
     except FileNotFoundError:
         return Contexts()
+    except InvalidArgument:
+        raise
     except OSError as error:
         raise InvalidArgument(
             f"cannot read {file}: {error.strerror}", "the file must be readable by this user"
         ) from error
-    except (tomllib.TOMLDecodeError, AttributeError, KeyError, TypeError) as error:
+    except (ValueError, AttributeError, KeyError, TypeError) as error:
         raise InvalidArgument(f"{file} is damaged: {error}", "delete it, and log in again") from error
 
 

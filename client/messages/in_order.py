@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple, Protocol
 
-from ...peers.errors import InvalidArgument, PenstockError, QueueFull
+from ...peers.errors import InvalidArgument, PenstockError, QueueFull, TooLarge
 from ...peers.units import Duration
 from ..connection.steps import PARTS_ONCE, Steps
 from ..types.headers import Headers
@@ -130,11 +130,16 @@ def parts(bodies: Iterable[bytes], count_max: int, size_max: int = PART_BYTES) -
     """Split bodies into lists that each fit into a batch. The split is deterministic, which `once` relies on."""
     part: list[bytes] = []
     size = 0
-    for body in bodies:
-        if part and (len(part) == count_max or size + len(body) > size_max):
+    try:
+        for body in bodies:
+            if part and (len(part) == count_max or size + len(body) > size_max):
+                yield part
+                part, size = [], 0
+            part.append(body)
+            size += len(body)
+    except TooLarge:  # the source refused to read a body; the earlier ones are stored, as if it had been sent
+        if part:
             yield part
-            part, size = [], 0
-        part.append(body)
-        size += len(body)
+        raise
     if part:
         yield part

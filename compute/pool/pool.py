@@ -20,13 +20,15 @@ import socket
 import subprocess
 import sys
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
 from types import FrameType
 
 from ...client import Client, connect
 from ...client.jobs.functions import EVERYTHING
+from ...client.login.starting_pools import announce_pool
 from ...client.trace_choice import tracing_of_pool
 from ...peers.bundles import pool_client_name
 from ...peers.errors import PenstockError
@@ -68,6 +70,13 @@ def run_pool(config: PoolConfig, output: tuple[int, int] | None = None) -> int:
     allows, and the errors of `connect` if the broker is unreachable. If MPI does not work, it raises NotFound before
     any job runs.
     """
+    with ExitStack() as starting:
+        starting.enter_context(announce_pool(config.endpoints))
+        return _run_pool(config, output, starting.close)
+
+
+def _run_pool(config: PoolConfig, output: tuple[int, int] | None, started: Callable[[], None]) -> int:
+    """Run a pool as `run_pool` describes, and call `started` when its start is over."""
     inherited = PoolCode.inherited()
     environment = dict(os.environ)
     is_mpi_optional = bool(os.environ.pop(MPI_IS_OPTIONAL, ""))
@@ -94,7 +103,7 @@ def run_pool(config: PoolConfig, output: tuple[int, int] | None = None) -> int:
             "the pool reaches its end time in %.0f s, and will then ask running jobs to save their state",
             max(0.0, left_s),
         )
-    run = _Run(plan, ending, environment, output)
+    run = _Run(plan, ending, environment, output, started)
     error = run.serve(is_mpi_optional)
     if error:
         log.error("the pool is exiting: %s", error)
@@ -110,12 +119,18 @@ def run_pool(config: PoolConfig, output: tuple[int, int] | None = None) -> int:
 class _Run:
     """One run of a pool, with its broker connection, state file and supervisor.
 
-    `environment` is the environment with which the pool started.
+    `environment` is the environment with which the pool started. `started` is called when the start is over.
     """
 
     def __init__(
-        self, plan: PoolPlan, ending: Ending, environment: Mapping[str, str], output: tuple[int, int] | None
+        self,
+        plan: PoolPlan,
+        ending: Ending,
+        environment: Mapping[str, str],
+        output: tuple[int, int] | None,
+        started: Callable[[], None],
     ) -> None:
+        self._started = started
         self.reloader: Reloader | None = None
         self._plan, self._ending, self._environment, self._output = plan, ending, environment, output
         self._state_file = StateFile(plan.config.state_dir, os.getpid())
@@ -165,6 +180,8 @@ class _Run:
 
     def _supervise(self, plan: PoolPlan, client: Client, reporter: PoolReporter) -> Supervisor:
         def write(state: PoolState) -> None:
+            if state.phase != "starting":
+                self._started()
             reporter.state = state
             self._state_file.write(state)
 

@@ -14,14 +14,17 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from types import CodeType, FrameType
 
+from ...client.connection.base_connection import has_connections
 from .import_faults import MAIN, root_of
 
 log = logging.getLogger("penstock")
 
 # The seconds between checks of a running import. A warning is logged if two checks find it on the same line.
 LOOK_S = 1.0
-# The packages whose code is on the stack while a Penstock client waits.
-_WAITING = (__name__.partition(".")[0], "asyncio", "concurrent")
+_OWN = __name__.partition(".")[0]
+_CLIENT = f"{_OWN}.client."
+# The packages whose code is on the stack while a program waits for a future or a coroutine.
+_FUTURES = ("asyncio", "concurrent")
 
 
 @contextmanager
@@ -58,8 +61,13 @@ def _waits_at(frame: FrameType | None, caller: CodeType) -> tuple[str, int] | No
     """Return the file and line of the user's code that is calling a client, or None if no client is being called."""
     in_client = False
     while frame is not None and frame.f_code is not caller:
-        if root_of(frame) in _WAITING:
-            in_client = True
+        root = root_of(frame)
+        if root in ("importlib", "_frozen_importlib", "_frozen_importlib_external"):
+            return None  # The innermost module is still loading, and none of its lines is calling a client.
+        if root in _FUTURES:
+            in_client = in_client or has_connections()  # Without a client, the program waits for something else.
+        elif root == _OWN:
+            in_client = in_client or str(frame.f_globals["__name__"]).startswith(_CLIENT)
         elif in_client:
             return frame.f_code.co_filename, frame.f_lineno
         frame = frame.f_back

@@ -7,16 +7,24 @@ decoded character would go unnoticed. So they are refused, with the line number.
 from __future__ import annotations
 
 import codecs
+import logging
 from collections.abc import Callable, Iterator
+from functools import partial
+from io import BytesIO
 from itertools import chain
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from ..errors import InvalidArgument
+from ..errors import InvalidArgument, TooLarge
+
+log = logging.getLogger("penstock")
 
 MARK: Final = codecs.BOM_UTF8
 WIDE: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 PART_BYTES: Final = 1 << 16
+ESCAPED: Final = 6  # JSON needs up to this many characters for one byte.
+# The default limit for a line. It holds a message of 64 MiB as JSON, together with its properties.
+LINE_MAX: Final = 400 << 20
 SAVE_AS: Final = "save it as UTF-8, or convert it: iconv -f WINDOWS-1252 -t UTF-8"
 
 
@@ -42,9 +50,12 @@ def text_of(data: bytes, name: str) -> str:
     return text
 
 
-def text_lines(file: BinaryIO, name: str = "stdin") -> Iterator[str]:
-    """Yield the lines of a file without their line endings. Raises InvalidArgument at the first invalid line."""
-    for number, line in enumerate(byte_lines(file, name), 1):
+def text_lines(file: BinaryIO, name: str = "stdin", size_max: int = LINE_MAX) -> Iterator[str]:
+    """Yield the lines of a file without their line endings.
+
+    Raises InvalidArgument at the first invalid line, and TooLarge at a line of more than `size_max` bytes.
+    """
+    for number, line in enumerate(byte_lines(file, name, size_max), 1):
         try:
             text = line.decode()
         except UnicodeDecodeError as error:
@@ -63,28 +74,76 @@ def is_wide(file: BinaryIO) -> bool:
     return peek is not None and peek(len(WIDE[0])).startswith(WIDE)
 
 
-def byte_lines(file: BinaryIO, name: str = "stdin") -> Iterator[bytes]:
-    """Yield the lines of a file as bytes, without line endings. A UTF-16 file is converted to UTF-8."""
-    first = file.readline()
-    lines = _narrowed(first, file, name) if first.startswith(WIDE) else chain([first] if first else [], file)
-    for line in lines:
+def byte_lines(file: BinaryIO, name: str = "stdin", size_max: int = LINE_MAX) -> Iterator[bytes]:
+    """Yield the lines of a file as bytes, without line endings. A UTF-16 file is converted to UTF-8.
+
+    Raises TooLarge as soon as a line is known to have more than `size_max` bytes.
+    """
+    for number, whole in enumerate(_joined(_parts(file, name), name, size_max)):
         # Concatenated files also have byte order marks in the middle.
-        yield (line[len(MARK) :] if line.startswith(MARK) else line).rstrip(b"\r\n")
+        line = whole.removeprefix(MARK).rstrip(b"\r\n")
+        if not number and b"\r" in line:
+            log.warning(
+                "%s, line 1 contains carriage returns (CR), which do not end a line. If the file has CR line endings, "
+                "convert it: tr '\\r' '\\n'",
+                name,
+            )
+        yield line
+
+
+def read_bytes(path: Path, size_max: int) -> bytes:
+    """Return the content of a file or pipe. Raises OSError, or TooLarge if it has more than `size_max` bytes."""
+    hint = f"at most {size_max}: write larger data to a file and send its path"
+    if (size := path.stat().st_size) > size_max:
+        raise TooLarge(f"{path}: {size} bytes are more than the broker takes at once", hint)
+    content = bytearray()
+    with path.open("rb") as file:
+        while part := file.read(PART_BYTES):
+            content += part
+            if len(content) > size_max:
+                raise TooLarge(f"{path} has more bytes than the broker takes at once", hint)
+    return bytes(content)
+
+
+def _parts(file: BinaryIO, name: str) -> Iterator[bytes]:
+    """Return the content of a file in parts of limited size. A newline is always the last byte of its part."""
+    first = file.readline(PART_BYTES)
+    if first.startswith(WIDE):
+        return _narrowed(first, file, name)
+    return chain([first], iter(partial(file.readline, PART_BYTES), b"")) if first else iter(())
+
+
+def _joined(parts: Iterator[bytes], name: str, size_max: int) -> Iterator[bytes]:
+    """Join `parts` into lines. Raises TooLarge if a line would have more than `size_max` bytes."""
+    begun: list[bytes] = []
+    number, size = 1, 0
+    for part in parts:
+        size += len(part)
+        if size > size_max + len(MARK + b"\r\n"):
+            raise TooLarge(
+                f"{name}, line {number} has more than {size_max} bytes",
+                "check that the input has one item on each line; write larger data to a file and send its path",
+            )
+        if not part.endswith(b"\n"):
+            begun.append(part)
+            continue
+        if begun:
+            part, begun = b"".join([*begun, part]), []
+        yield part
+        number, size = number + 1, 0
+    if size:
+        yield b"".join(begun)
 
 
 def _narrowed(first: bytes, file: BinaryIO, name: str) -> Iterator[bytes]:
-    """Yield the lines of a UTF-16 file as UTF-8. `first` holds the bytes that were already read."""
+    """Yield the parts of a UTF-16 file as UTF-8. `first` holds the bytes that were already read."""
     decoder = codecs.getincrementaldecoder("utf-16")()
-    rest = ""
     try:
         for part in chain([first], iter(lambda: file.read(PART_BYTES), b"")):
-            *lines, rest = (rest + decoder.decode(part)).split("\n")
-            yield from (line.encode() for line in lines)
-        rest += decoder.decode(b"", final=True)
+            yield from BytesIO(decoder.decode(part).encode())
+        decoder.decode(b"", final=True)
     except UnicodeError as error:
         raise _cut_off(name) from error
-    if rest:
-        yield rest.encode()
 
 
 def _no_utf_8(name: str, line: int, byte: int) -> InvalidArgument:
