@@ -106,7 +106,7 @@ bench-console: $(READY) ## Measure what open pages of the console cost with QUEU
 	@PYTHONPATH=benchmarks $(BIN)/python -P -m open_pages --queues $(QUEUES)
 
 SCALE ?= 1
-bench-sizes: $(READY) ## Try a million jobs, 20 GB, 1,000 clients and the like: [CASES=dead] [SCALE=0.1].
+bench-sizes: $(EXTRAS) ## Try a million jobs, 20 GB, 1,000 clients and the like: [CASES=dead] [SCALE=0.1].
 	@PYTHONPATH=benchmarks $(BIN)/python -P -m sizes $(subst $(COMMA), ,$(CASES)) --scale $(SCALE)
 
 bench-allocations: $(READY) ## Time the decisions of `penstock alloc` for a million jobs on a simulated cluster.

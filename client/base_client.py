@@ -35,7 +35,7 @@ from .messages.message import BaseMessage
 from .messages.producer import BaseProducer
 from .messages.replay import Replay, Start, Stop, pack_start
 from .session.request import Request
-from .types.checks import several
+from .types.checks import is_frame, several
 from .types.headers import with_headers
 from .types.info import Staleness
 from .types.job_ids import Span
@@ -286,6 +286,10 @@ class BaseClient(Generic[P, C, M, J, A, S, W, U]):
     ) -> Steps[A]:
         if gather is not None and not isinstance(gather[0], str):
             gather[0].options()._prepare((), gather[1])  # check the gather job's arguments before any job is sent
+        if is_frame(many_args):
+            from .jobs.frames import rows_of
+
+            many_args = rows_of(many_args)
         jobs = yield from self._submit_all(queue, many_args, task, options)
         if gather is not None:
             target, args, *more = gather

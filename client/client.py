@@ -768,14 +768,15 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
 
         Args:
             queue: The name of the queue.
-            many_args: The arguments of each job, as for `submit`.
+            many_args: The arguments of each job, as for `submit`. A data frame of pandas or polars makes a job of each
+                row, with an argument for each column in which the row has a value.
             task: The name of the task, if the queue has several.
             gather: A pair of a queue or task, and arguments. It describes one more job, `JobArray.gather`, which runs
                 after all the jobs and is cancelled if one of them fails. An optional third item holds the `JobOptions`
                 of that job. With `{"on_failure": "release"}`, it runs in any case and can read
                 `current_job().parent_outcomes()`.
-            **options: The `ArrayOptions`. Most apply to all jobs. `ids`, `delays`, `dues`, `afters` and `needs` have
-                one value for each job.
+            **options: The `ArrayOptions`. Most apply to all jobs. `ids`, `delays`, `dues`, `afters`, `needs` and
+                `labels` have one value for each job.
 
         Raises:
             NotFound: The queue does not exist, and you did not pass `create=True`.

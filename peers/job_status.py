@@ -37,7 +37,7 @@ SEARCHED: Mapping[str, frozenset[str]] = {  # Maps each search term to the statu
 }
 
 
-WITH_DIGITS: Final = re.compile(r"\S*\d\S*(\s+\S*\d\S*)*")
+WITH_DIGITS: Final = re.compile(r"(?<!\S)[^\s\d]*+\d\S*+(\s++[^\s\d]*+\d\S*+)*")
 # The words that people see for the events in a job's history whose names come from the protocol.
 STEP_WORDS: Final = {"nacked": "failed", "rejected": "failed for good"}
 REPORT_MS: Final = 500  # The longest delay with which a pool reports that a job has started.

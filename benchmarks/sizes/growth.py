@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import resource
 import subprocess
+import sys
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Final
 
 import penstock
@@ -16,9 +18,16 @@ from .loads import end_jobs, expect
 
 JOBS: Final = 200_000  # The number of jobs in the larger run.
 FAILED_EACH: Final = 20
+TO_PANDAS: Final = """
+import sys, penstock
+with penstock.connect(sys.argv[-1]) as client:
+    client.job_array(sys.argv[2]).to_pandas(wait=False)
+"""
 # The commands and their expected exit codes. The order matters, because the later commands change the jobs. Exit code 1
 # means that some of the jobs have failed.
 COMMANDS: Final = {
+    "job submit rows --from {table} --label name": 0,
+    "to_pandas rows/0-{last}": 0,
     "job wait done/0-{last}": 1,
     "job result done/0-{last}": 1,
     "job result done/0-{last} --csv -": 0,
@@ -45,11 +54,15 @@ def times_s(jobs: int) -> list[float]:
         with penstock.connect(daemon.endpoint) as client:
             end_jobs(client, "done", jobs, FAILED_EACH)
             client.submit_many("queued", ({"n": number} for number in range(jobs)), create=True)
+            client.create_queue("rows")
             client.snapshot_node()  # After a snapshot, both runs read everything from disk.
+        table = Path(daemon.folder, "rows.csv")
+        table.write_text("name;n;x\n" + "".join(f"row {n};{n};{n},5\n" for n in range(jobs)))
         for line, exit_code in COMMANDS.items():
-            words = line.format(jobs=jobs, last=jobs - 1, half=jobs // 2).split()
+            words = line.format(jobs=jobs, last=jobs - 1, half=jobs // 2, table=table).split()
+            program = [sys.executable, "-P", "-c", TO_PANDAS] if words[0] == "to_pandas" else PENSTOCK
             before_s = cpu_s(daemon.pid) + _children_s()
-            done = subprocess.run([*PENSTOCK, *words, "--endpoint", daemon.endpoint], capture_output=True, check=False)
+            done = subprocess.run([*program, *words, "--endpoint", daemon.endpoint], capture_output=True, check=False)
             expect(f"{line} says {done.stderr[-300:]!r}, exit code", done.returncode, exit_code)
             took_s.append(cpu_s(daemon.pid) + _children_s() - before_s)
     return took_s

@@ -33,7 +33,7 @@ from ..state.job_status import Jobs, job_queue
 from ..state.state import State
 from .job_codes import code_of
 from .job_details import TIMES, place_of, run_of, to_wall_clock
-from .kept_messages import kept_arguments, small_values
+from .kept_messages import Labels, kept_arguments, small_values
 from .payload_reader import PayloadReader, ReadResult
 from .permissions import only_of
 from .proposals import Args
@@ -96,6 +96,7 @@ class _Search:
         # Convert the requested range of submission times from wall-clock time to log time.
         self._since_ms = args["since_ms"] - offset_ms if "since_ms" in args else -FAR
         self._until_ms = args["until_ms"] - offset_ms if "until_ms" in args else FAR
+        self._labels = Labels(payloads)
         self._has_bodies: bool = args["bodies"]
         self._entry = (0, b"")  # The index and payload of the last log entry from which a body was read.
         self._may_match: dict[int, bool] = {}  # Whether the search string may be in a log entry, by log index.
@@ -356,6 +357,7 @@ class _Search:
             info["is_cut"] = None if is_whole else True
             self._state.work += len(info["body"] or b"") >> 9
             info["code"] = code_of(outcome, offset, place, self._payloads)
+            info["labels"] = self._labels.of(*self._holder(offset, place, outcome))
         to_wall_clock(self._state, info)
         return {
             name: value for name, value in info.items() if value or (value is not None and name not in OMITTED_IF_EMPTY)
@@ -365,14 +367,9 @@ class _Search:
         self, offset: int, place: tuple[Extent, int] | None, outcome: Outcome | None
     ) -> tuple[bytes | None, bool]:
         """Return a job's body and True, or at most its small values and False. `place` is where its message is."""
-        while place is None:
-            kept, record = kept_arguments(outcome, offset, self._payloads), self._queue.job_records.at(offset)
-            if kept[0] is not None or record is None or record.again is None or record.again[0] != self._queue.name:
-                return kept
-            offset += record.again[1]  # The dead letter of a retried job has become the message of its retry.
-            self._state.work += STRETCH_WORK
-            outcome = self._queue.outcomes.at(offset)
-            place = place_of(self._state, self._queue, offset, self._jobs.describe(offset).get("dead_offset"))
+        offset, place, outcome = self._holder(offset, place, outcome)
+        if place is None:
+            return kept_arguments(outcome, offset, self._payloads)
         extent, at = place
         if self._entry[0] != extent.entry_index:
             self._entry = (extent.entry_index, self._payloads(extent.entry_index))
@@ -382,6 +379,22 @@ class _Search:
             return unpackb(packed), True
         self._state.work += len(packed) // TEXT_BYTES
         return small_values(unpackb(packed)), False
+
+    def _holder(
+        self, offset: int, place: tuple[Extent, int] | None, outcome: Outcome | None
+    ) -> tuple[int, tuple[Extent, int] | None, Outcome | None]:
+        """Follow a job's retries to the job that has its message, and return that job's offset, place and outcome."""
+        while place is None:
+            record = self._queue.job_records.at(offset)
+            if record is None or record.again is None or record.again[0] != self._queue.name:
+                break
+            if kept_arguments(outcome, offset, self._payloads)[0] is not None:
+                break
+            offset += record.again[1]  # The dead letter of a retried job has become the message of its retry.
+            self._state.work += STRETCH_WORK
+            outcome = self._queue.outcomes.at(offset)
+            place = place_of(self._state, self._queue, offset, self._jobs.describe(offset).get("dead_offset"))
+        return offset, place, outcome
 
 
 def _reason(outcome: Outcome | None, record: JobRecord | None) -> str:

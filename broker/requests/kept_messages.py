@@ -24,7 +24,7 @@ from msgpack import packb, unpackb
 
 from ...peers.bundles import code_of_owner
 from ...peers.commands import Complete
-from ...peers.headers import ARGUMENTS, CALL, OPTIONS, PICKLED, SOME_ARGUMENTS
+from ...peers.headers import ARGUMENTS, CALL, LABELS, OPTIONS, PICKLED, SOME_ARGUMENTS
 from ...peers.queue_options import QUEUE
 from ..commands.endings import holder_of
 from ..queues.message_ranges import Extent, Outcome, shared_properties
@@ -145,6 +145,40 @@ def kept_arguments(outcome: Outcome | None, offset: int, payloads: PayloadReader
     _, headers = payloads.messages(outcome.entry_index, outcome.start + offset - outcome.first, 1)
     header = (headers[0] if headers else None) or {}
     return header.get(ARGUMENTS, header.get(SOME_ARGUMENTS)), ARGUMENTS in header
+
+
+class Labels:
+    """Reads the labels of jobs from their messages, or from the copies in their results."""
+
+    def __init__(self, payloads: PayloadReader) -> None:
+        self._payloads = payloads
+        self._entry = 0, b""  # The index of the last log entry, and its payload if it may have labels.
+
+    def of(self, offset: int, place: tuple[Extent, int] | None, outcome: Outcome | None) -> bytes | None:
+        """Return the packed labels of a job, or None. `place` is where its message is, if it still has one."""
+        is_result = False
+        if place is not None:
+            entry_index, at = place[0].entry_index, place[1]
+        elif outcome is not None and outcome.message is not None:
+            entry_index, at = outcome.message[0], outcome.message[1] + offset - outcome.first
+        elif outcome is not None and outcome.start >= 0 and outcome.each:
+            entry_index, at, is_result = outcome.entry_index, outcome.start + offset - outcome.first, True
+        else:
+            return None
+        if self._entry[0] != entry_index:
+            raw = self._payloads(entry_index)
+            self._entry = entry_index, raw if LABELS.encode() in raw else b""
+        raw = self._entry[1]
+        if not raw or (places := self._payloads.bounds(entry_index, raw).headers) is None:
+            return None
+        header = _unpacked(raw[places[at] : places[at + 1]])
+        if is_result:
+            # The options of an earlier result apply only if the primary has copied from this job's message, too.
+            is_copied = ARGUMENTS in header or SOME_ARGUMENTS in header
+            options = header.get(OPTIONS) or (_options_before(raw, places, at) if is_copied else None)
+            header = (options and options[1]) or {}
+        labels = header.get(LABELS)
+        return labels if type(labels) is bytes else None
 
 
 def stored_messages(

@@ -18,7 +18,7 @@ from typing import Final
 
 from ...client import Client, connect
 from ..common.exit_codes import Refused
-from ..jobs.table import save_table
+from ..jobs.table import save_csv
 from ..local.private_daemon import PrivateDaemon
 from .cases import PATIENCE_S, Row, Setting, rss_anon_bytes
 from .clients import QUIET_S
@@ -80,7 +80,7 @@ def _check_retried(row: Row, retried: int) -> None:
 
 def _save(client: Client, jobs: int) -> None:
     with tempfile.TemporaryDirectory() as folder:
-        save_table(client, client.job_array(f"{QUEUE}/0-{jobs - 1}"), str(Path(folder, "study.csv")))
+        save_csv(client.job_array(f"{QUEUE}/0-{jobs - 1}"), str(Path(folder, "study.csv")))
 
 
 @contextmanager

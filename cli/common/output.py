@@ -104,7 +104,7 @@ def print_text(text: str, err: bool = False) -> None:
 
 def note(line: str) -> None:
     """Print a message for the user on stderr."""
-    click.echo(visible(line), err=True)
+    click.echo(visible(line), file=sys.stderr)  # A progress display replaces sys.stderr, to print lines above itself.
 
 
 def rows(

@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 import logging
-import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Final
 
-import click
-
-from ...peers.errors import PenstockError, visible
+from ...peers.errors import PenstockError
+from ..common import output
 from ..common.options import Options
 
 if TYPE_CHECKING:
@@ -41,8 +39,7 @@ def explain_if_idle(client: Client, waiting: Callable[[], Iterable[Job]], option
                 reasons.pop("", None)
         if not stopping.is_set():
             for why in reasons:
-                # A progress bar replaces sys.stderr to keep messages above the bar. `err=True` would bypass that.
-                click.echo(visible(why), file=sys.stderr)
+                output.note(why)
 
     if not options.json:
         threading.Thread(target=look, name="penstock-idle-jobs", daemon=True).start()

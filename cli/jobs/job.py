@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ...peers.errors import NotFound, Timeout
+from ...peers.errors import InvalidArgument, NotFound, Timeout
 from ...peers.job_status import JobStatus
 from ..common import output
 from ..common.exit_codes import FAILED, OK, exit_code, print_error
@@ -29,7 +29,7 @@ from .search import ids_or_queue, list_jobs, searched_queue, times_of
 from .show import show_job, show_log
 from .stats import stats, timeline
 from .submit import submit
-from .table import save_table
+from .table import save_csv, save_parquet
 
 if TYPE_CHECKING:
     from ...client import JobArray
@@ -139,13 +139,14 @@ job.add_command(drain)
 )
 @latest_option
 @click.option("--csv", metavar="FILE", help="Save the jobs as a CSV file, or - for stdout.")
+@click.option("--parquet", metavar="FILE", help="Save the jobs as a Parquet file. Needs the extra `parquet`.")
 @click.pass_obj
-def result(options: Options, id: str, wait: float, latest: bool, csv: str | None) -> int:
+def result(options: Options, id: str, wait: float, latest: bool, csv: str | None, parquet: str | None) -> int:
     """Print the result of a job as JSON.
 
     For a range of jobs, prints one result per line. For a job without a result, it prints null, and the error on
     stderr. The exit code is 1 if a job failed, and 6 if a job has not finished yet. JSON has no NaN or infinity, so
-    these are printed as null; in a CSV file, NaN is an empty cell and infinity is inf.
+    these are printed as the strings "nan", "inf" and "-inf".
 
     With --csv, writes one row per job with its status, error, run time in seconds, host, arguments, result, the
     version of the code that ran it, and its pool, rank, start, end, CPU time and peak memory. Failed and unfinished
@@ -155,20 +156,24 @@ def result(options: Options, id: str, wait: float, latest: bool, csv: str | None
 
     The file starts with a byte order mark for Excel, and has lists and nested dictionaries as JSON.
 
-    A string that a spreadsheet would take for a number, a date or a formula starts with an apostrophe.
+    A string that a spreadsheet would take for a number, a date or a formula starts with an apostrophe, and a
+    cell has at most 32,000 characters. --parquet writes the same columns with their exact values and types.
 
     \b
     Examples:
       penstock job result render/17
       penstock job result study/0-9999 --csv study.csv
     """
+    if csv is not None and parquet is not None:
+        raise InvalidArgument("--csv and --parquet are both given", "give one of them")
     with options.connect() as client:
         jobs = client.job_array(id).latest() if latest else client.job_array(id)
-        if csv is not None:
+        if csv is not None or parquet is not None:
+            jobs._run(jobs._check_exist())
             if wait:
                 jobs.wait(timeout=wait)
             note_mixed_code(jobs, options)
-            return save_table(client, jobs, csv)
+            return save_csv(jobs, csv) if csv is not None else save_parquet(jobs, str(parquet))
         note_retries(jobs, options)
         try:
             with explain_if_idle(client, lambda: jobs[-1:], options):

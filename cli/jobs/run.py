@@ -3,24 +3,28 @@
 from __future__ import annotations
 
 import json
+import math
 import os
+import shlex
 import shutil
 import socket
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from ...client.jobs.commands import COMMANDS_QUEUE, command_job, other_executable, whole_environment
-from ...peers.errors import CommandFailed, PenstockError
+from ...peers.errors import CommandFailed, InvalidArgument, PenstockError
 from ...peers.headers import COMMAND, EXECUTABLE
 from ..common import output
 from ..common.exit_codes import OK, SIGNALLED, exit_code, print_error
 from ..common.options import Command, Options, complete_names
+from .from_table import SHOWN_MAX, Source, opened, print_dry_run, table_flags
 from .notify import check_notify, notify_option, watch_submitted
 from .packed_jobs import PackedJobs
+from .placeholders import LIST, PARALLEL, check_columns, command_for_row, commands_for_lists, listed_in, split_lists
 from .results import wait_for_submitted
-from .submit import INDEX, job_flags, options_for
+from .submit import ARRAY_MAX, INDEX, job_flags, options_for
 from .submitted import NUMBER, print_ids, stored_jobs
 
 if TYPE_CHECKING:
@@ -55,6 +59,9 @@ def variable(value: str) -> tuple[str, str]:
     help="Set an environment variable for the command. NAME alone sends your current value. May be repeated.",
 )
 @click.option("--env-all", is_flag=True, help="Send your whole environment and umask, except Penstock's tokens.")
+@click.option("--each-line", metavar="FILE", help="Run the command for each line of a file, or of stdin for -.")
+@click.option("-0", "--null", is_flag=True, help="With --each-line, null bytes end the names, as in `find -print0`.")
+@table_flags
 @job_flags
 @notify_option
 @click.option("--wait", is_flag=True, help="Wait for the command, print its output, and exit with its exit code.")
@@ -67,6 +74,9 @@ def run(
     cwd: str | None,
     env: tuple[tuple[str, str], ...],
     env_all: bool,
+    each_line: str | None,
+    null: bool,
+    dry_run: bool,
     array: Sequence[int] | None,
     wait: bool,
     notify: str | None,
@@ -86,30 +96,61 @@ def run(
     The job fails if the exit code is not 0, and is retried only if you pass --max-failures. With --array, one job is
     submitted for each number. The number replaces {index} in COMMAND and is available as PENSTOCK_JOB_INDEX.
 
+    With `::: FILES` after the command, or with --each-line, one job is submitted for each file. As in GNU parallel, {}
+    stands for the file, {.} for the file without its extension, {/} for its base name, {//} for its directory, {/.} for
+    its base name without the extension, and {#} for the job's number. With --from, one job is submitted for each row of
+    a table, and {NAME} stands for the cell in the column NAME. A value is never split into words or read by a shell.
+
+    With --wait, the outputs are printed one job after the other. The exit code is that of the first job that failed.
+
     \b
     Examples:
       penstock job run -- ./simulate --x 3
       penstock job run --array 1-500 --time-limit 2h -- ./simulate --x {index}
+      penstock job run -- gzip {} ::: *.txt
+      find . -name '*.txt' | penstock job run --each-line - -- gzip {}
+      penstock job run --from params.csv -- ./simulate --sigma {sigma}
     """
-    from ...client.types.job_details import INDEX_VARIABLE  # Imported late to keep startup fast.
-
+    source = Source.take(values, options.json)
+    template, lists = split_lists(command) if (array, source, each_line) == (None,) * 3 else ([*command], [])
+    if sum(each is not None for each in (array, source, each_line)) > 1:
+        raise InvalidArgument("several of --array, --from and --each-line are given", "give one of them")
+    if null and each_line is None:
+        raise InvalidArgument(
+            "-0 is given without --each-line", "write: find . -print0 | penstock job run -0 --each-line - ..."
+        )
+    if each_line is not None:
+        with opened(each_line) as file:
+            lists = [[*listed_in(file, "stdin" if each_line == "-" else each_line, null)]]
+        if not lists[0]:
+            _warn("the list is empty, so no job is submitted", options)
+            return OK
+    if LIST in template and not any(os.path.basename(word) in PARALLEL for word in template):
+        _warn(f"{LIST} is passed to the command. For a job per file, write {{}} where the file belongs.", options)
     whole, unsent = whole_environment() if env_all else ({}, [])
     if unsent:
         _warn(
             f"these variables are not sent, because they are not valid UTF-8: {', '.join(map(ascii, unsent))}", options
         )
-    meant = None if env_all or "PATH" in dict(env) else _executable(command[0])
+    meant = None if env_all or "PATH" in dict(env) else _executable(template[0])
     with PackedJobs() as packed:
-        for number in [None] if array is None else array:
-            words = [word if number is None else word.replace(INDEX, str(number)) for word in command]
-            variables = dict(env) if number is None else {INDEX_VARIABLE: str(number), **dict(env)}
-            packed.add(command_job(words, cwd, variables, final=values["max_failures"] is None) | whole)
+        first: list[Any] = []
+        labels: list[dict[str, Any]] = []
+        for words, variables in _commands(template, array, lists, source, labels):
+            packed.add(command_job(words, cwd, variables | dict(env), final=values["max_failures"] is None) | whole)
+            if len(first) < SHOWN_MAX:
+                first.append({"command": words} if options.json else shlex.join(words))
         chosen = {"create": queue == COMMANDS_QUEUE, **options_for(len(packed), **values)}
+        if dry_run:
+            print_dry_run(first, len(packed), options.json)
+            return OK
+        if labels:
+            chosen["labels"] = labels
         if meant is not None:
             chosen["headers"] = {**chosen.get("headers", {}), EXECUTABLE: meant}
         with options.connect() as client:
             check_notify(client, notify)
-            with stored_jobs(options, values["once"], array, NUMBER):
+            with stored_jobs(options, values["once"], array or range(1, len(packed) + 1), NUMBER):
                 jobs = client._run(client._submit_packed(queue, packed, COMMAND, chosen))
             watch_submitted(client, jobs.id, notify)
             if wait:
@@ -120,6 +161,34 @@ def run(
                 return _print_outputs(jobs, options)
     print_ids([jobs.id], options)
     return OK
+
+
+def _commands(
+    template: list[str],
+    array: Sequence[int] | None,
+    lists: list[list[str]],
+    source: Source | None,
+    labels: list[dict[str, Any]],
+) -> Iterator[tuple[list[str], dict[str, str]]]:
+    """Yield the words and extra variables of each command. For a table, append each row to `labels`."""
+    from ...client.types.job_details import INDEX_VARIABLE  # Imported late to keep startup fast.
+
+    if array is not None:
+        for number in map(str, array):
+            yield [word.replace(INDEX, number) for word in template], {INDEX_VARIABLE: number}
+    elif source is not None:
+        names = None
+        for row in source.words():
+            if row.values.keys() != names:
+                check_columns(template, names := row.values.keys())
+            labels.append(row.labels)
+            yield command_for_row(template, row.values), {}
+    elif lists:
+        if (count := math.prod(map(len, lists))) > ARRAY_MAX:
+            raise InvalidArgument(f"the lists make {count:,} jobs", f"submit at most {ARRAY_MAX:,} at once")
+        yield from ((words, {}) for words in commands_for_lists(template, lists))
+    else:
+        yield template, {}
 
 
 def _warn(text: str, options: Options) -> None:
@@ -169,6 +238,8 @@ def _print_outputs(jobs: JobArray, options: Options) -> int:
             if result["exit_code"] < 0:
                 assert error is not None, outcome
                 output.note(f"error: {error.message}")
+            elif error is not None and len(jobs) > 1:
+                output.note(f"error: job {outcome.id} exited with code {result['exit_code']}")
         codes.append(_exit_code(error))
     return next(filter(None, codes), OK)
 

@@ -11,14 +11,17 @@ import re
 import sys
 from array import array as Numbers  # Renamed because `array` is also the name of an option.
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
 import click
 
 from ...client.jobs.submit import TaskName
 from ...peers.errors import InvalidArgument
+from ...peers.headers import TYPED
 from ...peers.job_needs import NEED_OPTIONS
 from ...peers.texts.decoding import text_lines
+from ...peers.values import unpack
 from ..common import output
 from ..common.exit_codes import OK
 from ..common.flags import Decorated, Decorator, decorated, flag, given
@@ -26,6 +29,7 @@ from ..common.json_text import parse_json
 from ..common.message_flags import message_flags
 from ..common.once import once_option
 from ..common.options import DEMO_TASKS, Command, Options, complete_names, duration
+from .from_table import SHOWN_MAX, Source, print_dry_run, table_flags
 from .notify import check_notify, notify_option, watch_submitted
 from .packed_jobs import PackedJobs
 from .results import print_results
@@ -115,6 +119,11 @@ def job_flags(function: Decorated) -> Decorated:
 @click.command(cls=Command)
 @click.argument("queue", shell_complete=complete_names("queue"))
 @click.argument("arguments", required=False)
+@table_flags
+@click.option(
+    "--label", "labels", multiple=True, metavar="COLUMN",
+    help="With --from, show this column in the results instead of passing it to the task. May be repeated.",
+)  # fmt: skip
 @job_flags
 @task_options
 @notify_option
@@ -128,6 +137,8 @@ def submit(
     array: Sequence[int] | None,
     tasks: str | None,
     task: str | None,
+    labels: tuple[str, ...],
+    dry_run: bool,
     wait: bool,
     notify: str | None,
     **values: Any,
@@ -138,6 +149,10 @@ def submit(
     each number. The number replaces "{index}" in ARGUMENTS, or else is added under the key `index`. The printed id,
     such as work/0-499, refers to the whole array.
 
+    With --from, one job is submitted for each row of a table, with an argument for each column. ARGUMENTS may add
+    arguments that all jobs share. An empty cell leaves its argument out. With --tasks, the task's annotations decide
+    the types of the columns. If a cell is ambiguous, nothing is submitted.
+
     If the queue fills up partway, the command prints the ids of the jobs that were accepted, and an error.
 
     With --wait, the command prints the results instead of the ids, in submission order. The exit code is then 1 if a
@@ -147,11 +162,19 @@ def submit(
     Examples:
       penstock job submit forecast '{"assets": [0, 1, 2]}' --wait
       penstock job submit work '{"seed": "{index}"}' --array 1-500
+      penstock job submit study --from params.csv --tasks study
     """
+    source = Source.take(values, options.json)
+    if source is None and labels:
+        raise InvalidArgument("--label is given without --from", "name a table, such as --from params.csv")
+    if source is not None and (array is not None or arguments == "-"):
+        raise InvalidArgument("--from is given with --array or -", "give one of them")
     known = task_of(options, queue, tasks, task)
-    lines = Numbers("Q")
+    lines, labelled = Numbers("Q"), list[dict[str, Any]]()
     with PackedJobs() as packed:
-        if array is not None:
+        if source is not None:
+            _pack(_rows(source, arguments, known, labels, lines, labelled), known, packed, lines)
+        elif array is not None:
             _pack(_array(parse_json("{}" if arguments is None else arguments, "ARGUMENTS"), array), known, packed)
         elif arguments == "-":
             with output.counted(text_lines(sys.stdin.buffer), "lines") as texts:
@@ -159,10 +182,20 @@ def submit(
         elif arguments is not None:
             _pack([parse_json(arguments, "ARGUMENTS")], known, packed)
         else:
-            raise InvalidArgument("ARGUMENTS is missing", "give a JSON value, or - to read the lines of stdin")
+            raise InvalidArgument("ARGUMENTS is missing", "give a JSON value, - for the lines of stdin, or --from FILE")
         chosen = options_for(len(packed), **values)
         if known is not None:
             task, chosen = known.options(**chosen).submit_many(_Asked(), [])
+            if source is not None and isinstance(task, TaskName) and known._signature and known._signature.converts:
+                task.headers = {**task.headers, TYPED: True}
+        if dry_run:
+            first = [{"arguments": unpack(body)} for body in islice(packed, SHOWN_MAX)]
+            for each, own in zip(first, labelled, strict=False):
+                each["labels"] = own
+            print_dry_run(first, len(packed), options.json)
+            return OK
+        if labelled:
+            chosen["labels"] = labelled
         with options.connect() as client:
             check_notify(client, notify)
             with stored_jobs(options, values["once"], array or lines, LINE if lines else NUMBER):
@@ -170,7 +203,7 @@ def submit(
             watch_submitted(client, jobs.id, notify)
             if wait:
                 return print_results(client, jobs, options)
-    print_ids([jobs.id] if array is not None else ids_in(jobs.id), options)
+    print_ids([jobs.id] if array is not None or source is not None else ids_in(jobs.id), options)
     return OK
 
 
@@ -203,7 +236,7 @@ def _one_each(id: str, count: int) -> list[str]:
 def _pack(many: Iterable[Any], task: Task[..., Any] | None, packed: PackedJobs, lines: Sequence[int] = ()) -> None:
     """Validate each job's arguments and add them to `packed`, or raise InvalidArgument.
 
-    `lines` holds the stdin line number of each job read so far, for error messages.
+    `lines` holds the line number of each job read so far, for error messages.
     """
     for args in many:
         try:
@@ -270,6 +303,25 @@ def _is_served_by_demo(options: Options) -> bool:
     with options.connect() as client:
         pools = [pool for pool in client.pools() if FORECAST_QUEUE in pool.queues]
     return bool(pools) and all(DEMO_TASKS in pool.tasks.split() for pool in pools)
+
+
+def _rows(
+    source: Source,
+    shared: str | None,
+    task: Task[..., Any] | None,
+    labels: Sequence[str],
+    lines: Numbers[int],
+    labelled: list[dict[str, Any]],
+) -> Iterator[dict[str, Any]]:
+    """Yield the arguments for each row of a table. Append its line number to `lines`, and any labels to `labelled`."""
+    common = parse_json("{}" if shared is None else shared, "ARGUMENTS")
+    if not isinstance(common, dict):
+        raise InvalidArgument(f"ARGUMENTS is {json.dumps(common)}", 'with --from, give an object such as {"seed": 1}')
+    for row in source.arguments(None if task is None else task._signature, labels, common):
+        lines.append(row.line)
+        if labels:
+            labelled.append(row.labels)
+        yield common | row.values
 
 
 def _values(texts: Iterable[str], lines: Numbers[int]) -> Iterator[Any]:

@@ -80,6 +80,7 @@ class AsyncJobArray(AsyncMethods, BaseJobArray[AsyncJob]):
     wait = awaited(JobArray.wait)
     outcomes = awaited(JobArray.outcomes)
     results = awaited(JobArray.results)
+    to_pandas = awaited(JobArray.to_pandas)
     cancel = awaited(JobArray.cancel)
     forget = awaited(JobArray.forget)
 

@@ -160,6 +160,20 @@ class BaseJobArray(Sequence[J]):
 
         return JobTable(self.queue, self._spans, self._is_repeated())
 
+    def _to_pandas(self, timeout: Duration | None, wait: bool) -> Steps[Any]:
+        from .frames import library, to_pandas
+        from .job_table import FIRST_COLUMNS, columns_of
+
+        pandas = library("pandas", "pandas")  # Fail before waiting for hours.
+        if wait:
+            yield from self._until_ended(timeout)
+        table, rows = self._table(), list[dict[str, Any]]()
+        while not table.over:
+            rows += [dict(columns_of(row)) for row in (yield from table.more())]
+        for warning in filter(None, (table.warning, (yield from self._mixed_code()))):
+            log.warning("%s", warning)
+        return to_pandas(rows) if rows else pandas.DataFrame(columns=FIRST_COLUMNS)
+
     def _wait(self, timeout: Duration | None) -> Steps[dict[str, int]]:
         counts = yield from self._until_ended(timeout)
         if len(self) <= self.KNOWN_MAX:
@@ -359,6 +373,23 @@ class JobArray(SyncMethods, BaseJobArray[Job]):
             Timeout: Some jobs did not finish in time. They keep running.
         """
         return self._run(self._results(timeout))
+
+    def to_pandas(self, timeout: Duration | None = None, *, wait: bool = True) -> Any:
+        """Wait until all jobs have finished, and return a pandas `DataFrame` with a row for each job, in order.
+
+        The columns are `id`, `status`, `error`, `seconds` and `host`, one for each label and argument, and `result`. A
+        result that is a dictionary gets a column for each key instead, such as `result.price`. Columns such as
+        `job.memory_bytes` describe the run. A failed job raises no error: its row has an `error` and no result.
+
+        Args:
+            timeout: How long to wait for all jobs together. `None` waits forever.
+            wait: If false, return at once, with the current status of unfinished jobs.
+
+        Raises:
+            Timeout: Some jobs did not finish in time. They keep running.
+            InvalidArgument: pandas is not installed.
+        """
+        return self._run(self._to_pandas(timeout, wait))
 
     def cancel(self) -> int:
         """Cancel all unfinished jobs, and return their number."""

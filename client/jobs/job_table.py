@@ -28,19 +28,30 @@ class JobTable:
 
     def __init__(self, queue: str, spans: list[Span], is_repeated: bool) -> None:
         self._queue, self._spans, self._is_repeated = queue, spans, is_repeated
-        self._parts = deque(
+        self._parts = (
             (start, min(ITEMS_MAX, first + count - start))
             for first, count in spans
             for start in range(first, first + count, ITEMS_MAX)
         )
-        self.incomplete = 0  # the number of rows so far that lack some or all of their arguments
+        self._left = sum(count for _, count in spans)
+        self._incomplete = 0  # the number of rows so far that lack some or all of their arguments
         self._ended: set[int] | None = None  # the offsets of the jobs that have a stored outcome
         self._reading: InOrder | None = None
         self._outcomes: deque[JobOutcome] = deque()
 
     @property
     def over(self) -> bool:
-        return not self._parts
+        return not self._left
+
+    @property
+    def warning(self) -> str:
+        """A warning if some rows so far lack arguments, or else an empty string."""
+        if not self._incomplete:
+            return ""
+        return (
+            f"{self._incomplete:,} of the rows lack some arguments. If they were too large to keep, raise the limit "
+            f"for future jobs: penstock queue configure {self._queue} --max-kept-arguments 1MiB"
+        )
 
     def more(self) -> Steps[list[dict[str, Any]]]:
         """Return the next page of rows as dictionaries. Raises NotFound if a job never existed."""
@@ -50,9 +61,10 @@ class JobTable:
             self._ended = {offset for first, count in kept for offset in range(first, first + count)}
             offsets = (offset for first, count in kept for offset in range(first, first + count))
             self._reading = InOrder(ArrayReading(self._queue, kept, Deadline(None)), offsets, self._is_repeated)
-        first, count = self._parts.popleft()
+        first, count = next(self._parts)
+        self._left -= count
         known = yield from self._known(first, first + count)
-        self.incomplete += sum(first <= at < first + count and not job.has_all_arguments for at, job in known.items())
+        self._incomplete += sum(first <= at < first + count and not job.has_all_arguments for at, job in known.items())
         rows = []
         for offset in range(first, first + count):
             outcome = None
@@ -82,7 +94,7 @@ def _row(id: str, job: JobRow | None, outcome: JobOutcome | None) -> dict[str, A
         "id": id, "status": job.status, "error": None if job.status == JobStatus.DONE else job.reason,
         "seconds": None if took_s is None else round(took_s, 3), "host": run.host if run else host_of(job.owner),
         "retried_as": job.retried_as, "code": job.code, "run": run and _columns_of_run(run),
-        "arguments": job.arguments, "result": None if outcome is None else outcome.value,
+        "labels": job.labels, "arguments": job.arguments, "result": None if outcome is None else outcome.value,
     }  # fmt: skip
 
 
@@ -98,18 +110,21 @@ def _columns_of_run(run: JobRun) -> dict[str, Any]:
 
 
 def columns_of(row: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
-    """Flatten a row into (column, value) pairs, with a column for each argument and each key of the result."""
+    """Flatten a row into (column, value) pairs, with a column for each label, argument and key of the result."""
     yield from ((name, row.get(name)) for name in FIRST_COLUMNS)
     if row.get("retried_as"):
         yield "retried_as", row["retried_as"]
-    for name in ("arguments", "result"):
+    arguments = row.get("arguments")
+    for name in ("labels", "arguments", "result"):
         value = row.get(name)
         if not isinstance(value, Mapping):
             yield from () if value is None else ((name, value),)
             continue
         for key, each in value.items():
             column = str(key)
-            is_taken = column in (*FIRST_COLUMNS, "retried_as", "result")
+            is_taken = column in (*FIRST_COLUMNS, "retried_as", "result") or column.startswith(("result.", "job."))
+            if name == "labels":
+                is_taken |= column in arguments if isinstance(arguments, Mapping) else column == "arguments"
             yield (f"{name}.{column}" if name == "result" or is_taken else column), each
     # The remaining columns have names that are not valid argument names, so they cannot clash with another column.
     if row.get("code"):

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple, Protocol, TypeAlias, TypeVar
 
 from ...peers import values
 from ...peers.errors import AlreadyExists, InvalidArgument, NotFound, PenstockError, PermissionDenied, shown
-from ...peers.headers import NEEDS, SET_BY_CLIENTS, TASK, TIME_LIMIT, pool_option
+from ...peers.headers import LABELS, NEEDS, SET_BY_CLIENTS, TASK, TIME_LIMIT, pool_option
 from ...peers.job_needs import NEED_OPTIONS, pack_needs
 from ...peers.job_status import UNFINISHED
 from ...peers.operations import ONCE
@@ -30,7 +30,7 @@ from ..messages.batcher import IN_FLIGHT_MAX
 from ..messages.in_order import InOrder, args_of, parts
 from ..messages.producer import BaseProducer, R
 from ..session.request import Request
-from ..types.checks import several
+from ..types.checks import is_frame, several
 from ..types.headers import Header, Headers, one_header, with_own, with_own_each
 from ..types.job_ids import Span
 from ..types.message_options import JobOptions, pack_after, pack_batch
@@ -49,7 +49,7 @@ OF_POOL = ("time_limit", *NEED_OPTIONS)  # the options that say what a job needs
 # options that become headers or that the client handles, rather than request arguments
 WORK = ("key", "headers", *OF_POOL, "if_exists", "once")
 # options with one value for each job, which the client handles instead of sending them as lists
-OF_ARRAYS = ("afters", "needs")
+OF_ARRAYS = ("afters", "needs", "labels")
 JOIN, REPLACE = "join", "replace"  # values of `if_exists`
 FLAGS = {JOIN: JOIN, REPLACE: "replacing"}  # the flag in the `append` request for each value of `if_exists`
 
@@ -136,6 +136,8 @@ def submit_many(
     if if_exists_of(options) == REPLACE:
         check_replacing(options)
         check_revision(producer._connection, "replace jobs")
+    if options.get("labels") is not None:
+        check_revision(producer._connection, "return labels")
     batches = batches_of(producer, packed, task, options)
     first = [*islice(batches, 2)]
     if once is not None and is_single:
@@ -247,6 +249,8 @@ def batches_of(
 ) -> Iterator[Batch]:
     """Split jobs into batches that each fit into one request. Raises InvalidArgument."""
     header, each, jobs = work_header(options, task), _own_headers(options, task, len(packed)), iter(packed)
+    if options.get("labels") is not None:
+        each = _labelled(each or [header] * len(packed), options["labels"])
     for first, end, args in _runs(options, len(packed)):
         size = 1 if FLAGS[REPLACE] in args else min(SUBMIT_MAX, producer.max_batch)
         for bodies in parts(islice(jobs, end - first), size, SUBMIT_BYTES):
@@ -275,6 +279,23 @@ def _own_headers(options: Mapping[str, Any], task: str | None, count: int) -> li
             made[key] = work_header({**options, **given}, task)
         headers.append(made[key])
     return headers
+
+
+def _labelled(headers: list[Header], labels: Any) -> list[Header]:
+    """Return the header of each job with its labels added. Raises InvalidArgument."""
+    if is_frame(labels):
+        from .frames import rows_of
+
+        labels = rows_of(labels)
+    labels = several(labels, "labels", 'dictionaries, such as {"sample": "A7"}')
+    if len(labels) != len(headers):
+        raise InvalidArgument(f"{len(labels)} labels for {len(headers)} jobs", "give a dictionary for each job")
+    for own in labels:
+        if not isinstance(own, dict) or not all(isinstance(name, str) for name in own):
+            raise InvalidArgument(
+                f"labels has {shown(own)}", 'give a dictionary for each job, such as {"sample": "A7"}'
+            )
+    return [{**(header or {}), LABELS: values.pack(own)} for header, own in zip(headers, labels, strict=True)]
 
 
 def _may_fill(queue: str) -> Steps[bool]:

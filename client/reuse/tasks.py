@@ -25,7 +25,7 @@ from .stored import StoredResults, job_id, part_of, with_options
 from .values import Doubt
 
 # With one of these options, a job's result depends on other jobs, or the caller has chosen how to find equal jobs.
-_EXCLUDING: Final = ("after", "afters", "id", "ids", "once")
+_EXCLUDING: Final = ("after", "afters", "id", "ids", "labels", "once")
 
 
 class Identified(NamedTuple):

@@ -17,9 +17,16 @@ def several(given: Iterable[T], what: str, right: str) -> list[T]:
     """
     if type(given) is list:
         return given
+    if is_frame(given):
+        raise InvalidArgument(f"{what} is a data frame, which would yield its columns", f"give a list of {right}")
     if isinstance(given, (str, bytes, bytearray, memoryview, Mapping)) or not isinstance(given, Iterable):
         raise InvalidArgument(f"{what} is {shown(given)}, which is not a list", f"give a list of {right}")
     return list(given)
+
+
+def is_frame(value: Any) -> bool:
+    """Return whether `value` is a data frame of pandas or polars, or a table of Arrow, without importing them."""
+    return any(hasattr(type(value), name) for name in ("iterrows", "get_columns", "column_names"))
 
 
 def as_bytes(body: Any) -> bytes:

@@ -89,6 +89,7 @@ class JobRow:
         code: The version of the code that ran the job, if you searched with `arguments=True`.
         has_all_arguments: False if you searched with `arguments=True`, and some or all arguments are missing.
         run: The `JobRun` of the latest attempt, if a pool has run it.
+        labels: The labels with which the job was submitted, if you searched with `arguments=True`.
     """
 
     id: str
@@ -112,6 +113,7 @@ class JobRow:
     code: str | None = None
     has_all_arguments: bool = True
     run: JobRun | None = None
+    labels: dict[str, Any] | None = None
 
     def _times(self, now: float | None = None) -> tuple[float | None, float | None]:
         """Return when the latest attempt began, and its duration in seconds. All displays of a job use these values.
@@ -143,6 +145,7 @@ class JobRow:
             has_all_arguments=not body.get("is_cut"),
             dead_offset=body.get("dead_offset"),
             run=JobRun.from_body(body["run"]) if "run" in body else None,
+            labels=labels if isinstance(labels := value_of(body.get("labels")), dict) else None,
         )
 
 

@@ -197,12 +197,15 @@ class ArrayOptions(BatchOptions, WorkOptions, total=False):
         afters: The parents of each job, in the form of `after`, or `None` for a job without parents.
         needs: A dictionary or `None` for each job, with any of `ranks`, `cores`, `gpus`, `memory` and `time_limit`.
             Missing keys fall back to the options for all jobs.
+        labels: A dictionary for each job, or a data frame with a row for each job. The task does not get these values,
+            but tables of results show them beside the arguments.
         once: An idempotency key of up to 90 characters. If the same user repeats the call with this key within 24
             hours, only the missing jobs are submitted. It cannot be combined with `ids`.
     """
 
     afters: Sequence[After | None] | None
     needs: Sequence[PoolOptions | None] | None
+    labels: Any
     once: str | None
 
 

@@ -10,9 +10,10 @@ from pathlib import Path
 import numpy as np
 
 from ...peers.errors import InvalidArgument, NotFound
+from ...peers.texts.numerals import number
+from ...peers.texts.table_file import read_table
+from .columns import series_of
 from .line import Floats, Lines
-from .numerals import Doubtful, decimal_mark, number
-from .spreadsheet import read_columns
 
 # This environment variable holds the path of the CSV file to forecast. The pool's processes inherit it.
 VARIABLE = "PENSTOCK_FORECAST_SERIES"
@@ -54,26 +55,20 @@ def made_up(seed: int = SEED, assets: int = ASSETS, steps: int = STEPS) -> Serie
 
 
 def read_csv(path: Path) -> Series:
-    """Read series from a CSV file that has a header row and one numeric column per asset.
+    """Read series from a CSV or Excel file that has a header row and one numeric column per asset.
 
     Spreadsheet number formats are accepted. Raises NotFound if the file does not exist. Raises InvalidArgument, with
     the line and column, if a value is not a finite number.
     """
     try:
-        names, lines, divider = read_columns(path)
+        table, places = series_of(read_table(path))
     except (FileNotFoundError, IsADirectoryError) as error:
         raise NotFound(f"there is no file {path}", "give a CSV file with one column for each asset") from error
-    try:
-        mark = decimal_mark(((line, cell) for line, cells in lines for cell in cells), divider not in (";", "\t"))
-    except Doubtful as error:
-        where = " and ".join(map(str, error.lines))
-        raise InvalidArgument(
-            f"{path}, line {where}: a comma or point there could be a decimal mark or a thousands separator",
-            "save the numbers without thousands separators, and with a decimal point",
-        ) from error
+    mark = table.decimal_mark(places, "save the numbers without thousands separators, and with a decimal point")
+    names = [table.header.cells[place] for place in places]
     values = [
-        [_number(path, line, name, cell, mark) for name, cell in zip(names, cells, strict=True)]
-        for line, cells in lines
+        [_number(path, line, name, cells[place], mark) for name, place in zip(names, places, strict=True)]
+        for line, cells in table.lines
     ]
     if len(values) < STEPS_MIN:
         raise InvalidArgument(

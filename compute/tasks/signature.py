@@ -34,7 +34,7 @@ class Signature:
         self._places = [p.name for p in named if p.kind in (p.POSITIONAL_ONLY, p.POSITIONAL_OR_KEYWORD)]
         self.needed = {p.name for p in named if p.default is p.empty}
         self._needed_in_order = [p.name for p in named if p.default is p.empty]
-        hints = _hints(function)
+        self.hints = hints = _hints(function)
         self.text = f"{name}({', '.join(_text_of(p, hints) for p in parameters)})"
         self.checks: dict[str, Check] = {}
         self.expected: dict[str, str] = {}
@@ -91,6 +91,11 @@ class Signature:
             check = self.checks.get(name)
             found[name] = next((value for value in EXAMPLES if check is None or check(value)), None)
         return found
+
+    @property
+    def blanks(self) -> dict[str, Any]:
+        """The values that required arguments get for an empty cell of a table: None, if the annotation allows it."""
+        return {name: None for name in self._needed_in_order if name in self.checks and self.checks[name](None)}
 
     def by_name(self, values: Sequence[Any], arguments: Mapping[str, Any]) -> dict[str, Any]:
         """Merge the positional `values` into the keyword `arguments`. Raises InvalidArgument."""

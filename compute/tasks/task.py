@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, Protocol, Ty
 
 from ...client.code.surroundings import script
 from ...client.reuse.options import TaskReuse, check_version, keeping, reuse_ms_of
-from ...client.types.checks import several
+from ...client.types.checks import is_frame, several
 from ...client.types.message_options import ArrayOptions, Backoff, JobOptions, OwnRetryOptions
 from ...peers.errors import InvalidArgument, shown
 from ...peers.headers import CHECKED, ONLY_TASK, TYPED, pool_option
@@ -288,7 +288,7 @@ class Task(Generic[P, R]):
         return await self.options().aenqueue(*values, **arguments)
 
     def submit_many(
-        self, client: Submits[Any, A], arguments: Iterable[Mapping[str, Any]], *, gather: Gather | None = None
+        self, client: Submits[Any, A], arguments: Iterable[Mapping[str, Any]] | Frame, *, gather: Gather | None = None
     ) -> A:
         """Submit a job for each dictionary of arguments, and return the jobs as a `JobArray`, in order.
 
@@ -296,7 +296,8 @@ class Task(Generic[P, R]):
 
         Args:
             client: A `Client`, or an `AsyncClient`, in which case you await the call.
-            arguments: The keyword arguments of each job.
+            arguments: The keyword arguments of each job, or a data frame of pandas or polars with a row for each job
+                and a column for each argument. Where a value is missing, the argument gets its default.
             gather: A pair of a task or queue, and arguments, for one more job that runs after all the jobs. An optional
                 third item holds the `JobOptions` of that job.
 
@@ -362,6 +363,13 @@ class Submits(Protocol[J, A]):
         gather: Gather | None = None,
         **options: Unpack[ArrayOptions],
     ) -> A: ...
+
+
+class Frame(Protocol):
+    """A data frame of pandas or polars, for type checkers."""
+
+    @property
+    def columns(self) -> Any: ...
 
 
 class TaskSubmitter(Generic[P, R]):
@@ -448,13 +456,20 @@ class TaskSubmitter(Generic[P, R]):
         return held or await (await defaults.async_client()).submit(queue, sent, task=task, **self._options)
 
     def submit_many(
-        self, client: Submits[Any, A], arguments: Iterable[Mapping[str, Any]], *, gather: Gather | None = None
+        self, client: Submits[Any, A], arguments: Iterable[Mapping[str, Any]] | Frame, *, gather: Gather | None = None
     ) -> A:
         """Submit a job with these options for each dictionary of arguments, and return the jobs as a `JobArray`.
 
         The arguments and errors are those of `Task.submit_many`.
         """
-        maps, task = several(arguments, "arguments", "dictionaries, one for each job"), self.task
+        task = self.task
+        if is_frame(arguments):
+            from ...client.jobs.frames import rows_of
+
+            blanks = {} if task._signature is None else task._signature.blanks
+            blanks = {name: blank for name, blank in blanks.items() if name in typing.cast(Frame, arguments).columns}
+            arguments = [blanks | row for row in rows_of(arguments)]
+        maps = several(typing.cast(Iterable[Any], arguments), "arguments", "dictionaries, one for each job")
         converts = task._signature is not None and task._signature.converts
         check, sent, is_typed = task._converted if converts else task.check, [], False
         for place, each in enumerate(maps):

@@ -24,7 +24,7 @@ NAME_MAX: Final = 253
 NUMBER: Final = re.compile(r"[0-9]+|0[xX][0-9A-Fa-f]*")
 BETWEEN: Final = re.compile(r"[\s,]+")
 # Split only before a scheme, because an ipc path may contain commas or spaces.
-BEFORE_SCHEME: Final = re.compile(r"[\s,]+(?=[A-Za-z]+://)")
+BEFORE_SCHEME: Final = re.compile(r"(?<![\s,])[\s,]++(?=[A-Za-z]++://)")
 
 
 class Endpoint(NamedTuple):

@@ -8,26 +8,34 @@ import math
 from collections.abc import Mapping
 from typing import Any
 
+_AS_THEY_ARE = frozenset({str, int, bool, type(None)})
 
-def jsonable(value: Any, keeps_infinity: bool = False) -> Any:
-    """Convert `value` to JSON types: arrays become lists, bytes become text or base64, and NaN and infinity None.
 
-    `keeps_infinity` is for formats that can hold infinity, such as CSV.
+def jsonable(value: Any) -> Any:
+    """Convert `value` to JSON types.
+
+    Arrays become lists, and bytes become text or base64. JSON has no infinity or NaN, so these become the strings
+    "inf", "-inf" and "nan".
     """
+    if type(value) in _AS_THEY_ARE:
+        return value
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
         value = {item.name: getattr(value, item.name) for item in dataclasses.fields(value)}
     elif isinstance(value, tuple) and hasattr(value, "_asdict"):
         value = value._asdict()
     if isinstance(value, Mapping):
-        return {str(key): jsonable(item, keeps_infinity) for key, item in value.items()}
+        return {str(key): jsonable(item) for key, item in value.items()}
     if isinstance(value, (bytes, bytearray, memoryview)):
         return text_of(bytes(value))
     if isinstance(value, float):
-        return value if math.isfinite(value) or (keeps_infinity and math.isinf(value)) else None
+        return value if math.isfinite(value) else str(value)
     if isinstance(value, (list, tuple, set, frozenset)):
-        return [jsonable(item, keeps_infinity) for item in value]
+        kinds = set(map(type, value))
+        if kinds <= _AS_THEY_ARE or (kinds == {float} and math.isfinite(sum(value))):
+            return list(value)
+        return [jsonable(item) for item in value]
     if hasattr(value, "tolist"):  # A numpy array or scalar.
-        return jsonable(value.tolist(), keeps_infinity)
+        return jsonable(value.tolist())
     return value if isinstance(value, (str, int, bool, type(None))) else str(value)
 
 

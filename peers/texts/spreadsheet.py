@@ -7,61 +7,90 @@ UTF-8.
 
 from __future__ import annotations
 
-import csv
-import io
+import codecs
 import json
 import re
-from collections.abc import Iterator, Mapping
+import struct
+from collections.abc import Iterable, Iterator, Mapping
 from tempfile import TemporaryFile
 from types import TracebackType
 from typing import Any, Final, Self
 
-MARK: Final = "\ufeff"
+from .plain_values import jsonable
+
 CELL_MAX: Final = 32_000  # The maximum number of characters per cell. Spreadsheets drop anything beyond 32,767.
 EXACT_MAX: Final = 10**15  # Spreadsheets keep only 15 digits of a number.
 MONTH: Final = r"(jan|feb|m[aä]r|apr|ma[iy]|jun|jul|aug|sep|o[ck]t|nov|de[cz])[a-zä]*"
+# The quantifiers are possessive, so that matching takes linear time.
 MISREAD: Final = re.compile(
-    r"\s*([=+\-@'\t\r].*|[\d.,:/ -]*\d[\d.,:/ %-]*(e[+-]?\d+|[ap]m?)?|true|false"
-    rf"|\d+[-/. ]*{MONTH}[-/. ]*\d*|{MONTH}[-/. ]*\d+)\s*",
+    r"[^\S\t\r]*+([=+\-@'\t\r].*|[.,:/ -]*+\d[\d.,:/ %-]*+(e[+-]?\d++|[ap]m?)?|true|false"
+    rf"|\d++[-/. ]*+{MONTH}[-/. ]*+\d*+|{MONTH}[-/. ]*+\d++)\s*+",
     re.IGNORECASE | re.DOTALL,
 )
+_ROW: Final = struct.Struct("=II")  # The number of cells and bytes of a row in the temporary file.
 
 
 def cell(value: Any) -> str | int | float:
-    """Convert a JSON-compatible value to the contents of a cell. Lists and dictionaries become JSON strings."""
+    """Convert a value to the contents of a cell. Lists and dictionaries become JSON strings."""
+    return _cell(value)[0]
+
+
+def _cell(value: Any) -> tuple[str | int | float, bool]:
+    """Return the contents of a cell, and whether they were shortened."""
     if value is None:
-        return ""
+        return "", False
+    if isinstance(value, float):
+        return float(value), False
+    value = jsonable(value)
     if isinstance(value, bool):
-        return "TRUE" if value else "FALSE"
+        return "TRUE" if value else "FALSE", False
     if isinstance(value, float) or (isinstance(value, int) and abs(value) < EXACT_MAX):
-        return value
+        return value, False
     text = value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)
-    if len(text) > CELL_MAX:
+    if is_cut := len(text) > CELL_MAX:
         text = f"{text[:CELL_MAX]}... {len(text) - CELL_MAX} characters left out"
-    return f"'{text}" if MISREAD.fullmatch(text) else text
+    return f"'{text}" if MISREAD.fullmatch(text) else text, is_cut
 
 
 class Spreadsheet:
     """Collects rows for a CSV file. Use it as a context manager.
 
-    The columns are known only after the last row, so the rows are kept in a temporary file until then.
+    The columns are known only after the last row, so the rows are kept in a temporary file until then. `shortened`
+    counts the cells that were too long for a spreadsheet.
     """
 
     def __init__(self) -> None:
+        self.shortened = 0
         self._columns: dict[str, None] = {}  # Used as an ordered set.
-        self._rows = TemporaryFile("w+", encoding="utf-8", newline="\n")  # noqa: SIM115  # closed by __exit__
+        self._rows = TemporaryFile(buffering=1 << 20)  # noqa: SIM115  # closed by __exit__
 
     def add(self, row: Mapping[str, Any]) -> None:
-        """Add a row, given as a mapping from column names to JSON-compatible values."""
-        self._columns |= dict.fromkeys(row)
-        self._rows.write(json.dumps({name: cell(value) for name, value in row.items()}) + "\n")
+        """Add a row, given as a mapping from column names to values."""
+        if not row.keys() <= self._columns.keys():
+            self._columns |= dict.fromkeys(row)
+        line = self._line(map(row.get, self._columns))
+        self._rows.write(_ROW.pack(len(self._columns), len(line)))
+        self._rows.write(line)
 
-    def lines(self) -> Iterator[str]:
-        """Yield the lines of the CSV file, with their line endings."""
-        yield MARK + _line([str(cell(name)) for name in self._columns])
+    def lines(self) -> Iterator[bytes]:
+        """Yield the lines of the CSV file in UTF-8, with their line endings."""
+        yield codecs.BOM_UTF8 + self._line(self._columns) + b"\r\n"
         self._rows.seek(0)
-        for row in map(json.loads, self._rows):
-            yield _line([row.get(name, "") for name in self._columns])
+        while head := self._rows.read(_ROW.size):
+            cells, size = _ROW.unpack(head)
+            yield self._rows.read(size) + (b"," * (len(self._columns) - max(cells, 1)) + b"\r\n")
+
+    def _line(self, values: Iterable[Any]) -> bytes:
+        """Join cells as the `csv` module does, which is several times slower because it examines each character."""
+        texts = []
+        for value in values:
+            contents, is_cut = _cell(value)
+            self.shortened += is_cut
+            text = str(contents)
+            if "," in text or '"' in text or "\n" in text or "\r" in text:
+                text = '"' + text.replace('"', '""') + '"'
+            texts.append(text)
+        return ",".join(texts).encode(errors="backslashreplace")  # File names may not be valid UTF-8.
 
     def __enter__(self) -> Self:
         return self
@@ -70,9 +99,3 @@ class Spreadsheet:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self._rows.close()
-
-
-def _line(cells: list[Any]) -> str:
-    line = io.StringIO(newline="")
-    csv.writer(line).writerow(cells)
-    return line.getvalue()

@@ -73,3 +73,21 @@ def test_three_decimals_are_no_thousands_in_a_plain_file(tmp_path: Path) -> None
 def test_what_may_mean_two_things_is_refused(tmp_path: Path, text: str, said: str) -> None:
     with pytest.raises(InvalidArgument, match=said):
         read(tmp_path, text)
+
+
+@pytest.mark.parametrize(
+    "dates",
+    [
+        "Date|3/2/2026 2:00 PM|3/2/2026 11:00 AM|3/2/2026 12:30 AM", "|2026-03|2026-02|2025-12",
+        "Date|01/15/01|01/15/00|01/15/99", "Date|46084|46083|46082", "Month|Feb-26|Jan-26|Dec-25",
+        "When|2026Q1|2025Q4|2025Q3", "|2026|2025|2024", "Day|1 Feb 2026|31 Jan 2026|4 Jan 2026",
+    ],
+)  # fmt: skip
+def test_the_oldest_row_comes_first(tmp_path: Path, dates: str) -> None:
+    text = "".join(f"{a},{b}\n" for a, b in zip([*dates.split("|"), "Total"], ["Sales", 3, 2, 1, 6], strict=True))
+    assert read(tmp_path, text) == (["Sales"], [[1.0, 2.0, 3.0]])
+
+
+def test_dates_in_no_order_are_refused(tmp_path: Path) -> None:
+    with pytest.raises(InvalidArgument, match="line 4, column 'Date': '2026-01-02' is out of order"):
+        read(tmp_path, "Date,Sales\n2026-01-01,1\n2026-01-03,3\n2026-01-02,2\n")

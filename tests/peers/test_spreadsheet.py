@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import csv
+import math
 from typing import Any
 
 import pytest
 
+from penstock.peers.job_status import kind_of_error
+from penstock.peers.texts.plain_values import jsonable
 from penstock.peers.texts.spreadsheet import CELL_MAX, Spreadsheet, cell
 
 TAKEN_FOR_SOMETHING_ELSE = [
@@ -47,7 +50,18 @@ def test_columns_come_from_all_rows() -> None:
     with Spreadsheet() as sheet:
         sheet.add({"id": "a/1", "x": 1})
         sheet.add({"id": "a/2", "y": 'two\n"lines"'})
-        text = "".join(sheet.lines())
+        text = b"".join(sheet.lines()).decode()
     assert text.startswith("\ufeffid,x,y\r\n")
     rows = [*csv.reader(text.removeprefix("\ufeff").splitlines(keepends=True))]
     assert rows == [["id", "x", "y"], ["a/1", "1", ""], ["a/2", "", 'two\n"lines"']]
+
+
+def test_a_long_line_of_numbers_is_examined_in_linear_time() -> None:
+    text = "0.5 " * 7_000 + "done"  # A pattern that backtracks would take hours, and the test would be stopped.
+    assert cell(text) == text
+    assert kind_of_error("x" * 1_000_000).startswith("xxx")
+
+
+def test_infinity_differs_from_a_missing_value() -> None:
+    assert jsonable([math.inf, -math.inf, math.nan, None]) == ["inf", "-inf", "nan", None]
+    assert [cell(-math.inf), cell([math.inf])] == [-math.inf, '["inf"]']

@@ -21,7 +21,6 @@ from ....client.types.job_search import JobRow
 from ....peers.errors import InvalidArgument, NotFound, ProtocolError
 from ....peers.job_status import RETRIED, UNFINISHED, JobStatus
 from ....peers.queue_options import QUEUE
-from ....peers.texts.plain_values import jsonable
 from ....peers.texts.spreadsheet import Spreadsheet
 from ..page import Done, action, confirm, in_background, page, router, view_of
 from ..squares import by_duration, by_status, by_worst
@@ -172,11 +171,11 @@ async def save(request: Request) -> Response:
             await asyncio.to_thread(_add, sheet, rows)
         opened = stack.pop_all()
 
-    def text() -> Iterator[str]:
+    def text() -> Iterator[bytes]:
         with opened:
             lines = sheet.lines()
             while some := [*islice(lines, LINES)]:
-                yield "".join(some)
+                yield b"".join(some)
 
     name = id.replace("/", "-")[:NAME_MAX]
     headers = {"Content-Disposition": f'attachment; filename="{name}.csv"'}
@@ -185,7 +184,7 @@ async def save(request: Request) -> Response:
 
 def _add(sheet: Spreadsheet, rows: Iterable[Mapping[str, Any]]) -> None:
     for row in rows:
-        sheet.add(dict(columns_of(jsonable(row, keeps_infinity=True))))
+        sheet.add(dict(columns_of(row)))
 
 
 router.add_route("/jobs/{queue}/{parts}/table.csv", save, methods=["GET"])

@@ -9,6 +9,7 @@ import math
 import re
 import unicodedata
 from collections.abc import Iterable
+from decimal import Decimal
 from typing import Final
 
 POINT, COMMA = ".", ","
@@ -16,6 +17,7 @@ OTHER: Final = {POINT: COMMA, COMMA: POINT}
 # Swiss spreadsheets separate thousands with an apostrophe; French and Swedish spreadsheets use a space.
 _GAP: Final = re.compile(r"(?<=\d)['\u2019\s](?=\d{3}(?!\d))")
 _MARKED: Final = re.compile(r"[+-]?(\d*)([.,])(\d+)(?:([.,])\d+)*(?:[eE][+-]?\d+)?", re.ASCII)
+_PLAIN: Final = re.compile(r"[+-]?(?:\d++\.?\d*+|\.\d++)(?:[eE][+-]?\d{1,3})?", re.ASCII)
 
 
 class Doubtful(Exception):
@@ -54,19 +56,28 @@ def decimal_mark(cells: Iterable[tuple[int, str]], is_plain: bool) -> str:
     return POINT
 
 
-def number(text: str, mark: str) -> float:
-    """Parse a number whose decimal separator is `mark`. Return NaN if `text` is not a number."""
+def plain_number(text: str, mark: str) -> str | None:
+    """Return a number whose decimal separator is `mark` as Python would read it, or None if `text` is not a number."""
     digits, is_percent = _digits(text)
     whole, point, decimals = digits.partition(mark)
     if OTHER[mark] in whole:
-        if not re.fullmatch(rf"[+-]?\d{{1,3}}(?:{re.escape(OTHER[mark])}\d{{3}})+", whole):
-            return math.nan
+        if not re.fullmatch(rf"[+-]?[1-9]\d{{0,2}}(?:{re.escape(OTHER[mark])}\d{{3}})+", whole):
+            return None
         whole = whole.replace(OTHER[mark], "")
-    try:
-        value = float(whole + (POINT + decimals if point else ""))
-    except ValueError:
-        return math.nan
-    return value / 100 if is_percent else value
+    plain = whole + (POINT + decimals if point else "")
+    if not _PLAIN.fullmatch(plain):
+        return None
+    return repr(float(Decimal(plain).scaleb(-2))) if is_percent else plain
+
+
+def is_number(text: str) -> bool:
+    """Return whether `text` is a number with either decimal separator."""
+    return plain_number(text, POINT) is not None or plain_number(text, COMMA) is not None
+
+
+def number(text: str, mark: str) -> float:
+    """Parse a number whose decimal separator is `mark`. Return NaN if `text` is not a number."""
+    return float(plain_number(text, mark) or math.nan)
 
 
 def _digits(text: str) -> tuple[str, bool]:

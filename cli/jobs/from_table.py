@@ -1,0 +1,253 @@
+"""The option --from of `job submit` and `job run`, which makes a job of each row of a table."""
+
+from __future__ import annotations
+
+import json
+import math
+import sys
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from difflib import get_close_matches
+from typing import TYPE_CHECKING, Any, BinaryIO, Final, NamedTuple
+
+import click
+
+from ...peers.errors import InvalidArgument, NotFound, shown
+from ...peers.texts.decoding import text_lines
+from ...peers.texts.numerals import OTHER, is_number, number
+from ..common import output
+from ..common.flags import Decorated, decorated
+from ..common.json_text import parse_json
+
+if TYPE_CHECKING:
+    from ...compute.tasks.signature import Signature
+    from ...peers.texts.table_file import TableFile
+
+JSON_LINES: Final = (".jsonl", ".ndjson")
+LAYOUT_HINT: Final = "; if the header or the delimiter is wrong, give --header-line or --delimiter"
+SHOWN_MAX: Final = 10  # The number of jobs that --dry-run prints.
+
+
+class Row(NamedTuple):
+    """The line number of a row, its values for the job, and its labels."""
+
+    line: int
+    values: dict[str, Any]
+    labels: dict[str, Any]
+
+
+def table_flags(function: Decorated) -> Decorated:
+    """Add --from and the options for reading its file to a command. `Source.take` collects their values."""
+    return decorated(function, [
+        click.option(
+            "--from", "from_file", metavar="FILE",
+            help="Submit one job for each row of a CSV, TSV, .xlsx or .jsonl file. Pass - for CSV on stdin.",
+        ),
+        click.option("--sheet", metavar="NAME", help="Sheet of the workbook.  [default: the only one with contents]"),
+        click.option("--header-line", type=click.IntRange(1), metavar="N", help="Line that names the columns."),
+        click.option("--delimiter", metavar="CHAR", help="Character between the cells, or `tab`."),
+        click.option("--decimal", type=click.Choice([".", ","]), help="Decimal separator of the numbers."),
+        click.option(
+            "--type", "types", multiple=True, metavar="COLUMN=TYPE",
+            help="Read a column as str, int, float, bool, date, datetime or json. May be repeated.",
+        ),
+        click.option("--dry-run", is_flag=True, help="Check the jobs and print the first ten, but submit nothing."),
+    ])  # fmt: skip
+
+
+@contextmanager
+def opened(path: str) -> Iterator[BinaryIO]:
+    """Open a file that the user has named, or stdin for "-". Raises NotFound or InvalidArgument."""
+    if path == "-":
+        yield sys.stdin.buffer
+        return
+    try:
+        file = open(path, "rb")  # noqa: SIM115  # Only errors of opening are translated.
+    except FileNotFoundError as error:
+        raise NotFound(f"there is no file {path}", "name a file, or - for stdin") from error
+    except OSError as error:
+        raise InvalidArgument(f"{path} cannot be read: {error.strerror}", "name another file") from error
+    with file:
+        yield file
+
+
+class Source(NamedTuple):
+    """The file of --from, and the options for reading it."""
+
+    from_file: str
+    sheet: str | None
+    header_line: int | None
+    delimiter: str | None
+    decimal: str | None
+    types: Sequence[str]
+    as_json: bool
+
+    @classmethod
+    def take(cls, values: dict[str, Any], as_json: bool) -> Source | None:
+        """Remove the options from a command's `values`, and return them, or None without --from."""
+        given = {name: values.pop(name) for name in cls._fields[:-1]}
+        if given["from_file"] is not None:
+            return cls(**given, as_json=as_json)
+        if name := next((name for name, value in given.items() if value), None):
+            flag = "--type" if name == "types" else f"--{name.replace('_', '-')}"
+            raise InvalidArgument(f"{flag} is given without --from", "name a table, such as --from params.csv")
+        return None
+
+    def arguments(self, signature: Signature | None, labels: Sequence[str], shared: Collection[str]) -> Iterator[Row]:
+        """Yield the arguments of a task for each row. An empty cell leaves its argument out.
+
+        `shared` names the arguments for which the caller has a value.
+        """
+        from .cells import Cells, kind_of  # Imported late to keep startup fast.
+
+        if self.from_file.lower().endswith(JSON_LINES):
+            yield from self._objects(labels)
+            return
+        table, places = self._table()
+        names = [table.header.cells[place] for place in places]
+        for label in labels:
+            _check_column(f"--label {label}", label, names)
+        declared: dict[str, str | None] = {}
+        blanks: dict[str, Any] = {}
+        if signature is not None:
+            _check_fit(table.name, [name for name in names if name not in labels], signature)
+            declared |= {name: kind_of(signature.hints.get(name)) for name in names if name not in labels}
+            strings = [name for name in signature.needed if name in names and signature.hints.get(name) is str]
+            blanks = dict.fromkeys(strings, "") | signature.blanks
+            blanks = {name: blank for name, blank in blanks.items() if name in names and name not in shared}
+        # No job computes with a label, so a label that mixes numbers and words is not an error.
+        for at, name in zip(places, names, strict=True):
+            if name in labels and not all(map(is_number, filter(None, table.column(at)))):
+                declared[name] = "str"
+        cells = Cells(table, places, declared | self._types(names), self.decimal)
+        for line, texts in table.lines:
+            found = {
+                name: cells.value(line, at, texts[at]) for at, name in zip(places, names, strict=True) if texts[at]
+            }
+            own = {name: found.pop(name) for name in labels if name in found}
+            yield Row(line, found | {name: blank for name, blank in blanks.items() if name not in found}, own)
+
+    def words(self) -> Iterator[Row]:
+        """Yield the cells of each row as words for a command. All columns are labels, too."""
+        from .cells import Cells  # Imported late to keep startup fast.
+
+        if self.from_file.lower().endswith(JSON_LINES):
+            for line, found, _ in self._objects(()):
+                yield Row(line, {name: it if type(it) is str else json.dumps(it) for name, it in found.items()}, found)
+            return
+        table, places = self._table()
+        names = [table.header.cells[place] for place in places]
+        cells = Cells(table, places, self._types(names), self.decimal, for_commands=True)
+        for line, texts in table.lines:
+            row = [(name, at, texts[at]) for name, at in zip(names, places, strict=True)]
+            labels = {name: cells.value(line, at, text) for name, at, text in row if text}
+            yield Row(line, {name: cells.word(line, at, text) for name, at, text in row}, labels)
+
+    def _objects(self, labels: Sequence[str]) -> Iterator[Row]:
+        seen: set[str] = set()
+        with opened(self.from_file) as file:
+            for line, text in enumerate(text_lines(file, self.from_file), 1):
+                if not text.strip():
+                    continue
+                where, hint = f"{self.from_file}, line {line}", 'write one object on each line, such as {"x": 3}'
+                if not isinstance(found := parse_json(text, where, hint), dict):
+                    raise InvalidArgument(f"{where} is {shown(found)}", hint)
+                seen.update(found)
+                own = {name: found.pop(name) for name in labels if name in found}
+                yield Row(line, found, own)
+        if not seen:
+            raise InvalidArgument(f"{self.from_file} has no rows", "write one object on each line")
+        for label in labels:
+            _check_column(f"--label {label}", label, sorted(seen))
+
+    def _table(self) -> tuple[TableFile, list[int]]:
+        """Read the table, and return it with the indexes of its columns of values."""
+        from ...peers.texts.table_file import table_of  # Imported late to keep startup fast.
+
+        delimiter = "\t" if self.delimiter in ("tab", "\\t") else self.delimiter
+        if delimiter is not None and (len(delimiter) != 1 or delimiter in '"\r\n'):
+            raise InvalidArgument(f"--delimiter is {delimiter!r}", "give one character, such as ';', or tab")
+        name = "stdin" if self.from_file == "-" else self.from_file
+        with opened(self.from_file) as file:
+            table = table_of(file, name, delimiter, self.header_line, self.sheet, LAYOUT_HINT)
+        header, where = table.header, f"{name}, line {table.header.number}"
+        if header.cells[0].startswith(("{", "[")):
+            raise InvalidArgument(f"{where} looks like JSON", "name the file .jsonl, with one object on each line")
+        if not table.lines:
+            raise InvalidArgument(f"{where}: the header has no rows below it", f"add a row for each job{LAYOUT_HINT}")
+        has_index = table.has_index() and all(map(str.isdecimal, table.column(0)))
+        places = [*range(int(has_index), len(header.cells))]
+        table.check_names(places, LAYOUT_HINT)
+        if self.header_line is None:
+            if value := next(filter(is_number, header.cells), None):
+                raise InvalidArgument(
+                    f"{where}: the header has the number {value} instead of a name",
+                    "add a line that names the columns, or confirm the header with --header-line",
+                )
+            if len(places) == 1 and len(table.lines) > 1 and _is_set_apart(table) and not is_number(table.column(0)[0]):
+                raise InvalidArgument(f"{where} could be a title or the header", "name the header with --header-line")
+            if table.titles:
+                self._note(f"the header is line {header.number} of {name}, and the lines above it are skipped")
+        if table.has_summary() and _sums_up(table):
+            self._note(f"line {table.lines[-1].number} of {name} sums up the other rows, and is skipped")
+            table = table._replace(lines=table.lines[:-1])
+        return table, places
+
+    def _types(self, names: Sequence[str]) -> dict[str, str | None]:
+        from .cells import KINDS
+
+        found: dict[str, str | None] = {}
+        for each in self.types:
+            name, _, kind = each.rpartition("=")
+            found[name] = kind
+            if found[name] not in KINDS or not name:
+                raise InvalidArgument(f"--type is {each!r}", f"write {names[0]}=TYPE, with one of {', '.join(KINDS)}")
+            _check_column(f"--type {each}", name, names)
+        return found
+
+    def _note(self, text: str) -> None:
+        output.note(json.dumps({"warning": text}) if self.as_json else text)
+
+
+def _is_set_apart(table: TableFile) -> bool:
+    """Return whether an empty line follows the header, but not the first row."""
+    first, second = table.lines[0].number, table.lines[1].number
+    return first > table.header.number + 1 and second == first + 1
+
+
+def _sums_up(table: TableFile) -> bool:
+    """Return whether a number in the last row is the sum or the mean of the numbers above it."""
+    for place in range(len(table.header.cells)):
+        for mark in OTHER:
+            *above, last = (number(cell or "0", mark) for cell in table.column(place))
+            if last and any(math.isclose(sum(above) / count, last, rel_tol=1e-3) for count in (1, len(above))):
+                return True
+    return False
+
+
+def _check_column(option: str, name: str, names: Sequence[str]) -> None:
+    if name not in names:
+        raise InvalidArgument(f"{option}: there is no column {name!r}", f"the columns are {', '.join(names[:30])}")
+
+
+def _check_fit(file: str, names: Sequence[str], signature: Signature) -> None:
+    """Raise InvalidArgument if the task does not take one of these columns."""
+    for name in names:
+        if name not in signature.known and not signature.takes_any:
+            similar = get_close_matches(name.lower(), signature.known - {*names}, 1)
+            fix = f"rename it to {similar[0]}, or " if similar else ""
+            raise InvalidArgument(
+                f"{file} has the column {name!r}, but the task is {signature.text}",
+                f"{fix}keep it in the results with --label {name!r}",
+            )
+
+
+def print_dry_run(first: Sequence[Mapping[str, Any] | str], count: int, as_json: bool) -> None:
+    """Print the first jobs, each as a JSON object or a line of text, and say how many jobs there are."""
+    for each in first[:SHOWN_MAX]:
+        if isinstance(each, str):
+            output.print_line(each)
+        else:
+            output.print_json(each)
+    if not as_json:
+        output.note(f"{count:,} {'job' if count == 1 else 'jobs'} would be submitted")

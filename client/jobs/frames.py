@@ -1,0 +1,109 @@
+"""Converts between jobs and the data frames of pandas, polars and Arrow. These libraries are optional."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Mapping
+from datetime import datetime
+from importlib import import_module
+from typing import Any, Final
+
+from ...peers.errors import InvalidArgument
+from ...peers.installation import install_hint
+from ...peers.texts.plain_values import jsonable
+
+MOMENTS: Final = ("job.started", "job.ended")
+EXACT_FLOATS: Final = 2**53  # A float holds every integer up to this size.
+
+
+def library(name: str, extra: str) -> Any:
+    """Import an optional library, or raise InvalidArgument with the command that installs it."""
+    try:
+        return import_module(name)
+    except ImportError as error:
+        raise InvalidArgument(f"{name} cannot be imported: {error}", f"run: {install_hint(extra)}") from error
+
+
+def rows_of(frame: Any) -> list[dict[str, Any]]:
+    """Return a dictionary of Python values for each row of a data frame, without the values that are missing.
+
+    A named index of pandas counts as a column. Raises InvalidArgument unless the columns have distinct string names.
+    """
+    if hasattr(frame, "iloc"):
+        if levels := [name for name in frame.index.names if name is not None and name not in frame.columns]:
+            frame = frame.reset_index(levels)
+        columns = [(name, _values_of_pandas(column)) for name, column in frame.items()]
+    elif hasattr(frame, "column_names"):
+        columns = [(name, column.to_pylist()) for name, column in zip(frame.column_names, frame.columns, strict=True)]
+    else:
+        columns = [(column.name, column.to_list()) for column in frame.get_columns()]
+    names = [name for name, _ in columns]
+    for name in names:
+        if not isinstance(name, str) or names.count(name) > 1:
+            how = "several columns" if isinstance(name, str) else "a column"
+            raise InvalidArgument(f"the data frame has {how} called {name!r}", "name each column after an argument")
+    rows = zip(*(values for _, values in columns), strict=True) if columns else [()] * len(frame)
+    return [{name: value for name, value in zip(names, row, strict=True) if value is not None} for row in rows]
+
+
+def _values_of_pandas(column: Any) -> list[Any]:
+    return [None if gap else _plain(value) for value, gap in zip(column.tolist(), column.isna().tolist(), strict=True)]
+
+
+def _plain(value: Any) -> Any:
+    if hasattr(value, "to_pydatetime"):
+        return value.to_pydatetime()
+    return value.to_pytimedelta() if hasattr(value, "to_pytimedelta") else value
+
+
+def _columns(rows: Iterable[Mapping[str, Any]]) -> dict[str, list[Any]]:
+    """Turn rows into columns of equal length, with None where a row has no value."""
+    listed = [*rows]
+    columns = {name: [row.get(name) for row in listed] for name in {name: None for row in listed for name in row}}
+    columns["status"] = [*map(str, columns.get("status", ()))]
+    for name in columns.keys() & MOMENTS:
+        columns[name] = [each and datetime.fromisoformat(each) for each in columns[name]]
+    return columns
+
+
+def _kinds(values: list[Any]) -> set[Any]:
+    """Return the types in a column. Integers count as floats if they stand beside floats that can hold them."""
+    kinds: set[Any] = {type(value) for value in values} - {type(None)}
+    if kinds == {int, float} and all(abs(value) <= EXACT_FLOATS for value in values if type(value) is int):
+        return {float}
+    if kinds == {datetime} and len({value.tzinfo is None for value in values if value is not None}) > 1:
+        return {datetime, "with a time zone"}
+    return kinds
+
+
+def to_pandas(rows: Iterable[Mapping[str, Any]]) -> Any:
+    """Return a data frame in which each column has the narrowest dtype that keeps its values."""
+    pandas, series = library("pandas", "pandas"), {}
+    for name, values in _columns(rows).items():
+        kinds, has_gaps = _kinds(values), any(value is None for value in values)
+        dtype: Any = object if len(kinds) > 1 else None
+        if kinds == {float} or (not kinds and name == "seconds"):
+            dtype = "float64"
+        elif kinds == {bool} and has_gaps:
+            dtype = "boolean"
+        elif kinds == {int} and has_gaps:
+            dtype = "Int64" if all(value is None or -(2**63) <= value < 2**63 for value in values) else object
+        series[name] = pandas.Series(values, dtype=dtype)
+    return pandas.DataFrame(series)
+
+
+def to_arrow(rows: Iterable[Mapping[str, Any]]) -> tuple[Any, list[str]]:
+    """Return an Arrow table, and the names of the columns that hold JSON because no type of Parquet fits them."""
+    arrow, arrays, as_json = library("pyarrow", "parquet"), {}, []
+    for name, values in _columns(rows).items():
+        listed = [value.tolist() if hasattr(value, "tolist") else value for value in values]
+        try:
+            if len(_kinds(listed)) > 1:
+                raise TypeError(name)
+            arrays[name] = arrow.array(listed)
+            if "struct<>" in str(arrays[name].type):  # Parquet cannot store an empty dictionary.
+                raise TypeError(name)
+        except (arrow.ArrowException, TypeError, ValueError, OverflowError):
+            as_json.append(name)
+            arrays[name] = arrow.array([None if value is None else json.dumps(jsonable(value)) for value in values])
+    return arrow.table(arrays), as_json

@@ -1,0 +1,118 @@
+"""Finds the time series in a table: the numeric columns, with the oldest row first.
+
+An index, dates, remarks and a final row of totals are left out.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Final
+
+from ...peers.errors import InvalidArgument
+from ...peers.texts.table_file import TableFile
+
+_TIME: Final = r"(?:[T ,]+(\d\d?):(\d\d)(?::(\d\d(?:\.\d+)?))? ?([ap])?.*|\D.*)?"
+YEAR_FIRST: Final = re.compile(rf"(\d{{4}})[-/.](\d\d?)[-/.](\d\d?){_TIME}", re.ASCII | re.IGNORECASE)
+YEAR_LAST: Final = re.compile(rf"(\d\d?)[-/.](\d\d?)[-/.](\d{{4}}|\d\d){_TIME}", re.ASCII | re.IGNORECASE)
+PERIOD: Final = re.compile(r"(\d{4})(?:[-/]|[- ]?[QWM])(\d\d?)", re.ASCII)  # A month, quarter or week.
+MONTH_FIRST: Final = re.compile(r"Q?(\d\d?)[-/ ](\d{4})", re.ASCII)
+MONTHS: Final = ("jan", "feb", "m[aä]r", "apr", "ma[iy]", "jun", "jul", "aug", "sep", "o[ck]t", "nov", "de[cz]")
+# The names of columns that tell the time, even if they hold plain numbers such as Excel's serial dates.
+TIME_NAME: Final = re.compile(r"dat(e|um|etime)|time(stamp)?|day|tag|month|monat|year|jahr|week|period", re.IGNORECASE)
+DATE_NAME: Final = re.compile(r"dat(e|um|etime)|timestamp", re.IGNORECASE)
+CENTURY_STARTS: Final = 69  # As in POSIX, two-digit years from here on are in the twentieth century.
+
+Moment = tuple[float, ...]
+
+
+def series_of(table: TableFile) -> tuple[TableFile, list[int]]:
+    """Return the table in the order of time, and the indexes of its numeric columns. Raises InvalidArgument."""
+    if table.has_summary():
+        table = table._replace(lines=table.lines[:-1])
+    kept, is_ordered, has_index = [], False, table.has_index()
+    for place, name in enumerate(table.header.cells):
+        column = table.column(place)
+        dates = [*_dates(column)] if column else []
+        numbers = _numbers(column) if TIME_NAME.fullmatch(name) or (not name and not place) else []
+        if not is_ordered and (dates or numbers):
+            if _is_newest_first(dates or numbers, table, place, must_know=bool(dates or DATE_NAME.fullmatch(name))):
+                table = table._replace(lines=table.lines[::-1])
+            is_ordered = True
+        is_time = bool(dates) or (bool(numbers) and DATE_NAME.fullmatch(name) is not None)
+        is_index = not place and (has_index or (not name and all(map(str.isdecimal, column))))
+        if not (is_time or is_index or _is_remark(column)):
+            kept.append(place)
+    table.check_names(kept)
+    return table, kept
+
+
+def _numbers(column: list[str]) -> list[list[Moment]]:
+    with suppress(ValueError):
+        return [[(float(cell.replace(",", ".")),) for cell in column]] if column else []
+    return []
+
+
+def _dates(column: list[str]) -> Iterator[list[Moment]]:
+    """Yield the column as sortable moments, once for each way in which all its cells can be read as dates."""
+    for pattern, orders in (
+        (YEAR_FIRST, [(0, 1, 2)]), (YEAR_LAST, [(2, 0, 1), (2, 1, 0)]), (PERIOD, [(0, 1)]), (MONTH_FIRST, [(1, 0)]),
+    ):  # fmt: skip
+        found = [match.groups() for match in map(pattern.fullmatch, column) if match]
+        for order in orders if len(found) == len(column) else ():
+            moments = [_moment([parts[at] for at in order], parts[3:]) for parts in found]
+            if len(order) == 2 or all(moment[1] <= 12 for moment in moments):
+                yield moments
+    named = [moment for moment in map(_named_month, column) if moment]
+    if len(named) == len(column):
+        yield named
+
+
+def _moment(date: list[str], time: tuple[str | None, ...]) -> Moment:
+    hour, minute, second, half = time or (None,) * 4
+    hours = int(hour or 0) if half is None else int(hour or 0) % 12 + 12 * (half.lower() == "p")
+    return _year(date[0]), *map(int, date[1:]), hours, int(minute or 0), float(second or 0)
+
+
+def _year(text: str) -> int:
+    year = int(text)
+    return year if len(text) > 2 else year + (1900 if year >= CENTURY_STARTS else 2000)
+
+
+def _named_month(cell: str) -> Moment | None:
+    """Read a date such as "Mar-26", "March 2026", "3 Mar 2026" or "Mar 3, 2026"."""
+    words, numbers = re.findall(r"[^\W\d]+", cell[:40]), re.findall(r"\d+", cell[:40])
+    if len(words) != 1 or not 1 <= len(numbers) <= 2:
+        return None
+    month = next((at for at, name in enumerate(MONTHS) if re.match(name, words[0], re.IGNORECASE)), None)
+    if len(numbers[0]) == 4:
+        numbers.reverse()
+    return None if month is None else (_year(numbers[-1]), month, *map(int, numbers[:-1]))
+
+
+def _is_newest_first(readings: list[list[Moment]], table: TableFile, place: int, must_know: bool) -> bool:
+    """Return whether the moments descend. With `must_know`, raise InvalidArgument if they are in no order."""
+    if any(sorted(moments) == moments for moments in readings):
+        return False
+    if any(sorted(moments, reverse=True) == moments for moments in readings):
+        return True
+    if not must_know:
+        return False
+    moments = readings[0]
+    rises = moments[0] <= moments[-1]
+    at = next(
+        at
+        for at in range(1, len(moments))
+        if moments[at] != moments[at - 1] and (moments[at] > moments[at - 1]) != rises
+    )
+    line = table.lines[at]
+    raise InvalidArgument(
+        f"{table.where(line.number, place)}: {line.cells[place]!r} is out of order",
+        "sort the rows by date, and write dates as 2026-03-01",
+    )
+
+
+def _is_remark(column: list[str]) -> bool:
+    """Return whether this column holds text. Empty cells and short cells like `nan` count as missing numbers."""
+    return any(len(cell) > 3 for cell in column) and not any(char.isdigit() for cell in column for char in cell)

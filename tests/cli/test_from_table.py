@@ -1,0 +1,197 @@
+"""A table of parameters, saved in the ways that people save one, gives the same jobs or an error with the cause."""
+
+import io
+import json
+from datetime import date, datetime
+from decimal import Decimal
+from pathlib import Path
+from typing import Literal
+
+import pytest
+from click.testing import CliRunner
+from openpyxl import Workbook
+
+from penstock.cli.common.options import Options
+from penstock.cli.jobs.from_table import Source
+from penstock.cli.jobs.placeholders import check_columns, command_for_row, commands_for_lists, listed_in, split_lists
+from penstock.cli.jobs.run import run
+from penstock.cli.jobs.submit import submit
+from penstock.compute.tasks.signature import Signature
+from penstock.peers.errors import InvalidArgument
+
+JOBS = [{"sample": "007", "sigma": 0.1, "paths": 1000}, {"sample": "Ä 2", "sigma": 1250.5, "paths": 20}]
+FILES = {
+    "plain": "sample,sigma,paths\n007,0.1,1000\nÄ 2,1250.5,20\n",
+    "German": "\ufeffsample;sigma;paths\r\n007;0,1;1.000\r\nÄ 2;1.250,5;20\r\n;;\r\n",
+    "quoted": '"sample","sigma","paths"\n"007","10%","1,000"\n"Ä 2","1,250.50","20"',
+    "tabs and CR": "sample\tsigma\tpaths\r007\t0.1\t1000\rÄ 2\t1250.5\t20\r",
+    "title": "Study 7,,\n,,\nsample,sigma,paths\n\n007,0.1,1000\n,,\nÄ 2,1250.5,20\n",
+    "comments": "# made by A, B, C\n# second run\nsample,sigma,paths\n007,0.1,1000\nÄ 2,1250.5,20\n",
+    "numpy": "# sample,sigma,paths\n007,1e-01,1000\nÄ 2,1.2505e+03,20\n",
+    "spaces": 'sample , sigma, paths\n007, 0.1, 1000\n "Ä 2", 1250.5 , 20\n',
+    "index": ",sample,sigma,paths\n0,007,0.1,1000\n1,Ä 2,1250.5,20\n",
+    "margin": ",Study,,\n,sample,sigma,paths\n,007,0.1,1000\n,Ä 2,1250.5,20\n",
+    "total": "sample,sigma,paths\n007,0.1,1000\nÄ 2,1250.5,20\nTotal,,1020\n",
+    "joined": "sample,sigma,paths\n007,0.1,1000\nsample,sigma,paths\nÄ 2,1250.5,20\n",
+}
+
+
+@pytest.fixture
+def read(tmp_path):
+    def read(text, function=None, labels=(), name="p.csv", **given):
+        path = tmp_path / name
+        if isinstance(text, Workbook):
+            text.save(path)
+        else:
+            path.write_bytes(text.encode())
+        source = Source(str(path), None, None, None, None, (), False)._replace(**given)
+        rows = [*source.arguments(function and Signature("f", function, 0), labels, ())]
+        return [(row.values, row.labels) if labels else row.values for row in rows]
+
+    return read
+
+
+def workbook(*rows):
+    book = Workbook()
+    for row in rows:
+        book.active.append(row)
+    return book
+
+
+@pytest.mark.parametrize("text", FILES.values(), ids=[*FILES])
+def test_every_way_to_save_a_table_gives_the_same_jobs(read, text):
+    assert json.dumps(read(text)) == json.dumps(JOBS)
+
+
+def test_a_workbook_and_json_lines_give_the_same_jobs(read):
+    book = workbook(["Study 7"], [], ["sample", "sigma", "paths"], *([*job.values()] for job in JOBS))
+    book.create_sheet("empty")
+    assert read(book, name="p.xlsx") == read("\n".join(map(json.dumps, JOBS)), name="p.jsonl") == JOBS
+
+
+def test_a_workbook_keeps_text_and_dates(read):
+    book = workbook(["code", "day", "on"], ["1.10", datetime(2026, 3, 1), True])
+    assert read(book, name="p.xlsx") == [{"code": "1.10", "day": "2026-03-01", "on": True}]
+
+
+def test_a_workbook_with_doubts_is_refused(read):
+    with pytest.raises(InvalidArgument, match="cell B2 has a formula without a result"):
+        read(workbook(["a", "b"], [1, "=A2*2"]), name="p.xlsx")
+    with pytest.raises(InvalidArgument, match="cell A2 is #DIV/0!"):
+        read(workbook(["a"], ["#DIV/0!"]), name="p.xlsx")
+    book = workbook(["a"], [1])
+    for row in (["b"], [2]):
+        (book["next"] if "next" in book else book.create_sheet("next")).append(row)
+    with pytest.raises(InvalidArgument, match="--sheet"):
+        read(book, name="p.xlsx")
+    assert read(book, name="p.xlsx", sheet="next") == [{"b": 2}]
+
+
+@pytest.mark.parametrize(
+    ("text", "said", "option", "jobs"),
+    [
+        ("a;b\n1;1.250\n", r"line 2.*'1.250' in the column 'b'.*--decimal", {"decimal": ","}, [{"a": 1, "b": 1250}]),
+        ("a\n1\n2\nn/a\n", r"line 4, column 'a' has 'n/a'.*--type a=str", {"types": ["a=str"]},
+         [{"a": "1"}, {"a": "2"}, {"a": "n/a"}]),
+        ("Files\n\nname\nx\n", "could be a title.*--header-line", {"header_line": 3}, [{"name": "x"}]),
+        ("By:,me\na,b,c\n1,2,3\n", "line 2: 3 values.*--header-line", {"header_line": 2}, [{"a": 1, "b": 2, "c": 3}]),
+        ("x,1\ny,2\n", "the number 1 instead of a name", {"header_line": 1}, [{"x": "y", "1": 2}]),
+    ],
+)  # fmt: skip
+def test_an_error_names_the_cell_and_the_option_that_settles_it(read, text, said, option, jobs):
+    with pytest.raises(InvalidArgument, match=said):
+        read(text)
+    assert read(text, **option) == jobs
+
+
+def test_a_stray_quotation_mark_does_not_swallow_rows(read):
+    with pytest.raises(InvalidArgument, match="line 2: a quotation mark is not closed"):
+        read('n,name\n1,"big\n2,small\n')
+    assert read('n,name\n1,"two\nlines"\n2,x;y\n') == [{"n": 1, "name": "two\nlines"}, {"n": 2, "name": "x;y"}]
+
+
+def test_annotations_decide_the_types(read):
+    def f(code: str, x: float, n: int, on: bool, day: date, ks: list[int], cost: Decimal, how: Literal["1", "b"],
+          path: Path, maybe: int | None, default: int = 3): ...  # fmt: skip
+
+    text = "code;x;n;on;day;ks;cost;how;path;maybe;default\n1,10;2;3,0;yes;1.3.2026;[1, 2];0,10;1;7;;\n"
+    (job,) = read(text, f)
+    assert repr(job) == repr({
+        "code": "1,10", "x": 2.0, "n": 3, "on": True, "day": date(2026, 3, 1), "ks": [1, 2], "cost": "0.10",
+        "how": "1", "path": "7", "maybe": None,
+    })  # fmt: skip
+    with pytest.raises(InvalidArgument, match=r"line 2, column 'n': the value is '2.5'.*an integer"):
+        read("n\n2.5\n", f)
+    with pytest.raises(InvalidArgument, match="2026-03-01"):
+        read("day\n01/02/2026\n", f)
+
+
+def test_a_column_that_the_task_does_not_take_can_be_a_label(read):
+    def f(sigma: float): ...
+
+    with pytest.raises(InvalidArgument, match="--label 'Sample'"):
+        read("Sample,sigma\nA,1\n", f)
+    rows = read("Sample,sigma\nA,1\n2,2\n", f, ["Sample"])
+    assert rows == [({"sigma": 1.0}, {"Sample": "A"}), ({"sigma": 2.0}, {"Sample": "2"})]
+
+
+def test_a_dry_run_prints_the_first_jobs_without_a_broker():
+    table = "x;name\n" + "".join(f"{n},50;a b\n" for n in range(12))
+    printed = CliRunner().invoke(submit, ["q", '{"seed": 1}', "--from", "-", "--dry-run"], table, obj=Options()).output
+    assert printed.splitlines()[9:] == [
+        '{"arguments": {"seed": 1, "x": 9.5, "name": "a b"}}',
+        "12 jobs would be submitted",
+    ]
+    printed = (
+        CliRunner().invoke(run, ["--from", "-", "--dry-run", "./s", "-x{x}", "{name}"], table, obj=Options()).output
+    )
+    assert printed.splitlines()[0] == "./s -x0.50 'a b'"
+
+
+def expanded(*command):
+    return [*commands_for_lists(*split_lists(command))]
+
+
+def test_placeholders_are_those_of_gnu_parallel():
+    name = "a.d/b c;$(x){}.tar.gz"
+    assert expanded("x", "{}", "{.}", "{/}", "{//}", "{/.}", "{#}", "${}", "{print $1}", "a{2}", ":::", name) == [[
+        "x", name, "a.d/b c;$(x){}.tar", "b c;$(x){}.tar.gz", "a.d", "b c;$(x){}.tar", "1", "${}", "{print $1}", "a{2}"
+    ]]  # fmt: skip
+    assert expanded("x", "{2}-{1.}", ":::", "a.c", "b", ":::", "1") == [["x", "1-a"], ["x", "1-b"]]
+    assert [*commands_for_lists(["gzip"], [["a"]])] == [["gzip", "a"]]
+    assert [*listed_in(io.BytesIO(b"a\nb\0c\0"), "list", True)] == ["a\nb", "c"]
+
+
+@pytest.mark.parametrize("command", [["parallel", "gzip", "{}", ":::", "a"], ["echo", ":::"], ["find", "-exec", "{}"]])
+def test_commands_of_earlier_releases_stay_literal(command):
+    assert split_lists(command) == (command, [])
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        ["sh", "-c", "gzip {}"], ["nice", "/bin/bash", "-euo", "pipefail", "-c", "cat '{}'"], ["bash", "-lc", "{}"],
+        ["python3.12", "-c", "open('{}')"], ["Rscript", "-e", "f('{.}')"], ["ssh", "host", "gzip", "{}"],
+    ],
+)  # fmt: skip
+def test_a_file_name_is_never_run_as_code(words):
+    with pytest.raises(InvalidArgument, match=r"as code.*\$1"):
+        expanded(*words, ":::", "a")
+
+
+@pytest.mark.parametrize("words", [["sh", "-c", 'cat "$1"', "sh"], ["bash", "run.sh", "-c"], ["gcc", "-c"]])
+def test_a_file_name_may_follow_a_script(words):
+    assert expanded(*words, "{}", ":::", "a") == [[*words, "a"]]
+
+
+def test_columns_are_filled_in_and_other_braces_stay():
+    words = ["awk", "{print}", "${sigma}", "s={sigma}", "{{sigma}}"]
+    check_columns(words, ["sigma"])
+    assert command_for_row(words, {"sigma": "1"}) == ["awk", "{print}", "${sigma}", "s=1", "{sigma}"]
+    for wrong, said in (
+        (["s", "{sigm}"], "the columns are sigma"),
+        (["s"], "no column"),
+        (["sh", "-c", "{sigma}"], "code"),
+    ):
+        with pytest.raises(InvalidArgument, match=said):
+            check_columns(wrong, ["sigma"])
