@@ -289,7 +289,7 @@ class BaseClient(Generic[P, C, M, J, A, S, W, U]):
         if is_frame(many_args):
             from .jobs.frames import rows_of
 
-            many_args = rows_of(many_args)
+            many_args = rows_of(many_args, options.get("labels"))
         jobs = yield from self._submit_all(queue, many_args, task, options)
         if gather is not None:
             target, args, *more = gather

@@ -26,9 +26,12 @@ ANSWERS: Final = FLAGS | {"yes": True, "no": False, "1": True, "0": False, "ja":
 NOT_FINITE: Final = re.compile(r"[+-]?inf(inity)?|nan", re.IGNORECASE)
 # A code such as a postcode or a serial number. As a number, it would lose its leading zeros or its last digits.
 CODE: Final = re.compile(r"0\d+|\d{19,}")
+ROUNDED: Final = re.compile(
+    r"-?\d\.\d{3,5}E\+[1-9]\d"
+)  # Excel saves a long integer like this, without its last digits.
 DAY_FIRST: Final = re.compile(r"(\d\d?)\.(\d\d?)\.(\d{4})")
 EXAMPLES: Final = {
-    "int": "an integer", "float": "a number", "bool": "true or false", "date": "a date such as 2026-03-01",
+    "int": "an integer with all its digits", "float": "a number", "bool": "true or false", "date": "a date such as 2026-03-01",
     "datetime": "a time such as 2026-03-01 14:30",
 }  # fmt: skip
 
@@ -76,10 +79,10 @@ class Cells:
         self._table, self._for_commands = table, for_commands
         self._kinds = {place: declared.get(table.header.cells[place]) or self._inferred(place) for place in places}
         numeric = [place for place, kind in self._kinds.items() if kind in ("int", "float", "decimal", "number", ANY)]
-        self._mark = mark or table.decimal_mark(numeric, "name the decimal separator: --decimal , or --decimal .")
+        self.mark = mark or table.decimal_mark(numeric, "name the decimal separator: --decimal , or --decimal .")
         for place in numeric:
             if self._kinds[place] == "number":
-                plain = [plain_number(cell, self._mark) or "nan" for cell in table.column(place) if cell]
+                plain = [plain_number(cell, self.mark) or "nan" for cell in table.column(place) if cell]
                 self._kinds[place] = "int" if all(each.lstrip("+-").isdecimal() for each in plain) else "float"
 
     def _inferred(self, place: int) -> str:
@@ -97,7 +100,7 @@ class Cells:
             (line, cell), (other_line, other) = (each[0] for each in sorted((words, numbers), key=len))
             raise InvalidArgument(
                 f"{table.where(line, place)} has {shown(cell)}, but line {other_line} has {shown(other)}",
-                f"correct the cell, pass the column as strings with --type {_word(name + '=str')}, or name the "
+                f"correct the cell or empty it, pass the column as strings with --type {_word(name + '=str')}, or name the "
                 "header with --header-line",
             )
         return "number" if numbers and not words else "str"
@@ -114,7 +117,7 @@ class Cells:
         except (ValueError, KeyError, ArithmeticError):
             raise InvalidArgument(
                 f"{self._table.where(line, place)}: the value is {shown(text)}",
-                f"give {EXAMPLES.get(kind, 'a number')}",
+                f"give {EXAMPLES.get(kind, 'a number')}, or leave the cell empty",
             ) from None
 
     def word(self, line: int, place: int, text: str) -> str:
@@ -122,7 +125,7 @@ class Cells:
         if not text or self._kinds[place] not in ("int", "float"):
             return text
         self.value(line, place, text)
-        return text if text.endswith("%") else plain_number(text, self._mark) or text
+        return text if text.endswith("%") else plain_number(text, self.mark) or text
 
     def _converted(self, kind: str, text: str) -> Any:
         if kind == "bool":
@@ -131,7 +134,7 @@ class Cells:
             if found := DAY_FIRST.match(text):
                 text = f"{found[3]}-{found[2]:0>2}-{found[1]:0>2}{text[found.end() :]}"
             return date.fromisoformat(text) if kind == "date" else datetime.fromisoformat(text)
-        plain = plain_number(text, self._mark)
+        plain = plain_number(text, self.mark)
         if kind == ANY:
             if plain is None or CODE.fullmatch(text):
                 return FLAGS.get(text.lower(), text)
@@ -143,7 +146,7 @@ class Cells:
         if kind != "int":
             return float(plain) if kind == "float" else plain
         exact = Decimal(plain)
-        if exact != exact.to_integral_value():
+        if exact != exact.to_integral_value() or ROUNDED.fullmatch(plain):
             raise ValueError(text)
         return int(exact)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import math
 import sys
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from difflib import get_close_matches
 from typing import TYPE_CHECKING, Any, BinaryIO, Final, NamedTuple
@@ -93,11 +93,8 @@ class Source(NamedTuple):
             raise InvalidArgument(f"{flag} is given without --from", "name a table, such as --from params.csv")
         return None
 
-    def arguments(self, signature: Signature | None, labels: Sequence[str], shared: Collection[str]) -> Iterator[Row]:
-        """Yield the arguments of a task for each row. An empty cell leaves its argument out.
-
-        `shared` names the arguments for which the caller has a value.
-        """
+    def arguments(self, signature: Signature | None, labels: Sequence[str]) -> Iterator[Row]:
+        """Yield the arguments of a task for each row. An empty cell leaves its argument out."""
         from .cells import Cells, kind_of  # Imported late to keep startup fast.
 
         if self.from_file.lower().endswith(JSON_LINES):
@@ -114,12 +111,13 @@ class Source(NamedTuple):
             declared |= {name: kind_of(signature.hints.get(name)) for name in names if name not in labels}
             strings = [name for name in signature.needed if name in names and signature.hints.get(name) is str]
             blanks = dict.fromkeys(strings, "") | signature.blanks
-            blanks = {name: blank for name, blank in blanks.items() if name in names and name not in shared}
+            blanks = {name: blank for name, blank in blanks.items() if name in names}
         # No job computes with a label, so a label that mixes numbers and words is not an error.
         for at, name in zip(places, names, strict=True):
             if name in labels and not all(map(is_number, filter(None, table.column(at)))):
                 declared[name] = "str"
         cells = Cells(table, places, declared | self._types(names), self.decimal)
+        self._note_commas(table, cells.mark)
         for line, texts in table.lines:
             found = {
                 name: cells.value(line, at, texts[at]) for at, name in zip(places, names, strict=True) if texts[at]
@@ -138,6 +136,7 @@ class Source(NamedTuple):
         table, places = self._table()
         names = [table.header.cells[place] for place in places]
         cells = Cells(table, places, self._types(names), self.decimal, for_commands=True)
+        self._note_commas(table, cells.mark)
         for line, texts in table.lines:
             row = [(name, at, texts[at]) for name, at in zip(names, places, strict=True)]
             labels = {name: cells.value(line, at, text) for name, at, text in row if text}
@@ -188,8 +187,12 @@ class Source(NamedTuple):
                 raise InvalidArgument(f"{where} could be a title or the header", "name the header with --header-line")
             if table.titles:
                 self._note(f"the header is line {header.number} of {name}, and the lines above it are skipped")
-        if table.has_summary() and _sums_up(table):
-            self._note(f"line {table.lines[-1].number} of {name} sums up the other rows, and is skipped")
+        first = header.cells[places[0]]
+        if table.has_summary() and _sums_up(table) and f"{first}=str" not in self.types:
+            self._note(
+                f"line {table.lines[-1].number} of {name} sums up the other rows, and is skipped; "
+                f"to keep it, give --type {first + '=str'!r}"
+            )
             table = table._replace(lines=table.lines[:-1])
         return table, places
 
@@ -205,6 +208,10 @@ class Source(NamedTuple):
             _check_column(f"--type {each}", name, names)
         return found
 
+    def _note_commas(self, table: TableFile, mark: str) -> None:
+        if mark == table.delimiter and self.decimal is None:
+            self._note("the commas in quoted numbers are read as decimal commas; --type COLUMN=str keeps them")
+
     def _note(self, text: str) -> None:
         output.note(json.dumps({"warning": text}) if self.as_json else text)
 
@@ -216,11 +223,16 @@ def _is_set_apart(table: TableFile) -> bool:
 
 
 def _sums_up(table: TableFile) -> bool:
-    """Return whether a number in the last row is the sum or the mean of the numbers above it."""
+    """Return whether the last row has the sum or the mean of the numbers above it, as its first word says."""
+    is_mean = next(filter(None, table.lines[-1].cells)).lower().startswith(("mean", "average", "mittel"))
     for place in range(len(table.header.cells)):
         for mark in OTHER:
             *above, last = (number(cell or "0", mark) for cell in table.column(place))
-            if last and any(math.isclose(sum(above) / count, last, rel_tol=1e-3) for count in (1, len(above))):
+            if (
+                last
+                and len(above) > 1
+                and math.isclose(sum(above) / (len(above) if is_mean else 1), last, rel_tol=1e-3)
+            ):
                 return True
     return False
 

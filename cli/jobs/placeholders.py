@@ -82,7 +82,7 @@ def commands_for_lists(words: Sequence[str], lists: Sequence[Sequence[str]]) -> 
     """Yield the command for each combination of items. Without a placeholder, the item is appended."""
 
     def applies(found: re.Match[str]) -> bool:  # With one list, {1} and {2} are more likely a regular expression.
-        return not found[1] or (len(lists) > 1 and int(found[1]) <= len(lists) and found[2] != "#")
+        return not found[1] or (len(lists) > 1 and found[2] != "#")
 
     def fill(found: re.Match[str]) -> str:
         if not applies(found):
@@ -90,8 +90,8 @@ def commands_for_lists(words: Sequence[str], lists: Sequence[Sequence[str]]) -> 
         return str(number) if found[2] == "#" else CHANGES[found[2]](items[int(found[1] or 1) - 1])
 
     used = [[found for found in OF_FILES.finditer(word) if applies(found) and found[2] != "#"] for word in words]
-    if len(lists) > 1 and not all(found[1] for each in used for found in each):
-        raise InvalidArgument(f"there are {len(lists)} lists", "write {1}, {2} and so on instead of {}")
+    if len(lists) > 1 and not all(0 < int(found[1] or 0) <= len(lists) for each in used for found in each):
+        raise InvalidArgument(f"there are {len(lists)} lists", f"use only the placeholders {{1}} to {{{len(lists)}}}")
     if not any(used):
         if len(lists) > 1:
             raise InvalidArgument("the command does not use the lists", "write {1}, {2} and so on")

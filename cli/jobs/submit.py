@@ -317,11 +317,20 @@ def _rows(
     common = parse_json("{}" if shared is None else shared, "ARGUMENTS")
     if not isinstance(common, dict):
         raise InvalidArgument(f"ARGUMENTS is {json.dumps(common)}", 'with --from, give an object such as {"seed": 1}')
-    for row in source.arguments(None if task is None else task._signature, labels, common):
+    for row in source.arguments(None if task is None else task._signature, labels):
         lines.append(row.line)
         if labels:
             labelled.append(row.labels)
-        yield common | row.values
+        if both := common.keys() & row.values.keys():
+            raise InvalidArgument(f"{min(both)!r} is both in ARGUMENTS and in the table", "remove one of them")
+        found = common | row.values
+        if task is not None and task._signature is not None:
+            try:
+                found = task._signature.from_table(found)
+                found = task._converted(found) or found
+            except InvalidArgument as error:
+                raise InvalidArgument(f"line {row.line}: {error.message}", error.hint) from error
+        yield found
 
 
 def _values(texts: Iterable[str], lines: Numbers[int]) -> Iterator[Any]:

@@ -63,7 +63,7 @@ def check_command(
     for name, values in texts.items():
         for value in values:
             if not isinstance(value, str) or "\0" in value or not _encodes(value):
-                raise InvalidArgument(f"{name} has {shown(value)}", "give strings without NUL characters")
+                raise InvalidArgument(f"{name} has {shown(value)}", "give strings in UTF-8, without NUL characters")
     if wrong := [name for name in env or {} if not name or "=" in name]:
         raise InvalidArgument(f"env has the name {shown(wrong[0])}", "a name must not be empty or contain =")
 

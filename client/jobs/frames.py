@@ -24,12 +24,17 @@ def library(name: str, extra: str) -> Any:
         raise InvalidArgument(f"{name} cannot be imported: {error}", f"run: {install_hint(extra)}") from error
 
 
-def rows_of(frame: Any) -> list[dict[str, Any]]:
+def rows_of(frame: Any, labels: Any = None) -> list[dict[str, Any]]:
     """Return a dictionary of Python values for each row of a data frame, without the values that are missing.
 
-    A named index of pandas counts as a column. Raises InvalidArgument unless the columns have distinct string names.
+    A named index of pandas counts as a column. Raises InvalidArgument unless the columns have distinct string names,
+    or if `labels` is a data frame whose rows are in another order.
     """
     if hasattr(frame, "iloc"):
+        if hasattr(labels, "iloc") and not labels.index.equals(frame.index):
+            raise InvalidArgument(
+                "the labels have another index than the arguments", "select both from the same data frame"
+            )
         if levels := [name for name in frame.index.names if name is not None and name not in frame.columns]:
             frame = frame.reset_index(levels)
         columns = [(name, _values_of_pandas(column)) for name, column in frame.items()]

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import inspect
 import sys
+import types
 import typing
 from collections.abc import Callable, Mapping, Sequence
+from datetime import date, datetime, time
+from functools import cached_property
 from typing import Any
 
 from ...peers.errors import InvalidArgument
@@ -15,6 +18,7 @@ from .type_checks import Check, check_of, words_of
 
 ARRAY_INDEX = """; `job submit --array` adds `index`, unless "{index}" is in the arguments: '{"x": "{index}"}'"""
 
+_UNIONS = (typing.Union, types.UnionType)
 EXAMPLES = (3, "text", [0, 1, 2], ["text"], {"key": 3}, True)
 
 
@@ -74,6 +78,36 @@ class Signature:
             name: value if (hint := self._hint_of(name)) is None else rebuild(value, hint, f"{self.name}: {name}")
             for name, value in arguments.items()
         }
+
+    def from_table(self, row: Mapping[str, Any]) -> dict[str, Any]:
+        """Convert the values in a row of a table to the annotated types. Raises InvalidArgument.
+
+        A table has strings for enums, paths and dates. pandas has floats for integers beside a missing value.
+        """
+        found = self.from_plain(row, is_json=True) if self.converts else dict(row)
+        for name, kinds in self._of_tables.items():
+            value = found.get(name)
+            if type(value) is float and kinds == {int} and value.is_integer() and abs(value) < 2**53:
+                found[name] = int(value)
+            elif type(value) is datetime and kinds == {date} and value.timetz() == time():
+                found[name] = value.date()
+            elif type(value) is str and kinds != {int}:
+                try:
+                    found[name] = (date if kinds == {date} else datetime).fromisoformat(value)
+                except ValueError:
+                    hint = "give a date such as 2026-03-01"
+                    raise InvalidArgument(f"{self.name}: {name} is {_shortened(value)}", hint) from None
+        return found
+
+    @cached_property
+    def _of_tables(self) -> dict[str, set[Any]]:
+        """The parameters that take only integers, dates or times, and perhaps None, with that type."""
+        kinds = {
+            name: {*(typing.get_args(hint) if typing.get_origin(hint) in _UNIONS else [hint])} - {types.NoneType}
+            for name, hint in self.hints.items()
+            if name in self.known and (typing.get_origin(hint) in _UNIONS or isinstance(hint, type))
+        }
+        return {name: found for name, found in kinds.items() if found in ({int}, {date}, {datetime})}
 
     def _hint_of(self, name: str) -> Any:
         return self._rebuilt.get(name) if name in self.known else self._others

@@ -463,12 +463,13 @@ class TaskSubmitter(Generic[P, R]):
         The arguments and errors are those of `Task.submit_many`.
         """
         task = self.task
+        signature = task._signature if is_frame(arguments) else None
         if is_frame(arguments):
             from ...client.jobs.frames import rows_of
 
-            blanks = {} if task._signature is None else task._signature.blanks
+            blanks = {} if signature is None else signature.blanks
             blanks = {name: blank for name, blank in blanks.items() if name in typing.cast(Frame, arguments).columns}
-            arguments = [blanks | row for row in rows_of(arguments)]
+            arguments = [blanks | row for row in rows_of(arguments, self._options.get("labels"))]
         maps = several(typing.cast(Iterable[Any], arguments), "arguments", "dictionaries, one for each job")
         converts = task._signature is not None and task._signature.converts
         check, sent, is_typed = task._converted if converts else task.check, [], False
@@ -476,6 +477,7 @@ class TaskSubmitter(Generic[P, R]):
             try:
                 if type(each) is not dict and not isinstance(each, Mapping):
                     raise InvalidArgument(f"the arguments of a job are {shown(each)}", "give a dictionary")
+                each = each if signature is None else signature.from_table(each)
                 plain = check(each)
             except InvalidArgument as error:
                 if len(maps) == 1:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import re
 import warnings
 import zipfile
 from collections.abc import Iterator
@@ -49,6 +50,8 @@ def _read(data: bytes, name: str, wanted: str | None) -> tuple[Rows, set[tuple[i
                 if cell.data_type == "e":
                     raise InvalidArgument(f"{name}, cell {cell.coordinate} is {cell.value}", "fix or empty the cell")
                 row[cell.column - 1] = _text(cell.value)
+                if type(cell.value) is int and cell.value >= 0 and re.fullmatch("00+", cell.number_format or ""):
+                    row[cell.column - 1] = str(cell.value).zfill(len(cell.number_format))  # The sheet shows 007.
                 if isinstance(cell.value, str):
                     texts.add((cell.row, cell.column - 1))
                 elif cell.value is None and cell.data_type != "str":  # "str" marks a formula whose result is "".

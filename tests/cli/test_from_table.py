@@ -45,7 +45,7 @@ def read(tmp_path):
         else:
             path.write_bytes(text.encode())
         source = Source(str(path), None, None, None, None, (), False)._replace(**given)
-        rows = [*source.arguments(function and Signature("f", function, 0), labels, ())]
+        rows = [*source.arguments(function and Signature("f", function, 0), labels)]
         return [(row.values, row.labels) if labels else row.values for row in rows]
 
     return read
@@ -195,3 +195,25 @@ def test_columns_are_filled_in_and_other_braces_stay():
     ):
         with pytest.raises(InvalidArgument, match=said):
             check_columns(wrong, ["sigma"])
+
+
+def test_the_values_of_a_data_frame_or_json_get_the_annotated_types():
+    def f(day: date, at: datetime | None, n: int | None, path: Path, x: float): ...
+
+    signature = Signature("f", f, 0)
+    row = {"day": datetime(2026, 3, 1), "at": "2026-03-01T10:00", "n": 3.0, "path": "a", "x": 2.0}
+    typed = {"day": date(2026, 3, 1), "at": datetime(2026, 3, 1, 10), "n": 3, "path": Path("a"), "x": 2.0}
+    assert repr(signature.from_table(row)) == repr(typed)
+    with pytest.raises(InvalidArgument, match="day is 'banana'"):
+        signature.from_table({"day": "banana"})
+
+
+def test_what_a_spreadsheet_shows_or_rounds_is_not_misread(read):
+    def f(n: int): ...
+
+    with pytest.raises(InvalidArgument, match="all its digits"):
+        read("n\n1.23457E+15\n", f)
+    book = workbook(["id"], [7])
+    book.active["A2"].number_format = "000"
+    assert read(book, name="p.xlsx") == [{"id": "007"}]
+    assert len(read("s,x\nmean,10\nmax,10\ntotal,10\n")) == len(read(FILES["total"], types=["sample=str"])) == 3

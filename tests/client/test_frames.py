@@ -44,6 +44,9 @@ def test_a_data_frame_makes_a_job_of_each_row(client, library):
     client.submit_many("frames", frame)
     first = {"sigma": 0.1, "note": "007", "paths": 5}
     assert work(client, [0] * 4) == [first, {"sigma": 0.2, "note": None}, first, {"sigma": 0.2}]
+    if library == "pandas":
+        with pytest.raises(penstock.InvalidArgument, match="another index"):
+            price.options(labels=frame[::-1]).submit_many(client, frame)
     with pytest.raises(penstock.InvalidArgument, match="data frame"):
         client.submit_commands(frame)
 

@@ -8,7 +8,7 @@ from statistics import NormalDist
 import pytest
 from kit.examples import write_files
 
-from penstock.cli.jobs.table import save_table
+from penstock.cli.jobs.table import save_csv
 from penstock.testing import Broker, Ran
 
 pytestmark = pytest.mark.slow
@@ -33,7 +33,7 @@ def test_the_study_gives_its_table(tmp_path, monkeypatch):
         assert broker.run_tasks("study", "study") == Ran(failed=1)
         broker.advance("29d")
         client = broker.connect()
-        assert save_table(client, client.job_array("study/0-200"), str(tmp_path / "study.csv")) == 0
+        assert save_csv(client.job_array("study/0-200"), str(tmp_path / "study.csv")) == 0
     *rows, failed = csv.DictReader((tmp_path / "study.csv").read_text(encoding="utf-8-sig").splitlines())
     assert [failed["sigma"], failed["strike"], failed["result.price"], failed["paths"]] == ["0.3", "90.0", "", "-1"]
     assert "ValueError: negative dimensions" in failed["error"]
