@@ -11,12 +11,12 @@ import asyncio
 from base64 import b64decode
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack
+from functools import lru_cache
 from ipaddress import ip_address
 from typing import Annotated, Final, TypeAlias
 from urllib.parse import urlsplit
 
 from fastapi import Depends, Request, Response
-from starlette.datastructures import MutableHeaders
 from starlette.exceptions import HTTPException
 from starlette.responses import RedirectResponse
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
@@ -45,6 +45,8 @@ HEADERS: Final = {
     "Referrer-Policy": "same-origin",
     "Cross-Origin-Resource-Policy": "same-origin",
 }
+_OF_STATIC: Final = [(name.lower().encode(), value.encode()) for name, value in HEADERS.items()]
+_OF_OTHERS: Final = [*_OF_STATIC, (b"cache-control", b"no-store")]
 
 Refused: TypeAlias = Callable[[Request, PenstockError], Awaitable[Response]]
 
@@ -76,11 +78,9 @@ class Access:
 
         async def answer(message: Message) -> None:
             if message["type"] == "http.response.start":
-                headers = MutableHeaders(scope=message)
-                for name, value in HEADERS.items():
-                    headers.setdefault(name, value)
-                if not path.startswith(STATIC):
-                    headers.setdefault("Cache-Control", "no-store")
+                own = dict(message["headers"])
+                defaults = _OF_STATIC if path.startswith(STATIC) else _OF_OTHERS
+                message["headers"] = [*message["headers"], *[each for each in defaults if each[0] not in own]]
             await send(message)
 
         async with AsyncExitStack() as stack:
@@ -154,8 +154,11 @@ class _Body:
     async def receive(self) -> Message:
         """Return the next chunk of the body as an ASGI message."""
         try:
-            async with asyncio.timeout_at(self._end_s):
+            if self._end_s is None:  # Even a timeout that never expires costs CPU time.
                 message = await self._receive()
+            else:
+                async with asyncio.timeout_at(self._end_s):
+                    message = await self._receive()
             size = len(message.get("body", b""))
             # Check the running total, because the request may have had no Content-Length.
             self.check(self._received + size)
@@ -193,6 +196,7 @@ def _check_address(request: Request) -> None:
         raise Malformed("the URL is not valid UTF-8", "percent-encode other bytes, such as %FF") from error
 
 
+@lru_cache(maxsize=128)
 def _is_known(host: str, names: frozenset[str]) -> bool:
     try:
         name = urlsplit(f"//{host}").hostname or ""

@@ -24,6 +24,7 @@ from . import health
 from .access import Access
 from .api import openapi
 from .api.bodies import REPEATED
+from .api.lean import Lean
 from .api.messages import OF_MESSAGE
 from .callers import Callers
 from .console import login, pages
@@ -56,6 +57,7 @@ def new_app(settings: Settings) -> FastAPI:
     for router in (health.router, login.router, pages.router):
         app.include_router(router, include_in_schema=False)
     app.mount("/static", StaticFiles(directory=Path(__file__).parent / "static"), name="static")
+    app.add_middleware(Lean, app)  # Middleware that is added later runs earlier.
     app.add_middleware(Access, settings, callers, _refused)
     if settings.origins:
         # Credentials are not allowed, so another site needs a token and cannot use the console's cookie.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from functools import lru_cache
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 from typing import Final
 
@@ -54,13 +55,18 @@ class Proxies:
 
 def host_of(scope: Scope) -> str:
     """Return the request's origin for rate limiting: an IPv4 address or an IPv6 /64 network."""
-    host: str = (scope.get("client") or ("",))[0]
+    return _origin_of((scope.get("client") or ("",))[0])
+
+
+@lru_cache(maxsize=128)
+def _origin_of(host: str) -> str:
     address = _address_in(host)
     if isinstance(address, IPv6Address):
         return str(ip_network((int(address), NETWORK_BITS), strict=False))
     return host if address is None else str(address)
 
 
+@lru_cache(maxsize=128)
 def _address_in(text: str) -> IPv4Address | IPv6Address | None:
     """Parse an IP address, ignoring the port that some proxies append. Return None if it is invalid."""
     if text.startswith("["):

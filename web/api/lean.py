@@ -1,0 +1,111 @@
+"""Calls the busiest routes without FastAPI's router, which costs more CPU time than the routes themselves.
+
+This module has no rules of its own. It calls the functions, dependencies and validators that each route declares, and
+it leaves a request to FastAPI if any of them objects to a parameter.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from inspect import iscoroutinefunction, signature, unwrap
+from typing import Any, Final
+
+from fastapi import FastAPI, Request, Response
+from fastapi.dependencies.models import Dependant
+from fastapi.routing import iter_route_contexts
+from starlette.middleware.exceptions import ExceptionMiddleware
+from starlette.routing import compile_path
+from starlette.types import ASGIApp, Receive, Scope, Send
+
+from ...peers.errors import PenstockError
+from . import jobs, messages
+
+# The parameters of these POST routes must be single values. Their dependencies must not read the body or change
+# anything, because FastAPI calls them again if a request is left to it.
+ROUTES: Final = (jobs.submit, messages.publish, messages.publish_to_topic)
+
+
+class _Unusual(Exception):
+    """A parameter is missing or invalid, so FastAPI has to describe the error."""
+
+
+class _Call:
+    """A route function or a dependency, together with the sources of its arguments."""
+
+    def __init__(self, dependant: Dependant) -> None:
+        assert dependant.call is not None
+        self.function: Callable[..., Awaitable[Any]] = dependant.call
+        self._request = dependant.request_param_name
+        self._dependencies = [(each.name, _Call(each)) for each in dependant.dependencies]
+        self._fields = [
+            (source, field, field.validation_alias or field.alias, field.field_info.is_required())
+            for source, fields in (
+                ("path_params", dependant.path_params),
+                ("query_params", dependant.query_params),
+                ("headers", dependant.header_params),
+            )
+            for field in fields
+        ]
+        known = {self._request, *(name for name, _ in self._dependencies), *(each[1].name for each in self._fields)}
+        is_coroutine = iscoroutinefunction(self.function) or iscoroutinefunction(type(self.function).__call__)
+        if not is_coroutine or not known.issuperset(signature(self.function).parameters):
+            raise TypeError(f"only FastAPI can call {self.function!r}: remove its route from ROUTES in {__name__}")
+
+    async def arguments(self, request: Request) -> dict[str, Any]:
+        """Return the function's arguments. Raise _Unusual, or the error of a dependency, if the request is invalid."""
+        found: dict[str, Any] = {self._request: request} if self._request else {}
+        for name, dependency in self._dependencies:
+            value = await dependency.function(**await dependency.arguments(request))
+            if name is not None:
+                found[name] = value
+        for source, field, alias, is_required in self._fields:
+            text = getattr(request, source).get(alias)
+            if text is not None:
+                found[field.name], errors = field.validate(text)
+                if errors:
+                    raise _Unusual
+            elif is_required:
+                raise _Unusual
+            else:
+                found[field.name] = field.default
+        return found
+
+
+class Lean:
+    """ASGI middleware that answers requests for `ROUTES`. It must be the innermost middleware of `owner`."""
+
+    def __init__(self, app: ASGIApp, owner: FastAPI) -> None:
+        self._app = app
+        self._routes = [
+            (compile_path(route.path_format)[0], _Call(route.dependant))
+            for route in iter_route_contexts(owner.routes)
+            if route.path_format and route.endpoint and unwrap(route.endpoint) in ROUTES
+        ]
+        # The handler for Exception belongs to the outermost middleware, which also lets the server log the error.
+        handlers: dict[Any, Any] = {
+            kind: handler for kind, handler in owner.exception_handlers.items() if kind is not Exception
+        }
+        self._answer = ExceptionMiddleware(self._call, handlers)
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        # If FastAPI's telemetry is on, its router has to name the route in the traces.
+        if scope["type"] == "http" and scope["method"] == "POST" and "fastapi.telemetry" not in scope:
+            path = scope["path"].removeprefix(scope["root_path"])
+            for pattern, call in self._routes:
+                if match := pattern.match(path):
+                    routed = {**scope, "endpoint": call.function, "path_params": match.groupdict()}
+                    try:
+                        routed["penstock.arguments"] = await call.arguments(Request(routed, receive, send))
+                    except (_Unusual, PenstockError):
+                        break  # FastAPI finds the same error, and decides which of several errors to report.
+                    try:
+                        await self._answer(routed, receive, send)
+                    finally:
+                        routed.clear()  # Break the cycle through the request, so that its body is freed now.
+                    return
+        await self._app(scope, receive, send)
+
+    @staticmethod
+    async def _call(scope: Scope, receive: Receive, send: Send) -> None:
+        response: Response = await scope["endpoint"](**scope["penstock.arguments"])
+        await response(scope, receive, send)
