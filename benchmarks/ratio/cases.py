@@ -45,7 +45,8 @@ CASES: dict[str, Case] = {
     "executor_calls": Case(("executor_calls", "10000"), program="submitted.py"),
     "pickled_calls": Case(("pickled_calls", "5000"), program="submitted.py"),
     "celery_delay": Case((), program="celery_delay.py"),
-    "http_publish": Case((), program="http_publish.py"),
+    "http_publish": Case(("publish",), program="over_http.py"),
+    "http_submits": Case(("submits",), program="over_http.py"),
     "ids": Case((), program="ids.py"),
 }
 DEFAULT = ("publish", "publish_batches", "consume", "pipeline", "latency", "senders")
