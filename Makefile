@@ -94,8 +94,10 @@ bench-ratio: $(READY) ## Compare the speed with that of another revision: AGAINS
 	@PYTHONPATH=benchmarks $(BIN)/python -P -m ratio "$(AGAINST)" --cases "$(CASES)" --rounds $(ROUNDS) --floor $(FLOOR) \
 		$(if $(OF),--of "$(OF)") $(if $(JSON),--json)
 
-bench-peers: $(READY) ## Compare Penstock with the other brokers that are installed.
+bench-peers: $(READY) ## Compare Penstock with the job systems and brokers that are installed.
 	@$(INSTALL) --group peers
+	@PYTHONPATH=benchmarks $(BIN)/python -P -m job_systems --rounds $(ROUNDS)
+	@echo
 	@PYTHONPATH=benchmarks $(BIN)/python -P -m brokers --rounds $(ROUNDS)
 
 bench-stalls: $(READY) ## Measure how long the broker's own work delays a message, and what an idle broker costs.

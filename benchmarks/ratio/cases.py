@@ -23,6 +23,7 @@ class Case:
     figure: str = "rate"
     lower: bool = False
     program: str = ""
+    bench_case: str = ""  # The name of the case in `penstock bench`, if it differs.
 
     def speed(self, row: Mapping[str, Any]) -> float:
         """Return the metric, inverted if lower is better, so that a ratio above 1 is always an improvement."""
@@ -48,6 +49,9 @@ CASES: dict[str, Case] = {
     "http_publish": Case(("publish",), program="over_http.py"),
     "http_submits": Case(("submits",), program="over_http.py"),
     "ids": Case((), program="ids.py"),
+    "csv": Case(("--messages", "2000"), "csv_client_ms", lower=True, bench_case="study"),
+    "import": Case(("import",), "cpu_ms", lower=True, program="startup.py"),
+    "first_result": Case(("first_result",), "cpu_ms", lower=True, program="startup.py"),
 }
 DEFAULT = ("publish", "publish_batches", "consume", "pipeline", "latency", "senders")
 

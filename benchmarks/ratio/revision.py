@@ -58,10 +58,12 @@ class Revision:
 
     def bench(self, name: str, case: Case) -> dict[str, Any]:
         """Run a case on this revision and return the row that it prints. Raises CannotMeasure if the run fails."""
-        command = [self._python, "-m", "penstock.cli", "--json", "bench", "--cases", name, *case.arguments]
+        measured = case.bench_case or name
+        command = [self._python, "-m", "penstock.cli", "--json", "bench", "--cases", measured, *case.arguments]
         if case.program:
             command = [self._python, "-P", str(Path(__file__).with_name(case.program)), *case.arguments]
         quiet = {name: value for name, value in os.environ.items() if not name.startswith(("PENSTOCK_", "PYTHONPATH"))}
+        quiet.pop("PYTHONDONTWRITEBYTECODE", None)  # Otherwise, only the working tree would have compiled modules.
         with subprocess.Popen(
             command, cwd=self._folder, env=quiet, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
         ) as process:

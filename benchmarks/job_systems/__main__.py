@@ -1,0 +1,82 @@
+"""`make bench-peers`: measure the job systems that are installed, and print the tables for the documentation."""
+
+from __future__ import annotations
+
+import signal
+import sys
+from collections.abc import Iterator, Mapping, Sequence
+from statistics import median
+
+import click
+
+from .measure import Metrics, Sizes
+from .systems import SYSTEMS
+
+Rounds = Mapping[str, Sequence[Metrics]]
+
+COLUMNS = ("round_trip_ms", "one_by_one", "batch", "commands")
+ROWS = ("penstock", "executor", "celery", "dask", "mpi4py", "processes", "hyperqueue")
+RATIOS = (
+    ("round trip of one job, time over Celery's", "round_trip_ms", "penstock", "celery"),
+    ("jobs submitted one by one and collected, rate over Celery's", "one_by_one", "penstock", "celery"),
+    ("executor calls, rate over `ProcessPoolExecutor`'s", "one_by_one", "executor", "processes"),
+    ("short commands (`true`), rate over HyperQueue's", "commands", "penstock", "hyperqueue"),
+    ("client CPU per `submit` in a loop, over redis-py's per `XADD`", "loop_cpu_us", "penstock", "xadd"),
+    ("client CPU per `submit` every 30 ms, over redis-py's per `XADD`", "paced_cpu_us", "penstock", "xadd"),
+)
+
+
+@click.command(help=__doc__)
+@click.option("--only", default=",".join(SYSTEMS), show_default=True, help="Which systems.")
+@click.option("--rounds", default=5, show_default=True, type=click.IntRange(1), help="The table has their medians.")
+@click.option("--jobs", default=2000, show_default=True, type=click.IntRange(1), help="How many jobs give a rate.")
+@click.option("--seconds", default=2.0, show_default=True, help="A system that needs longer for them gets fewer jobs.")
+def main(only: str, rounds: int, jobs: int, seconds: float) -> None:
+    # Exit cleanly on SIGTERM, so that the running system is stopped too.
+    signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
+    found: dict[str, list[Metrics]] = {name: [] for name in map(str.strip, only.split(",")) if _available(name)}
+    for number in range(rounds):  # Only one system runs at a time, because some of them poll while they are idle.
+        for name, measured in found.items():
+            click.echo(f"round {number + 1} of {rounds}: {name}", err=True)
+            measured.append(SYSTEMS[name].measure(Sizes(jobs, seconds)))
+    click.echo(f"| | round trip | {jobs:,} jobs, one by one | as a batch | commands | a confirmed job is on disk |")
+    click.echo("\n".join(["|---|--:|--:|--:|--:|---|", *_rows(found)]))
+    if ratios := list(_ratios(found)):
+        click.echo("\n".join(["\n| case | Penstock | the other | ratio |", "|---|--:|--:|--:|", *ratios]))
+
+
+def _available(name: str) -> bool:
+    """Return whether a system can be measured. If it cannot, print the reason."""
+    if name not in SYSTEMS:
+        raise click.UsageError(f"there is no system {name!r}; systems are {', '.join(SYSTEMS)}")
+    if obstacle := SYSTEMS[name].obstacle():
+        click.echo(f"{name} is left out: {obstacle}", err=True)
+    return obstacle is None
+
+
+def _rows(found: Rounds) -> Iterator[str]:
+    for name in ROWS:
+        if name in found:
+            cells = [_cell(found[name], metric) for metric in COLUMNS]
+            yield f"| {' | '.join([SYSTEMS[name].name, *cells, SYSTEMS[name].on_disk])} |"
+
+
+def _ratios(found: Rounds) -> Iterator[str]:
+    """Yield a row for each pair of systems that was measured. Its ratio is the median of the per-round ratios."""
+    for title, metric, ours, theirs in RATIOS:
+        if ours in found and theirs in found:
+            ratio = median(own[metric] / other[metric] for own, other in zip(found[ours], found[theirs], strict=True))
+            yield f"| {title} | {_cell(found[ours], metric)} | {_cell(found[theirs], metric)} | {ratio:.2f} |"
+
+
+def _cell(rounds: Sequence[Metrics], metric: str) -> str:
+    if metric not in rounds[0]:
+        return ""
+    value = median(metrics[metric] for metrics in rounds)
+    if metric.endswith("_ms"):
+        return f"{value:.2f} ms"
+    return f"{float(f'{value:.3g}'):,.0f}{' µs' if metric.endswith('_us') else '/s'}"
+
+
+if __name__ == "__main__":
+    sys.exit(main())
