@@ -27,7 +27,17 @@ from .jobs.functions import TaskLike, function_job
 from .jobs.job import BaseJob
 from .jobs.job_array import BaseJobArray
 from .jobs.schedules import BaseSchedules
-from .jobs.submit import Gather, PackedJobs, TaskName, submit_many, unpacker_of, with_queue, with_starting_pool
+from .jobs.submit import (
+    SEVERAL_STEPS,
+    Gather,
+    PackedJobs,
+    TaskName,
+    submit_many,
+    submit_one,
+    unpacker_of,
+    with_queue,
+    with_starting_pool,
+)
 from .messages.base_consumer import BaseConsumer
 from .messages.delivery import Delivery
 from .messages.events import BaseWatch, EventStream
@@ -46,6 +56,7 @@ if TYPE_CHECKING:
     from .reuse.stored import StoredResults
     from .types.job_search import JobFilter
 
+T = TypeVar("T")
 P = TypeVar("P", bound=BaseProducer[Any])
 C = TypeVar("C", bound=BaseConsumer[Any, Any])
 M = TypeVar("M", bound=BaseMessage)
@@ -233,8 +244,24 @@ class BaseClient(Generic[P, C, M, J, A, S, W, U]):
         given: dict[str, Any] = dict(options)
         if (id := given.pop("id", None)) is not None:
             given["ids"] = [id]
-        job: J = (yield from self._submit_all(queue, [args], task, {**given, "once": once}, is_single=True))[0]
+        is_special = isinstance(task, BundledTask) or (isinstance(task, TaskName) and task.reuse is not None)
+        if is_special or once is not None or self._connection.tracing is not None or SEVERAL_STEPS & given.keys():
+            job: J = (yield from self._submit_all(queue, [args], task, {**given, "once": once}, is_single=True))[0]
+            return job
+        create = given.pop("create", False)
+        steps = partial(submit_one, self._submitter(queue), values.pack(args), task, given)
+        job = self.JOB(self._connection, queue, *(yield from self._into_queue(queue, create, steps, task)))
+        job._unpack = unpacker_of(task)
         return job
+
+    def _into_queue(self, queue: str, create: Any, steps: Callable[[], Steps[T]], task: str | None) -> Steps[T]:
+        """Run `steps()`, which submits jobs. If the queue is missing, create it or wait for a starting pool."""
+        if create is False:
+            steps = partial(with_starting_pool, self._connection, steps)
+        submitted = yield from with_queue(queue, create, steps, task)
+        if create and isinstance(task, TaskName) and isinstance(create, Mapping) and create.get("rate") is not None:
+            yield from self._compare_rate(queue, create["rate"])
+        return submitted
 
     def _call(
         self,
@@ -347,12 +374,8 @@ class BaseClient(Generic[P, C, M, J, A, S, W, U]):
 
             stored = self._stored_results(queue)
             steps = partial(submit_reusing, stored, self._submitter(queue), packed, task, given, is_single)
-        if create is False:
-            steps = partial(with_starting_pool, self._connection, steps)
-        jobs = self._array(queue, *(yield from with_queue(queue, create, steps, task)))
+        jobs = self._array(queue, *(yield from self._into_queue(queue, create, steps, task)))
         jobs._unpack = unpacker_of(task)
-        if isinstance(task, TaskName) and isinstance(create, Mapping) and create.get("rate") is not None:
-            yield from self._compare_rate(queue, create["rate"])
         return jobs
 
     def _stored_results(self, queue: str) -> StoredResults:

@@ -11,17 +11,13 @@ from typing import TYPE_CHECKING, Any
 
 from ..peers import wire
 from ..peers.errors import InvalidArgument
-from ..peers.transport.open_files import check_free_files
 from ..peers.units import Duration, duration_ms
-from .client import Client
 from .connection.async_methods import Opening, like
-from .connection.base_connection import FILES
-from .connection.connection import Connection
-from .login.keys import remember, resolve
 from .trace_choice import chosen_tracing
 
 if TYPE_CHECKING:
     from .async_client import AsyncClient
+    from .client import Client
 
 SELECTOR_LOOP = "use a selector loop: asyncio.run(main(), loop_factory=asyncio.SelectorEventLoop)"
 
@@ -71,6 +67,11 @@ def connect(
         LimitReached: The broker accepts no more clients, or this process has no file descriptors left.
         InvalidArgument: An argument is invalid.
     """
+    # A tasks module may import this function and never call it, and its workers start faster without the client.
+    from .client import Client
+    from .connection.connection import Connection
+    from .login.keys import remember, resolve
+
     hello, retry_for_ms = _checked(retry_for, read_only, name)
     traces = chosen_tracing(tracing)
     endpoints, credentials = resolve(endpoint, user, password, token, retry_for_ms)
@@ -102,6 +103,7 @@ def connect_async(
 
     from .async_client import AsyncClient
     from .connection.async_connection import AsyncConnection
+    from .login.keys import remember, resolve
 
     async def connected() -> AsyncClient:
         # Windows uses ProactorEventLoop by default, which cannot watch sockets.
@@ -131,6 +133,9 @@ def _checked(retry_for: Duration, read_only: bool, name: str | None) -> tuple[di
 
     Raises InvalidArgument, or LimitReached if this process has too few file descriptors left for a client.
     """
+    from ..peers.transport.open_files import check_free_files
+    from .connection.base_connection import FILES
+
     check_free_files(FILES)
     if name is not None and not isinstance(name, str):
         raise InvalidArgument(f"name is of type {type(name).__name__}", "give a string")

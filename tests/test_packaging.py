@@ -75,7 +75,7 @@ def test_type_checkers_see_the_names_that_are_imported_on_first_use(package) -> 
 @pytest.mark.parametrize(
     ("code", "unwanted"),
     [
-        ("from penstock import connect, task", {"asyncio", "penstock.client.executor", "penstock.broker"}),
+        ("from penstock import connect, task", {"asyncio", "zmq", "penstock.client.client"}),
         ("import penstock.compute.rank.worker_process", {"asyncio", "penstock.client.client"}),
         ("import penstock.broker.daemon.loop", {"asyncio", "penstock.client.client"}),
     ],

@@ -31,8 +31,8 @@ ROUNDED: Final = re.compile(
 )  # Excel saves a long integer like this, without its last digits.
 DAY_FIRST: Final = re.compile(r"(\d\d?)\.(\d\d?)\.(\d{4})")
 EXAMPLES: Final = {
-    "int": "an integer with all its digits", "float": "a number", "bool": "true or false", "date": "a date such as 2026-03-01",
-    "datetime": "a time such as 2026-03-01 14:30",
+    "int": "an integer with all its digits", "float": "a number", "bool": "true or false",
+    "date": "a date such as 2026-03-01", "datetime": "a time such as 2026-03-01 14:30",
 }  # fmt: skip
 
 
@@ -100,8 +100,8 @@ class Cells:
             (line, cell), (other_line, other) = (each[0] for each in sorted((words, numbers), key=len))
             raise InvalidArgument(
                 f"{table.where(line, place)} has {shown(cell)}, but line {other_line} has {shown(other)}",
-                f"correct the cell or empty it, pass the column as strings with --type {_word(name + '=str')}, or name the "
-                "header with --header-line",
+                f"correct the cell or empty it, pass the column as strings with --type {_word(name + '=str')}, "
+                "or name the header with --header-line",
             )
         return "number" if numbers and not words else "str"
 

@@ -13,12 +13,12 @@ from types import CoroutineType, TracebackType
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
 
 from ...peers.errors import PenstockError
-from .base_connection import Consistency
 from .closing import raise_or_log
-from .steps import Steps
 
 if TYPE_CHECKING:
     from .async_connection import AsyncConnection
+    from .base_connection import Consistency
+    from .steps import Steps
 
 P = ParamSpec("P")
 R = TypeVar("R")

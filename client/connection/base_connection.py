@@ -19,7 +19,7 @@ from ...peers.errors import Closed, InvalidArgument, PenstockError
 from ...peers.transport.curve import raw
 from ...peers.transport.machine import network_id
 from ...peers.transport.open_files import check_free_files
-from ..session.request import Request
+from ..session.request import PatientRequest, Request
 from ..session.session import Session, State
 from ..types.info import Staleness
 from .credentials import Credentials
@@ -142,6 +142,8 @@ class BaseConnection(ABC):
 
     def limit(self, request: Request) -> None:
         """Give a request a deadline, so that its caller cannot wait forever."""
+        if type(request) is PatientRequest and not self.is_impatient:
+            return
         limit_ms = self.now_ms() + request.wait_ms + self.retry_for_ms
         limit_ms += IMPATIENT_SLACK_MS if self.is_impatient else CALL_SLACK_MS
         request.deadline_ms = limit_ms if request.deadline_ms is None else min(request.deadline_ms, limit_ms)

@@ -35,6 +35,9 @@ USED_MS = 5  # the background thread leaves the I/O to other threads if one used
 SLEEP_MAX_MS = 25  # the background thread's longest sleep while other threads do the I/O
 # Once another thread has done the I/O for this long, the background thread sleeps until that thread stops.
 LONG_LEAD_MS = 50
+# For this long after a request, the background thread leaves a connection alone that has nothing to wait for. The next
+# request would otherwise have to take the socket back, which costs more than the request itself.
+REST_MS = 200
 
 log = logging.getLogger("penstock")
 
@@ -59,6 +62,7 @@ class Connection(BaseConnection):
         self._led_since_ms = self._used_ms = self._turn_ms = 0
         self._led = False  # true if another thread has done the I/O since the background thread last checked
         self._io_sleeps = False
+        self._io_rests = False  # true while the background thread relies on being woken if there is work for it
         self._io_looks_ms = 0  # when the background thread next checks whether it must take over the I/O
         self._wake_app, self._wake_io = new_wakeup(), new_wakeup()
         self._polls: dict[Wakeup, Poll] = {}  # cached, since creating a poll object costs as much as using it
@@ -69,6 +73,15 @@ class Connection(BaseConnection):
     # -- for producers, consumers and the client ----------------------------------------------------------------------
 
     def ask(self, request: Request) -> None:
+        self._ask(request)
+        self._end_rest()
+
+    def _end_rest(self) -> None:
+        if self._io_rests and (self.session.outstanding or self.session.state is not READY or self.timers):
+            self._io_rests = False
+            self._wake_io.set()
+
+    def _ask(self, request: Request) -> None:
         session, io_loop = self.session, self._io_loop
         is_first = not session.outstanding
         self._used_ms = now_ms = monotonic_ns() // NS_PER_MS
@@ -162,7 +175,7 @@ class Connection(BaseConnection):
         self.check()
         self.limit(request)
         with self.lock:
-            self.ask(request)
+            self._ask(request)
             self.wait(lambda: request.done, None)
         return self._read(request)
 
@@ -265,6 +278,7 @@ class Connection(BaseConnection):
         if not is_io:
             self._used_ms = self._turn_ms
             self._led = True
+            self._end_rest()
             if self._io_sleeps:
                 self._io_sleeps = False
                 self._wake_io.set()
@@ -340,7 +354,7 @@ class Connection(BaseConnection):
             while self.dead is None:
                 with self.lock:
                     sleep_ms = self._sleep_ms(sleep_ms or USED_MS)
-                    self._io_looks_ms = self._turn_ms + (sleep_ms or LONG_LEAD_MS)
+                    self._io_looks_ms = self.now_ms() + (sleep_ms or LONG_LEAD_MS)
                 if self.dead is None:
                     self._wake_io.wait(sleep_ms)
         except BaseException as error:
@@ -356,6 +370,11 @@ class Connection(BaseConnection):
         """
         now_ms = self.now_ms()
         led, self._led = self._led, False
+        rest_ms = min(self._used_ms + REST_MS, self._io_loop.tick_ms) - now_ms
+        is_idle = self.session.state is READY and not (self.session.outstanding or self.timers)
+        self._io_rests = is_idle and self._leader is None and rest_ms > 0
+        if self._io_rests:
+            return rest_ms
         if self._leader is None and now_ms - self._used_ms >= USED_MS:
             self._lead(threading.get_ident(), lambda: False, None)
         elif self._leader is not None and now_ms - self._led_since_ms > LONG_LEAD_MS:

@@ -12,11 +12,13 @@ never notice a connection that broke silently.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from copy import copy
 from importlib import import_module
+from time import monotonic
 from typing import TYPE_CHECKING, Any, Generic, Self
 
-from ...peers.errors import NotFound, Timeout
+from ...peers.errors import Closed, NoQuorum, NotFound, Timeout
 from ...peers.job_status import UNFINISHED, JobStatus
 from ...peers.units import Duration
 from ...peers.values import unpack
@@ -28,6 +30,7 @@ from ..session.request import OneWayRequest, Request
 from ..types.info import JobInfo, Reason
 from .idle import explained, with_idle_warning
 from .outcomes import PARK_MS, JobOutcome, Unpacker
+from .read_ahead import read_ahead_of
 
 if TYPE_CHECKING:
     # type checkers know this module, and Python 3.11's TypeVar does not support defaults
@@ -115,12 +118,22 @@ class BaseJob:
 
     def _end(self, timeout: Duration | None) -> Steps[JobOutcome]:
         deadline = Deadline(timeout)
+        if self._outcome is not None:
+            return (yield from self._ended(deadline))
+        connection, ahead, began_s = self._connection, read_ahead_of(self._connection), monotonic()
+        if (outcome := ahead.take(connection, self.queue, self.offset)) is not None:
+            self.ended(outcome)
+            return (yield from self._ended(deadline))
         steps = within(deadline, self._ended(deadline))
-        if self._outcome is None and deadline.timeout_s != 0:
+        if deadline.timeout_s != 0:
             steps = with_idle_warning(
-                self._connection, self.queue, self.offset, explained(deadline, self.queue, self.offset, steps)
+                connection, self.queue, self.offset, explained(deadline, self.queue, self.offset, steps)
             )
-        return (yield from steps)
+        outcome = yield from steps
+        if ahead.note(connection, outcome, monotonic() - began_s):
+            with suppress(Timeout, NoQuorum, Closed):  # The caller has its result, and the next call gets the error.
+                yield from within(Deadline(0), ahead.fetch(connection, self.queue, self.offset + 1))
+        return outcome
 
     def _ended(self, deadline: Deadline) -> Steps[JobOutcome]:
         while self._outcome is None:

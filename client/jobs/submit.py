@@ -14,7 +14,7 @@ from itertools import chain, groupby, islice
 from types import MappingProxyType
 from typing import Any, NamedTuple, Protocol, TypeAlias, TypeVar
 
-from ...peers import values
+from ...peers import values, wire
 from ...peers.errors import AlreadyExists, InvalidArgument, NotFound, PenstockError, PermissionDenied, shown
 from ...peers.headers import LABELS, NEEDS, SET_BY_CLIENTS, TASK, TIME_LIMIT, pool_option
 from ...peers.job_needs import NEED_OPTIONS, pack_needs
@@ -29,7 +29,7 @@ from ..connection.steps import Deadline, Steps, Wait
 from ..messages.batcher import IN_FLIGHT_MAX
 from ..messages.in_order import InOrder, args_of, parts
 from ..messages.producer import BaseProducer, R
-from ..session.request import Request
+from ..session.request import PatientRequest, Request
 from ..types.checks import is_frame, several
 from ..types.headers import Header, Headers, one_header, with_own, with_own_each
 from ..types.job_ids import Span
@@ -50,6 +50,7 @@ OF_POOL = ("time_limit", *NEED_OPTIONS)  # the options that say what a job needs
 WORK = ("key", "headers", *OF_POOL, "if_exists", "once")
 # options with one value for each job, which the client handles instead of sending them as lists
 OF_ARRAYS = ("afters", "needs", "labels")
+SEVERAL_STEPS = frozenset({"if_exists", *OF_ARRAYS})  # options that only `submit_many` can handle
 JOIN, REPLACE = "join", "replace"  # values of `if_exists`
 FLAGS = {JOIN: JOIN, REPLACE: "replacing"}  # the flag in the `append` request for each value of `if_exists`
 
@@ -179,6 +180,22 @@ def submit_many(
     if refusal is not None:
         raise _with_stored_hint(order.stopped(refusal), len(packed))
     return order.spans, order.cursor
+
+
+def submit_one(
+    producer: BaseProducer[R], body: bytes, task: str | None, options: Mapping[str, Any]
+) -> Steps[tuple[int, int]]:
+    """Submit a job that has none of the options in `SEVERAL_STEPS` as one request, which is cheaper than a batch.
+
+    Returns the job's offset, and a log position that precedes its outcome.
+    """
+    producer._check_size(len(body), 1)
+    args, header = {"queue": producer.queue, "count": 1, "jobs": True}, work_header(options, task)
+    if options:
+        properties = properties_of(options, 1)
+        args, header = args | properties, with_own(header, properties)
+    answer = yield PatientRequest("append", args, wire.pack_payload([body], None if header is None else [header]))
+    return answer.body["offset"], max(0, answer.body["index"] - 1)
 
 
 def check_replacing(options: Mapping[str, Any]) -> None:
@@ -354,7 +371,7 @@ def work_header(options: Mapping[str, Any], task: str | None) -> Header:
             header |= task.headers
     if (limit := options.get("time_limit")) is not None:
         header[TIME_LIMIT] = SET_BY_CLIENTS[TIME_LIMIT].pack(limit, "time_limit")
-    if (needs := pack_needs(options)) is not None:
+    if options and (needs := pack_needs(options)) is not None:
         header[NEEDS] = needs
     return header or None
 

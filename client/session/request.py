@@ -67,3 +67,9 @@ class OneWayRequest(Request):
     """A request whose reply is not awaited."""
 
     __slots__ = ()
+
+
+class PatientRequest(Request):
+    """A request that waits as long as the broker is reachable, like the messages of a producer."""
+
+    __slots__ = ()

@@ -38,6 +38,11 @@ class Window:
         self._large_bytes = 0  # the sum of the sizes in `_large`
         self._next_counted, self._next_free = 1, -1
 
+    @property
+    def next_counted(self) -> int:
+        """The sequence number of the next request that changes something."""
+        return self._next_counted
+
     def count_from(self, sequence: int) -> None:
         """Set the first sequence number of a new session."""
         self._next_counted = sequence

@@ -122,6 +122,8 @@ class StateWriter:
         now_s = time.monotonic()
         self._busy_s += self._busy * (now_s - self._since_s)
         self._busy, self._since_s = busy, now_s
+        if not now and now_s < self._due_s < math.inf:  # A write is already scheduled.
+            return
         state = replace(self.state, busy=busy, **figures)
         if not now and state == self.state and reports == self._reports:
             self._due_s = math.inf

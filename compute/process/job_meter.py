@@ -49,6 +49,7 @@ class JobMeter:
         self._old_peak = 0  # The peak of earlier jobs, if the kernel does not let the meter reset it.
         self._sampled = 0  # The largest sample of the memory.
         self._runner = 0  # The pid of the process that starts the command, if the job runs a command.
+        self._command = Used()  # What the runner has reported for that command.
         self._was_read = self._was_read_in_series = True
 
     def enable(self, publish: Callable[[Used], None] | None = None) -> None:
@@ -77,16 +78,19 @@ class JobMeter:
     def stop(self) -> None:
         self._since_s = None
 
-    def runs_command(self, runner: int) -> None:
-        """Count only the memory of the descendants of the process `runner` for the current job."""
-        self._runner = runner
+    def runs_command(self, runner: int, earlier_us: int) -> None:
+        """Count only the descendants of the process `runner`, whose earlier commands have used `earlier_us`."""
+        with self._lock:
+            self._runner, self._children_us, self._sampled = runner, {runner: earlier_us}, 0
+            self._command = Used()
 
-    def command_ended(self, peak_bytes: int) -> None:
-        """Note the peak memory that the kernel has reported for the command's runner and its descendants."""
-        # A new process starts with the peak of its parent, so only a larger value can be the command's.
-        if self._is_enabled and peak_bytes > _peak_of("self") + (1 << 20):
-            with self._lock:
-                self._sampled = max(self._sampled, peak_bytes)
+    def command_ended(self, cpu_us: int, peak_bytes: int) -> None:
+        """Note what the kernel has reported for the processes of a command."""
+        self._command = Used(cpu_us, peak_bytes)
+
+    def forget(self, runner: int) -> None:
+        """Note that the process `runner` has been reaped."""
+        self._children_us = {pid: cpu_us for pid, cpu_us in self._children_us.items() if pid != runner}
 
     def used(self, began_s: float | None = None) -> Used:
         """Return what the job that has just ended has used.
@@ -96,6 +100,8 @@ class JobMeter:
         since_s = self._since_s
         if since_s is None or time.perf_counter() - since_s < MEASURED_S:
             return Used()
+        if self._runner:
+            return Used(self._command.cpu_us, self.peak_bytes())
         children = _children()
         cpu_us, self._children_us = self._cpu_us(children), children
         earlier_us = 0 if began_s is None else max(0, int(1e6 * (began_s - since_s)))
@@ -104,8 +110,12 @@ class JobMeter:
     def peak_bytes(self) -> int | None:
         """Return the peak memory since the last `start` or `lap`, or None if it is unknown."""
         self._was_read = self._was_read_in_series = True
-        if not self._is_enabled or self._runner:
-            return self._sampled or None
+        if not self._is_enabled:
+            return None
+        if self._runner:
+            # A new process starts with the peak of its parent, so only a larger value can be the command's.
+            reported = self._command.memory_bytes or 0
+            return max(self._sampled, reported if reported > _peak_of(self._runner) + (1 << 20) else 0) or None
         own, reaped = _peak_of("self"), 1024 * getrusage(RUSAGE_CHILDREN).ru_maxrss
         own = own if own > self._old_peak else resident_bytes(os.getpid())
         return max(own, self._sampled, reaped if reaped > self._reaped_bytes else 0) or None

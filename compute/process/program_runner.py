@@ -1,65 +1,175 @@
-"""Runs a command, and kills everything that it started when it exits.
+"""Runs commands, and kills everything that a command has started when the command exits.
 
-Usage: `python program_runner.py PARENT PROGRAM WORD...`
+Usage: `python program_runner.py serve PARENT`, or `python program_runner.py [patient] PARENT PROGRAM WORD...`
 
-A worker process starts this script for each command job. If the worker process started the command itself, some
-processes would outlive a killed worker process, because commands such as `timeout` leave their parent's process group.
-This script runs in its own session, so it briefly outlives the worker process, and the kernel notifies it when the
-worker process exits. It also adopts all orphaned descendants of the command, so that it can always find them.
+If a worker process started commands itself, some processes would outlive a killed worker process, because commands such
+as `timeout` leave their parent's process group. This script runs in its own session, so it briefly outlives the worker
+process, and notices when that process exits. It also adopts all orphaned descendants of a command, so that it can
+always find them.
+
+With SERVE, the script runs one command after the other for a worker process, because starting Python takes much longer
+than a short command. Its stdin is a socket, over which `runners.py` sends the commands and signals, and gets the exit
+codes. Otherwise the script runs one command, and exits in the same way, with the same exit code or signal.
 
 SIGTERM is forwarded to the command, which is killed after TERM_S. The signal KILL kills the command immediately. The
-signal ASK sends it SIGTERM without a deadline. This script then exits in the same way as the command, with the same
-exit code or signal.
+signal ASK sends it SIGTERM without a deadline.
 
-The supervisor also uses this script to start the MPI launcher on several hosts. If the first argument is PATIENT, the
-script ignores SIGTERM, which Slurm sends to all processes, because the supervisor decides when MPI stops.
+The supervisor uses this script to start the MPI launcher on several hosts. With PATIENT, the script ignores SIGTERM,
+which Slurm sends to all processes, because the supervisor decides when MPI stops.
 
-The script is started by its path and imports only a few standard modules, because importing penstock would take a
-second.
+The script is started by its path and imports only a few standard modules, so that it starts quickly and stays small.
 """
 
 from __future__ import annotations
 
 import ctypes
 import errno
+import marshal
 import os
+import resource
+import select
 import signal
+import socket
+import struct
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from time import monotonic
+from time import monotonic, sleep
 
 TERM_S = 2.0  # How long the command's processes get to exit after SIGTERM.
 CANNOT_START = 126  # The exit code for a command that cannot be executed, as in shells.
-_KILL_S = 0.05  # The delay before checking again for processes that still have to be killed.
+_KILL_S = 0.002  # The delay before checking again for processes that still have to be killed.
 _PR_SET_PDEATHSIG, _PR_SET_DUMPABLE, _PR_SET_CHILD_SUBREAPER = 1, 4, 36
-KILL = signal.SIGHUP  # Kills the command immediately. The kernel also sends it when the worker process exits.
+KILL = signal.SIGHUP  # Kills the command immediately. The kernel also sends it when the parent exits.
 ASK = signal.SIGUSR1
-PATIENT = "patient"
-_SIGNALS = {signal.SIGTERM, signal.SIGCHLD, KILL, ASK}
+PATIENT, SERVE = "patient", "serve"
+# An order is a signal number and 0, or 0 and the size of the marshalled command that follows it.
+ORDER = struct.Struct("=II")
+# A report has the exit code, the error number if the command could not start, the CPU time of all commands so far in
+# microseconds, and the largest `ru_maxrss` of the command's processes.
+REPORT = struct.Struct("=iiqq")
+_SIGNALS = (signal.SIGTERM, signal.SIGCHLD, KILL, ASK)
 # Signals that a worker process or Python ignores. The command gets their defaults back.
 _IGNORED = {signal.SIGINT, signal.SIGPIPE, signal.SIGXFSZ}
 
+Ended = dict[int, tuple[int, int]]  # The wait status and `ru_maxrss` of each reaped process, by pid.
+
+
+class _Events:
+    """The signals that this process receives, and those that the worker process sends over `orders`."""
+
+    def __init__(self, parent: int, orders: socket.socket | None = None) -> None:
+        self._parent, self._orders = parent, orders
+        self._signals, writer = os.pipe()
+        for end in (self._signals, writer):
+            os.set_blocking(end, False)
+        signal.set_wakeup_fd(writer, warn_on_full_buffer=False)
+        for number in _SIGNALS:
+            signal.signal(number, lambda *_: None)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, _SIGNALS)
+        adopt_orphans()
+        ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, KILL, 0, 0, 0)
+        self._watched = [self._signals] if orders is None else [self._signals, orders.fileno()]
+
+    @property
+    def is_orphan(self) -> bool:
+        return os.getppid() != self._parent
+
+    def wait(self, timeout_s: float | None) -> tuple[list[int], bool]:
+        """Return the signals that have arrived, and whether there is an order to read."""
+        readable = select.select(self._watched, [], [], timeout_s)[0]
+        numbers = [*os.read(self._signals, 4096)] if self._signals in readable else []
+        if self._orders is not None and not self.is_orphan:
+            # The kernel also sends KILL when only the thread that started this process exits.
+            numbers = [number for number in numbers if number != KILL]
+        return numbers, self._orders is not None and self._orders.fileno() in readable
+
+    def signals(self, timeout_s: float | None) -> list[int]:
+        """Return the signals for a running command. A closed socket counts as KILL."""
+        numbers, has_order = self.wait(timeout_s)
+        if has_order and self._orders is not None:
+            order = b""
+            with suppress(ConnectionError):
+                order = self._orders.recv(ORDER.size, socket.MSG_WAITALL)
+            numbers.append(ORDER.unpack(order)[0] if len(order) == ORDER.size else KILL)
+        return numbers
+
 
 def run(parent: int, program: str, words: list[str], patient: bool = False) -> int:
-    """Run the command and return its exit code, which is negative if a signal killed it."""
-    prctl = ctypes.CDLL(None).prctl
-    # Blocked signals stay pending until `sigtimedwait` collects them.
-    signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)
-    adopt_orphans()
-    prctl(_PR_SET_PDEATHSIG, KILL, 0, 0, 0)
-    if os.getppid() != parent:  # The parent exited before the parent-death signal was set up.
+    """Run one command and return its exit code, which is negative if a signal killed it."""
+    events = _Events(parent)
+    if events.is_orphan:  # The parent exited before the parent-death signal was set up.
         return CANNOT_START
     try:
-        started = os.posix_spawn(program, words, os.environ, setpgroup=0, setsigmask=(), setsigdef=_IGNORED)
+        started = _spawn(program, words, os.environ, ())
     except OSError as error:
-        hint = ": does its first line name an interpreter, as #!/bin/sh?" if error.errno == errno.ENOEXEC else ""
-        sys.stderr.write(f"{program} cannot be started: {error.strerror}{hint}\n")
+        sys.stderr.write(cannot_start(program, error.errno or 0))
         return CANNOT_START
-    ended: dict[int, int] = {}
-    _wait(started, ended, patient)
+    return _finish(started, events, patient)[0]
+
+
+def serve(parent: int) -> None:
+    """Run the commands that arrive on stdin, until the worker process closes the socket or exits."""
+    orders = socket.socket(fileno=os.dup(0))
+    os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+    events = _Events(parent, orders)
+    while not events.is_orphan:
+        if not events.wait(None)[1]:
+            continue
+        order, outputs, _, _ = socket.recv_fds(orders, ORDER.size, 2)
+        if len(order) < ORDER.size:
+            return
+        if size := ORDER.unpack(order)[1]:  # Otherwise it is a signal for a command that has already exited.
+            data = bytearray()
+            while len(data) < size:
+                if not (more := orders.recv(size - len(data))):
+                    return
+                data += more
+            orders.sendall(_run_order(data, outputs, events))
+
+
+def _run_order(data: bytearray, outputs: Sequence[int], events: _Events) -> bytes:
+    program, words, environment, cwd, umask, cores = marshal.loads(data)
+    started, code, peak, error_number = 0, CANNOT_START, 0, 0
+    try:
+        for each in outputs:
+            os.set_inheritable(each, False)
+        os.umask(umask)
+        if cores:
+            os.sched_setaffinity(0, cores)
+        os.chdir(cwd)
+        started = _spawn(program, words, environment, outputs)
+    except OSError as error:
+        error_number = error.errno or errno.EIO
+    os.chdir("/")  # Do not keep the command's file system busy.
+    if started:
+        code, peak = _finish(started, events, False)
+    for each in outputs:  # The worker process reads until now, even if the command has closed its output.
+        os.close(each)
+    used = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return REPORT.pack(code, error_number, round(1e6 * (used.ru_utime + used.ru_stime)), peak)
+
+
+def cannot_start(program: str, error_number: int) -> str:
+    """Return the line for stderr that says why a command could not be executed."""
+    hint = ": does its first line name an interpreter, as #!/bin/sh?" if error_number == errno.ENOEXEC else ""
+    return f"{program} cannot be started: {os.strerror(error_number)}{hint}\n"
+
+
+def _spawn(program: str, words: list[str], environment: Mapping[str, str], outputs: Sequence[int]) -> int:
+    actions = [(os.POSIX_SPAWN_DUP2, each, number) for number, each in enumerate(outputs, 1)]
+    return os.posix_spawn(
+        program, words, environment, file_actions=actions, setpgroup=0, setsigmask=(), setsigdef=_IGNORED
+    )
+
+
+def _finish(started: int, events: _Events, patient: bool) -> tuple[int, int]:
+    """Wait for the command, kill what it leaves behind, and return its exit code and its largest `ru_maxrss`."""
+    ended: Ended = {}
+    _wait(started, events, ended, patient)
     kill_descendants(ended)
-    return os.waitstatus_to_exitcode(ended.get(started, signal.SIGKILL))
+    status = ended[started][0] if started in ended else signal.SIGKILL
+    return os.waitstatus_to_exitcode(status), max((peak for _, peak in ended.values()), default=0)
 
 
 def adopt_orphans() -> None:
@@ -67,45 +177,36 @@ def adopt_orphans() -> None:
     ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
 
 
-def kill_descendants(ended: dict[int, int]) -> None:
-    """Kill all children and the orphans that they leave, and store their statuses in `ended`.
-
-    SIGCHLD must be blocked.
-    """
+def kill_descendants(ended: Ended) -> None:
+    """Kill all children and the orphans that they leave, and store their statuses in `ended`."""
     while _collect(ended) and _kill_children():
-        signal.sigtimedwait({signal.SIGCHLD}, _KILL_S)
+        sleep(_KILL_S)
 
 
-def _wait(program: int, ended: dict[int, int], patient: bool) -> None:
+def _wait(program: int, events: _Events, ended: Ended, patient: bool) -> None:
     """Forward signals to the command until it is time to kill its remaining processes."""
     deadline_s: float | None = None
-    while True:
-        wait_s = 3600.0 if deadline_s is None else deadline_s - monotonic()
-        received = signal.sigtimedwait(_SIGNALS, max(0.0, wait_s))
-        if received is None:
-            if deadline_s is not None:
-                return
-        elif received.si_signo == KILL:
+    while deadline_s is None or monotonic() < deadline_s:
+        numbers = events.signals(None if deadline_s is None else max(0.0, deadline_s - monotonic()))
+        if KILL in numbers:
             return
-        elif received.si_signo in (signal.SIGTERM, ASK):
-            if patient:
-                continue
-            if received.si_signo == signal.SIGTERM:
+        if not patient and (signal.SIGTERM in numbers or ASK in numbers):
+            if signal.SIGTERM in numbers:
                 deadline_s = deadline_s or monotonic() + TERM_S
             with suppress(ProcessLookupError):
                 os.killpg(program, signal.SIGTERM)
-        elif not _collect(ended) or (program in ended and deadline_s is None):
+        if not _collect(ended) or (program in ended and deadline_s is None):
             return
 
 
-def _collect(ended: dict[int, int]) -> bool:
+def _collect(ended: Ended) -> bool:
     """Reap exited children and store their statuses in `ended`. Return False if no children remain."""
     try:
         while True:
-            pid, status = os.waitpid(-1, os.WNOHANG)
+            pid, status, usage = os.wait4(-1, os.WNOHANG)
             if not pid:
                 return True
-            ended[pid] = status
+            ended[pid] = status, usage.ru_maxrss
     except ChildProcessError:
         return False
 
@@ -137,10 +238,18 @@ def _end_by(number: int) -> None:
     os.kill(os.getpid(), number)
 
 
-if __name__ == "__main__":
-    patient = sys.argv[1] == PATIENT
-    parent, program, *words = sys.argv[1 + patient :]
+def _main(arguments: list[str]) -> None:
+    if arguments[0] == SERVE:
+        with suppress(ConnectionError):  # The worker process has exited.
+            serve(int(arguments[1]))
+        return
+    patient = arguments[0] == PATIENT
+    parent, program, *words = arguments[patient:]
     code = run(int(parent), program, words, patient)
     if code < 0:
         _end_by(-code)
     sys.exit(code)
+
+
+if __name__ == "__main__":
+    _main(sys.argv[1:])

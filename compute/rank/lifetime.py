@@ -9,6 +9,7 @@ import threading
 from typing import NoReturn
 
 from ..process.printing import flush_output
+from ..process.runners import runners
 from ..protocol.pool_settings import END_S, PoolSettings
 from ..tasks.failure_log import FailureLog
 from ..tasks.hooks import Hooks
@@ -57,6 +58,7 @@ def exit_worker(calling: Calling, status: int) -> NoReturn:
     timer.daemon = True
     timer.start()
     try:
+        runners.close()
         stop_calling(calling)
         if calling.origin.tracing is not None:
             calling.origin.tracing.flush()

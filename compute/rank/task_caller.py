@@ -19,9 +19,10 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from ...peers.errors import Interrupted, InvalidArgument
-from ...peers.headers import pool_option
+from ...peers.headers import COMMAND, pool_option
 from ...peers.runs import ALONE, SHARED, Run
 from ..process.job_meter import MEASURED_S, meter, wall_us
+from ..process.runners import runners
 from ..protocol.frames import Fault, Frame, Jobs, Kind, pack_results, unpack_jobs
 from ..protocol.job_errors import job_cancelled
 from ..tasks.current_job import Reporter, Running
@@ -80,6 +81,8 @@ class TaskCaller(ABC):
         """Run all jobs of a frame."""
         jobs = unpack_jobs(frame.payload)
         task = self.task_of(frame, jobs)
+        if jobs.task != COMMAND:
+            runners.close()
         if task.batch and frame.kind is Kind.JOBS:
             self._run_together(frame, task, jobs)
         else:

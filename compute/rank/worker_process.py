@@ -37,6 +37,7 @@ from ...peers.units import size_text
 from ..process.job_meter import meter
 from ..process.printing import flush_output
 from ..process.process_state import ProcessState
+from ..process.runners import runners
 from ..process.startup import prepare_process
 from ..process.usage import resident_bytes
 from ..protocol.cancel_flags import CancelFlags
@@ -99,6 +100,7 @@ class WorkerProcess(TaskCaller):
     def serve(self) -> int:
         """Run jobs until the supervisor closes the socket or this process must be replaced. Return the exit code."""
         threading.Thread(target=self._send_late, name="penstock results", daemon=True).start()
+        runners.keeps_one = True
         meter.enable(lambda used: self._slots.publish(self._rank, used))
         write(self._stream, Frame(Kind.READY, size=os.getpid()))
         while (frame := read(self._stream)) is not None:
@@ -111,6 +113,7 @@ class WorkerProcess(TaskCaller):
                 self._origin.tracing.rank = frame.rank
             if frame.kind is Kind.CONCURRENT:
                 self._slots.mark(frame.rank, CONCURRENT, 0, 0)
+                runners.close()
                 self._concurrent.run(frame)
             else:
                 self.run(frame)

@@ -19,15 +19,14 @@ import errno
 import math
 import os
 import re
-import selectors
+import select
 import shlex
 import shutil
 import signal
 import socket
-import subprocess
-import sys
 import time
 from collections.abc import Callable, Mapping
+from functools import lru_cache
 from typing import Any, NoReturn
 
 from ...client.jobs.commands import CommandResult, check_command, other_executable
@@ -36,8 +35,8 @@ from ...client.types.job_errors import shortened
 from ...peers.errors import CommandFailed, Interrupted, InvalidArgument
 from ...peers.headers import COMMAND, EXECUTABLE
 from ..process import program_runner
-from ..process.job_meter import meter
 from ..process.process_table import how_it_ended
+from ..process.runners import Runner, runners
 from ..process.threads import NUMBA_VARIABLE
 from .current_job import CurrentJob, current_job
 from .functions import FinalError
@@ -112,61 +111,36 @@ def run_command(
     meant = job._headers.get(EXECUTABLE)
     if isinstance(meant, str) and (warning := other_executable(command[0], meant, program)):
         job.log(f"{NOTE}{warning}")
-    runner = [sys.executable, "-I", "-S", program_runner.__file__, str(os.getpid()), program, *command]
     began_s = time.perf_counter()
-    with _start(runner, cwd, environment, umask) as process:
-        meter.runs_command(process.pid)
-        try:
-            stdout, stderr, over_time, was_asked = _read(process, job)
-            if process.returncode is None:
-                _, status, usage = os.wait4(process.pid, 0)
-                process.returncode = os.waitstatus_to_exitcode(status)
-                meter.command_ended(1024 * usage.ru_maxrss)
-        except BaseException:
-            process.terminate()
-            raise
-    job.check()
-    if process.returncode == 0:
-        seconds = time.perf_counter() - began_s
-        return {"exit_code": 0, "stdout": stdout.text, "stderr": stderr.text, "seconds": seconds}
-    if process.returncode == -signal.SIGTERM:
-        time.sleep(SIGNALS_S)
-    if was_asked:
-        _give_back(job, process.returncode)
-    words = shortened(shlex.join(command), COMMAND_SHOWN)
-    last = "\n".join((stderr.text or stdout.text).splitlines()[-LAST_LINES:])
-    late = f"ran longer than its time limit of {job.limit_s:g} s and was killed"
-    how = late if over_time else how_it_ended(process.returncode)
-    message = f"{words} {how}{': ' if last else ''}{shortened(last, LAST_LINES_BYTES)}"
-    error = CommandFailed(message, exit_code=process.returncode, stdout=stdout.text, stderr=stderr.text)
-    if final and not over_time:
-        raise FinalError from error
-    raise error
-
-
-def _start(
-    runner: list[str], cwd: str | None, environment: Mapping[str, str], umask: int | None
-) -> subprocess.Popen[bytes]:
-    """Start a command through `program_runner.py`. Raises InvalidArgument if the argument list is too long."""
-    try:
-        return subprocess.Popen(
-            runner,
-            cwd=cwd,
-            env=environment,
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.PIPE,
-            start_new_session=True,
-            umask=-1 if umask is None else umask,
-        )
-    except OSError as error:
-        if error.errno != errno.E2BIG:
-            raise
-        size = sum(len(os.fsencode(word)) for word in runner)
+    with runners.one() as runner:
+        outputs = runner.start(program, command, os.path.abspath(cwd or "."), environment, umask)
+        stdout, stderr, over_time, was_asked = _read(runner, outputs, job)
+        code, error_number = runner.finish()
+    if error_number == errno.E2BIG:
+        size = sum(len(os.fsencode(word)) for word in command)
         raise InvalidArgument(
             f"the command has {size} bytes of arguments, more than {socket.gethostname()} takes at once",
             "write them to a file, and give its path; one argument may have 128 KiB on most systems",
-        ) from error
+        )
+    if error_number:
+        stderr.add(os.fsencode(program_runner.cannot_start(program, error_number)))
+    job.check()
+    if code == 0:
+        seconds = time.perf_counter() - began_s
+        return {"exit_code": 0, "stdout": stdout.text, "stderr": stderr.text, "seconds": seconds}
+    if code == -signal.SIGTERM:
+        time.sleep(SIGNALS_S)
+    if was_asked:
+        _give_back(job, code)
+    words = shortened(shlex.join(command), COMMAND_SHOWN)
+    last = "\n".join((stderr.text or stdout.text).splitlines()[-LAST_LINES:])
+    late = f"ran longer than its time limit of {job.limit_s:g} s and was killed"
+    how = late if over_time else how_it_ended(code)
+    message = f"{words} {how}{': ' if last else ''}{shortened(last, LAST_LINES_BYTES)}"
+    error = CommandFailed(message, exit_code=code, stdout=stdout.text, stderr=stderr.text)
+    if final and not over_time:
+        raise FinalError from error
+    raise error
 
 
 def _give_back(job: CurrentJob, exit_code: int) -> NoReturn:
@@ -208,7 +182,7 @@ class Output:
         return f"{first}\n... {left_out} bytes left out ...\n{last}"
 
 
-def _read(process: subprocess.Popen[bytes], job: CurrentJob) -> tuple[Output, Output, bool, bool]:
+def _read(runner: Runner, outputs: tuple[int, int], job: CurrentJob) -> tuple[Output, Output, bool, bool]:
     """Read stdout and stderr until the command and its children have exited.
 
     Returns both outputs, whether the time limit was hit, and whether the command was asked to save its state.
@@ -216,30 +190,34 @@ def _read(process: subprocess.Popen[bytes], job: CurrentJob) -> tuple[Output, Ou
     stdout, stderr = Output(job.log), Output(job.log)
     deadline_s = time.monotonic() + (job.limit_s or math.inf)
     cancelled = over_time = asked = False
-    with selectors.DefaultSelector() as selector:
-        for stream, output in ((process.stdout, stdout), (process.stderr, stderr)):
-            assert stream is not None
-            selector.register(stream, selectors.EVENT_READ, output)
-        while selector.get_map():
-            for key, _ in selector.select(POLL_S):
-                data = os.read(key.fd, READ_BYTES)
-                key.data.add(data)
+    unread, poll = dict(zip(outputs, (stdout, stderr), strict=True)), select.poll()
+    for each in outputs:
+        poll.register(each, select.POLLIN)
+    try:
+        while unread:
+            for each, _ in poll.poll(1000 * POLL_S):
+                data = os.read(each, READ_BYTES)
+                unread[each].add(data)
                 if not data:
-                    selector.unregister(key.fileobj)
+                    poll.unregister(each)
+                    del unread[each]
             if not cancelled and job.cancelled:
                 cancelled = True
-                process.terminate()
+                runner.send_signal(signal.SIGTERM)
             if not asked and job.ending:
                 asked = True
-                process.send_signal(program_runner.ASK)
+                runner.send_signal(program_runner.ASK)
             if not over_time and time.monotonic() >= deadline_s:
                 over_time = True
-                process.send_signal(program_runner.KILL)
+                runner.send_signal(program_runner.KILL)
+    finally:
+        for each in outputs:
+            os.close(each)
     return stdout, stderr, over_time, asked and not over_time
 
 
 def _environment(job: CurrentJob, submitters: Mapping[str, str], more: Mapping[str, str]) -> dict[str, str]:
-    inherited = {name: value for name, value in os.environ.items() if not NOT_INHERITED.match(name)}
+    inherited = {name: value for name, value in os.environ.items() if _is_inherited(name)}
     inherited |= {name: value for name, value in submitters.items() if not OF_THE_POOL.match(name)}
     own = {
         **({NUMBA_VARIABLE: str(job.needs.cores)} if job.needs.cores else {}),
@@ -250,6 +228,11 @@ def _environment(job: CurrentJob, submitters: Mapping[str, str], more: Mapping[s
         "PENSTOCK_JOB_SEED": str(job.seed % 2**31),  # must fit into a C or Fortran integer
     }
     return {**inherited, **own, **more}
+
+
+@lru_cache(maxsize=4096)
+def _is_inherited(name: str) -> bool:
+    return not NOT_INHERITED.match(name)
 
 
 def _find(program: str, cwd: str, environment: Mapping[str, str]) -> str:

@@ -16,7 +16,7 @@ import typing
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
-from functools import cached_property, partial, update_wrapper
+from functools import cache, cached_property, partial, update_wrapper
 from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, Protocol, TypeAlias, TypeVar, Unpack, overload
 
 from ...client.code.surroundings import script
@@ -495,17 +495,16 @@ class TaskSubmitter(Generic[P, R]):
 
     def _name(self, is_typed: bool) -> TaskName:
         """Return the task's name, carrying the headers and the result decoder for its jobs."""
-        from ...client.code.program import BundledTask
-        from ...client.jobs.submit import TaskName
-
         task = self.task
         if module := _importing.get():
             raise InvalidArgument(
                 f"{module} submits jobs while a pool imports it, so each job would submit them again",
                 'put these lines under `if __name__ == "__main__":`',
             )
-        name, headers = TaskName(task.name), {TYPED: True} if is_typed else {}
+        name, headers = _name_class()(task.name), {TYPED: True} if is_typed else {}
         if task.bundle:
+            from ...client.code.program import BundledTask
+
             name = BundledTask(task.__module__, task.name)
         # If submitter and pool each have only one task for the queue, the task names need not match
         # (`pool/stand_ins.py`).
@@ -515,6 +514,14 @@ class TaskSubmitter(Generic[P, R]):
         if task._returns is not None:
             name.unpack = partial(unpack_result, task._returns, task.typed)
         return name
+
+
+@cache
+def _name_class() -> type[TaskName]:
+    """Return `TaskName`. A worker that submits no jobs never imports it, and an import for each job would be slow."""
+    from ...client.jobs.submit import TaskName
+
+    return TaskName
 
 
 @contextmanager

@@ -23,7 +23,8 @@ from unittest.mock import patch
 import penstock
 
 from ...client import factory
-from ...client.connection import async_connection, io_loop
+from ...client.connection import async_connection, connection, io_loop
+from ...client.login import keys
 from ...client.messages import at_exit
 from .connection import SimulatedAsyncConnection, SimulatedConnection, SimulatedSocket
 from .event_loop import EventLoop
@@ -125,11 +126,11 @@ def simulated(world: World) -> Iterator[None]:
         (logging.Logger, "callHandlers", lambda *given: _inside(_log, real_call_handlers)(*given)),
         (signal, "signal", _inside(_signal, real_signal)),
         (builtins, "print", _inside(_print, real_print)),
-        (factory, "Connection", SimulatedConnection),
+        (connection, "Connection", SimulatedConnection),
         (async_connection, "AsyncConnection", SimulatedAsyncConnection),
         (asyncio.events, "new_event_loop", _inside(lambda w: EventLoop(), asyncio.new_event_loop)),
         (asyncio, "new_event_loop", _inside(lambda w: EventLoop(), asyncio.new_event_loop)),
-        (factory, "resolve", _endpoints),
+        (keys, "resolve", _endpoints),
         (factory, "_default_name", lambda: current_process().name),
         (at_exit, "unfinished", set()),  # Keep simulated producers out of the set that the real exit handler flushes.
         (io_loop, "NodeSocket", lambda process, endpoint, *_: SimulatedSocket(process, endpoint)),

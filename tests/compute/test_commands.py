@@ -20,7 +20,7 @@ from penstock.client.jobs.commands import CommandResult
 from penstock.compute.pool.launcher import command_of
 from penstock.compute.process import program_runner
 from penstock.compute.process.process_table import started_ticks
-from penstock.compute.tasks import commands
+from penstock.compute.process.runners import Runner
 from penstock.compute.tasks.commands import run_command
 from penstock.compute.tasks.current_job import Running, current_job
 from penstock.compute.tasks.job_metadata import JobMetadata
@@ -119,15 +119,15 @@ def test_another_exit_code_than_0_fails_the_job(
 def test_a_program_beyond_its_time_limit_fails_with_what_it_printed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    start = commands._start
+    start = Runner.start
 
-    def start_all(*arguments: Any) -> subprocess.Popen[bytes]:
+    def start_all(*arguments: Any) -> tuple[int, int]:
         """The time counts from its return: on a busy machine the start alone takes longer than the limit."""
         process = start(*arguments)
         started_in(tmp_path)
         return process
 
-    monkeypatch.setattr(commands, "_start", start_all)
+    monkeypatch.setattr(Runner, "start", start_all)
     job = JobMetadata(QUEUE, 0, 1, None)
     script = f"echo partial; {ESCAPES}"
     with Running(JobOrigin(()), (job,), limit_s=0.5), pytest.raises(CommandFailed) as failure:

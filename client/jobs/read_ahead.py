@@ -1,0 +1,84 @@
+"""Fetches the results of the following jobs when a program reads results in order, as in `[j.result() for j in jobs]`.
+
+One request then replaces hundreds. The results are used only briefly, and not after the client has changed anything,
+because a job can be forgotten or purged.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from time import monotonic
+from typing import Final
+from weakref import WeakKeyDictionary
+
+from ...peers import wire
+from ...peers.errors import InvalidArgument, NotFound, PermissionDenied, ProtocolError
+from ...peers.job_status import JobStatus
+from ..connection.base_connection import BaseConnection
+from ..connection.steps import Steps
+from ..session.request import Request
+from .outcomes import JobOutcome
+
+JOBS_MIN, JOBS_MAX = 8, 1_024  # The first request asks for few jobs, and each further one for twice as many.
+BYTES_MAX: Final = 256 << 10
+SMALL_BYTES: Final = 4 << 10  # Reading ahead saves little for larger results.
+FRESH_S: Final = 0.25
+PROMPT_S: Final = 0.005  # If reading a result took longer, the program is probably waiting for jobs that still run.
+
+
+class ReadAhead:
+    """The recent reads of one connection, and the results that were fetched ahead. Threads need no lock for it."""
+
+    def __init__(self) -> None:
+        self._next = "", -1  # The queue and offset of the job after the one that was read last.
+        self._streak = 0  # How many results were read in order, without waiting and without a change in between.
+        self._count = JOBS_MIN
+        self._changes = 0
+        self._fetched: tuple[object, float, dict[int, JobOutcome]] = None, 0.0, {}
+
+    def take(self, connection: BaseConnection, queue: str, offset: int) -> JobOutcome | None:
+        """Return the job's outcome if it was fetched recently."""
+        key, until_s, outcomes = self._fetched
+        if not outcomes:
+            return None
+        if key != (queue, _changes(connection)) or monotonic() > until_s or connection.dead is not None:
+            self._fetched = None, 0.0, {}
+            return None
+        self._next = queue, offset + 1
+        return outcomes.pop(offset, None)
+
+    def note(self, connection: BaseConnection, outcome: JobOutcome, took_s: float) -> bool:
+        """Record that an outcome was read on its own, and return whether to fetch the following outcomes."""
+        changes = _changes(connection)
+        is_in_order = self._next == (outcome.queue, outcome.offset) and self._changes == changes
+        is_cheap = took_s < PROMPT_S and len(outcome.data or b"") < SMALL_BYTES
+        self._streak = self._streak + 1 if is_in_order and is_cheap else 0
+        self._next, self._changes = (outcome.queue, outcome.offset + 1), changes
+        return self._streak >= 2 and not self._fetched[2]
+
+    def fetch(self, connection: BaseConnection, queue: str, first: int) -> Steps[None]:
+        key, until_s, found = (queue, _changes(connection)), monotonic() + FRESH_S, {}
+        args = {"queue": queue, "after": 0, "limit": self._count, "bytes": BYTES_MAX, "jobs": [(first, self._count)]}
+        # The user may lack the right, or an older broker the filter. Each job is then read on its own.
+        with suppress(InvalidArgument, NotFound, PermissionDenied, ProtocolError):
+            answer = yield Request("outcomes", args | {"wait_ms": 0})
+            bodies = iter(wire.unpack_payload(answer.data)[0] if answer.data else ())
+            for start, count, status, reason in answer.body["outcomes"]:
+                for offset, body in zip(range(start, start + count), bodies, strict=False):
+                    if status == JobStatus.DONE and body and not reason:
+                        found[offset] = JobOutcome(queue, offset, status, body, None)
+        self._fetched = key, until_s, found
+        self._count = min(JOBS_MAX, max(JOBS_MIN, 2 * len(found)))
+        if not found:
+            self._streak = -JOBS_MIN
+
+
+def _changes(connection: BaseConnection) -> int:
+    return connection.session._window.next_counted
+
+
+_of_connections: Final = WeakKeyDictionary[BaseConnection, ReadAhead]()
+
+
+def read_ahead_of(connection: BaseConnection) -> ReadAhead:
+    return _of_connections.get(connection) or _of_connections.setdefault(connection, ReadAhead())

@@ -1,0 +1,112 @@
+"""Starts commands through `program_runner.py`, and keeps that process for the next command."""
+
+from __future__ import annotations
+
+import marshal
+import os
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
+from typing import Final
+
+from . import program_runner
+from .job_meter import meter
+from .program_runner import ORDER, REPORT
+
+
+class Runner:
+    """A process that runs one command at a time. Closing it kills the running command and its descendants."""
+
+    def __init__(self) -> None:
+        self._socket, theirs = socket.socketpair()
+        self._socket.setblocking(True)  # A task may have called `socket.setdefaulttimeout`.
+        theirs.setblocking(True)
+        self._cpu_us = 0  # The CPU time of the commands so far.
+        words = [sys.executable, "-I", "-S", program_runner.__file__, program_runner.SERVE, str(os.getpid())]
+        with theirs:
+            self._process = subprocess.Popen(
+                words, stdin=theirs.fileno(), stdout=subprocess.DEVNULL, cwd="/", start_new_session=True
+            )
+
+    @property
+    def is_alive(self) -> bool:
+        return self._process.poll() is None
+
+    def start(
+        self, program: str, words: list[str], cwd: str, environment: Mapping[str, str], umask: int | None
+    ) -> tuple[int, int]:
+        """Start a command, and return the descriptors of its stdout and stderr, which the caller must close."""
+        if umask is None:
+            os.umask(umask := os.umask(0o077))
+        encoded = {os.fsencode(name): os.fsencode(value) for name, value in environment.items()}
+        data = marshal.dumps((
+            os.fsencode(program), [*map(os.fsencode, words)], encoded, os.fsencode(cwd), umask, os.sched_getaffinity(0)
+        ))  # fmt: skip
+        (stdout, its_stdout), (stderr, its_stderr) = os.pipe(), os.pipe()
+        meter.runs_command(self._process.pid, self._cpu_us)
+        try:
+            with suppress(ConnectionError):  # `finish` reports how the runner died.
+                message = ORDER.pack(0, len(data)) + data
+                sent = socket.send_fds(self._socket, [message], [its_stdout, its_stderr])
+                if sent < len(message):
+                    self._socket.sendall(message[sent:])
+        finally:
+            os.close(its_stdout)
+            os.close(its_stderr)
+        return stdout, stderr
+
+    def send_signal(self, number: int) -> None:
+        """Send SIGTERM, KILL or ASK. It never reaches a later command, because it travels in order with them."""
+        with suppress(ConnectionError):
+            self._socket.sendall(ORDER.pack(number, 0))
+
+    def finish(self) -> tuple[int, int]:
+        """Wait for the command. Return its exit code, and the error number if it could not be started, or else 0."""
+        report = b""
+        with suppress(ConnectionError):
+            report = self._socket.recv(REPORT.size, socket.MSG_WAITALL)
+        if len(report) < REPORT.size:
+            return self._process.wait() or program_runner.CANNOT_START, 0
+        code, error_number, cpu_us, peak = REPORT.unpack(report)
+        meter.command_ended(cpu_us - self._cpu_us, 1024 * peak)
+        self._cpu_us = cpu_us
+        return code, error_number
+
+    def close(self) -> None:
+        self._socket.close()
+        self._process.wait()
+        meter.forget(self._process.pid)
+
+
+class Runners:
+    """The source of runners. Only a worker process sets `keeps_one`, so other programs have no lasting child."""
+
+    def __init__(self) -> None:
+        self.keeps_one = False
+        self._idle: list[Runner] = []
+
+    @contextmanager
+    def one(self) -> Iterator[Runner]:
+        """Yield a runner for one command. If the block raises, the command is killed."""
+        if self._idle and not self._idle[0].is_alive:
+            self.close()
+        runner = self._idle.pop() if self._idle else Runner()
+        try:
+            yield runner
+        except BaseException:
+            runner.close()
+            raise
+        if self.keeps_one:
+            self._idle.append(runner)
+        else:
+            runner.close()
+
+    def close(self) -> None:
+        """Stop the idle runner, so that a task in Python finds no child process that it has not started."""
+        while self._idle:
+            self._idle.pop().close()
+
+
+runners: Final = Runners()
