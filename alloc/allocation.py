@@ -30,6 +30,8 @@ MISSING_MS: Final = 60_000
 # An allocation that Slurm or PBS has not listed for this long is cancelled, to make sure that it ends.
 LOST_MS: Final = 3_600_000
 START_MS: Final = 300_000  # An allocation fails if none of its pools is ready this long after it got its nodes.
+# A reason for waiting that is usually final, but may also pass, is believed once the allocation has waited this long.
+DOUBT_MS: Final = 300_000
 # An allocation that ends with less than this much time left is considered to have run out of time.
 TIME_UP_MS: Final = 120_000
 
@@ -50,6 +52,7 @@ class Listed(NamedTuple):
     how: str = ""
     failed: bool = False
     is_forgotten: bool = False
+    is_doubtful: bool = False  # True if the job would wait forever, unless the reason passes within minutes.
 
 
 @dataclass(frozen=True)
@@ -142,7 +145,8 @@ def followed(
     if listed.state == ENDED:
         is_unknown = listed.is_forgotten and not now.was_ready
         return _ended(now, UNKNOWN if is_unknown else listed.how or _how(now, listed.failed, now_ms), now_ms)
-    if listed.is_hopeless and not now.reason:
+    has_waited = now.state == WAITING and now_ms - now.since_ms > DOUBT_MS
+    if (listed.is_hopeless or (listed.is_doubtful and has_waited)) and not now.reason:
         now = replace(now, reason=REFUSED)
     now = _entered(now, WAITING if listed.state == WAITING else _state_by(pools, now), now_ms)
     if now.state == STARTING and not now.reason and now_ms - now.started_ms > START_MS:

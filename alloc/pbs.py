@@ -39,7 +39,9 @@ class Pbs(Manager):
         options += [f"-l {':'.join(parts)}", shlex.join(allocator.options)]
         # Redirect the output in the shell. PBS would copy it only when the job ends, using tools that break on paths
         # with spaces.
-        return [*(f"#PBS {option}" for option in options if option), f"exec >{shlex.quote(output)} 2>&1"]
+        lines = [*(f"#PBS {option}" for option in options if option), f"exec >{shlex.quote(output)} 2>&1"]
+        # PBS sets OMP_NUM_THREADS to `ncpus`, which every rank would take for its own share.
+        return [*lines, "unset OMP_NUM_THREADS"]
 
     def ends(self, allocator: Allocator) -> str:
         return f"$(($(date +%s) + {allocator.time_ms // 1000 - MARGIN_S}))"

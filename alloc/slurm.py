@@ -32,7 +32,7 @@ REASONS: Final = [
         ("AccountNotAllowed", "the partition does not accept this account", True),
         ("BadConstraints", "no node has what the options ask for", True),
         ("DependencyNeverSatisfied", "the job on which it depends has failed", True),
-        ("InvalidAccount", "the account is not valid", True),
+        ("InvalidAccount", "the account is not valid", False),  # See NO_ACCOUNT.
         ("InvalidQOS", "the quality of service is not valid", True),
         ("MaxMemPerLimit", "a node, or a CPU, may not have so much memory", True),
         ("PartitionConfig", "the partition does not allow so much time, or so many nodes", True),
@@ -70,6 +70,11 @@ REASONS: Final = [
 # The `squeue` states of a job that is waiting, held or over. Any other state, including one from a later Slurm version,
 # means that the job has its nodes.
 QUEUED: Final = ("PENDING", "REQUEUED", "REQUEUE_FED")
+# The job has been given nodes that are still booting. Slurm limits that time itself, with ResumeTimeout.
+BOOTING: Final = ("CONFIGURING", "POWER_UP_NODE")
+# Slurm 23.11 without accounting gives this reason for ordinary jobs, until its backfill scheduler starts them.
+NO_ACCOUNT: Final = "InvalidAccount"
+NO_ACCOUNTING: Final = re.compile(r"^AccountingStorageType\s*= *(\(null\)|accounting_storage/none) *$", re.MULTILINE)
 HELD: Final = {
     "REQUEUE_HOLD": "it has run, and was put back and held",
     "RESV_DEL_HOLD": "its reservation was deleted",
@@ -135,6 +140,9 @@ class Slurm(Manager):
         for first in range(0, len(names), NAMES_MAX):
             some = names[first : first + NAMES_MAX]
             found |= dict(_read(run([*LISTED, "--me", f"--name={','.join(some)}"]), some))
+        if any(each.is_doubtful for each in found.values()) and _lacks_accounting(run):
+            note = f"it waits for the scheduler ({NO_ACCOUNT} means nothing without accounting)"
+            found |= {name: Listed(each.job, WAITING, note) for name, each in found.items() if each.is_doubtful}
         return found
 
     def asked(self, run: Run, name: str, id: str) -> Listed | None:
@@ -144,6 +152,13 @@ class Slurm(Manager):
             if FORGOTTEN not in error.message:
                 raise
             return Listed(id, ENDED, is_forgotten=True)
+
+
+def _lacks_accounting(run: Run) -> bool:
+    try:
+        return NO_ACCOUNTING.search(run(["scontrol", "show", "config"])) is not None
+    except ManagerFailed:  # Some sites hide scontrol. They have accounting.
+        return False
 
 
 def _read(text: str, names: Sequence[str]) -> Iterator[tuple[str, Listed]]:
@@ -167,10 +182,12 @@ def _skip(line: str) -> None:
 def _listed(job: str, state: str, reason: str, start: str) -> Listed:
     if state in HELD:
         return Listed(job, WAITING, f"{HELD[state]} ({state})", is_hopeless=True)
+    if state in BOOTING:
+        return Listed(job, WAITING, f"its node is booting ({state})")
     if state in QUEUED:
         words, is_hopeless = _why(reason)
-        if is_hopeless:
-            return Listed(job, WAITING, words, is_hopeless=True)
+        if is_hopeless or reason == NO_ACCOUNT:
+            return Listed(job, WAITING, words, is_hopeless, is_doubtful=not is_hopeless)
         return Listed(job, WAITING, words if start == "N/A" else f"{words}; Slurm expects its start at {start}")
     if state not in HOW and state not in OVER:
         return Listed(job, STARTING)

@@ -18,7 +18,8 @@ from typing import NamedTuple
 from ...peers.errors import InvalidArgument, NotFound
 from ...peers.installation import install_hint
 from ..process import program_runner
-from ..process.startup import die_with_parent, share_cores
+from ..process.resources import cores_of
+from ..process.startup import die_with_parent, share_cores, without_threads_of_pbs
 from ..protocol.pool_settings import OWN_SAFE_PATH
 
 DEFAULT = "{bin}/mpiexec -n {ranks}"
@@ -155,7 +156,7 @@ def environment(extra: Mapping[str, str], ranks: int | None) -> dict[str, str]:
     Unless it already sets thread counts, the cores are divided among `ranks` ranks. If `ranks` is None, the ranks
     divide the cores themselves on each host.
     """
-    own = {**os.environ, **extra}
+    own = {**without_threads_of_pbs(os.environ, ranks or cores_of()), **extra}
     defaults = {} if ranks is None else share_cores(own, ranks)
     # By default, OpenTelemetry buffers spans for 5 s, and a crash would lose the buffered spans.
     defaults["OTEL_BSP_SCHEDULE_DELAY"] = "200"

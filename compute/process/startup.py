@@ -81,6 +81,17 @@ def die_with_parent(parent: int | None = None) -> None:
         os._exit(1)
 
 
+def without_threads_of_pbs(env: Mapping[str, str], ranks: int) -> dict[str, str]:
+    """Return `env` without OMP_NUM_THREADS if PBS has set it, and every rank would take all the cores.
+
+    PBS sets that variable and NCPUS in every job, by default to all the CPUs of the job on this host.
+    """
+    threads = env.get("OMP_NUM_THREADS", "")
+    is_of_pbs = "PBS_JOBID" in env and threads == env.get("NCPUS") and threads.isdecimal()
+    is_too_many = is_of_pbs and ranks > 1 and (int(threads) * ranks > cores_of() or int(threads) == ranks)
+    return {name: value for name, value in env.items() if not (is_too_many and name == "OMP_NUM_THREADS")}
+
+
 def share_cores(env: Mapping[str, str], ranks: int) -> dict[str, str]:
     """Return the thread-count variables that divide this host's cores among the ranks, unless `env` sets a count."""
     threads = env.get("OMP_NUM_THREADS", str(max(1, cores_of() // ranks)))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -32,6 +33,16 @@ WORKFLOW = """
 rule part:
     output: "part{n}.txt"
     shell: "echo {wildcards.n} >> ran; until [ -e gate{wildcards.n} ]; do sleep 0.05; done; echo done > {output}"
+
+rule half:
+    output: "half.txt"
+    threads: workflow.cores * 0.002 if "share" in config else 1
+    shell: "echo {threads} > {output}"
+
+rule wide:
+    output: "wide.txt"
+    threads: 500
+    shell: "touch {output}"
 
 rule bad:
     output: "bad.txt"
@@ -63,7 +74,7 @@ def snakemake(endpoint: str, folder: Path, *words: str) -> Iterator[subprocess.P
     with (
         (folder / "log").open("a") as log,
         subprocess.Popen(
-            command, cwd=folder, env=environment(endpoint, folder), stdout=log, stderr=log, text=True
+            command, cwd=folder, env=environment(endpoint, folder), stdout=log, stderr=log, text=True, umask=0o007
         ) as process,
     ):
         try:
@@ -155,6 +166,17 @@ def test_a_mistyped_queue_costs_no_earlier_output(endpoint: str, tmp_path: Path)
         assert process.wait(LIMIT_S) == 1
     assert "there is no queue or topic 'comands'" in (tmp_path / "log").read_text()
     assert (tmp_path / "part1.txt").read_text() == "earlier"
+
+
+def test_a_job_gets_its_threads_and_umask_and_a_rule_that_fits_no_pool_is_named(endpoint, client, tmp_path):
+    with snakemake(endpoint, tmp_path, "half.txt", "wide.txt", "--config", "share=1", "--cores", "1000"):
+        try:
+            wait_until(lambda: lines(tmp_path / "half.txt"), "the narrow job", LIMIT_S)
+            wait_until(lambda: "fits no pool" in (tmp_path / "log").read_text(), "the warning", LIMIT_S)
+        finally:
+            client.jobs("commands", status="queued").cancel()
+    assert (lines(tmp_path / "half.txt"), (tmp_path / "half.txt").stat().st_mode & 0o777) == (["2"], 0o660)
+    assert re.search("Rule wide fits no pool: it needs 500 cores.*--max-threads", (tmp_path / "log").read_text())
 
 
 def test_resources_become_needs(monkeypatch: pytest.MonkeyPatch) -> None:

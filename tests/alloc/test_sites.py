@@ -6,11 +6,14 @@ from collections.abc import Callable, Sequence
 
 import pytest
 
-from penstock.alloc.allocation import CANCELLED, ENDED, STARTING, WAITING, Listed
+from penstock.alloc.allocation import CANCELLED, ENDED, REFUSED, STARTING, WAITING, Allocation, Listed, followed
 from penstock.alloc.allocator import Allocator
 from penstock.alloc.manager import ManagerFailed, ManagerTimedOut, passed_on
 from penstock.alloc.managers import MANAGERS, check_options
 from penstock.alloc.script import output_of
+from penstock.alloc.slurm import Slurm
+from penstock.compute.pool.launcher import environment
+from penstock.compute.process import startup
 from penstock.peers.errors import InvalidArgument
 
 SLURM, PBS = MANAGERS["slurm"], MANAGERS["pbs"]
@@ -103,7 +106,7 @@ def slurm_job(state: str, reason: str = "None") -> Listed:
 
 NEVER = """
     AccountNotAllowed AssocMaxCpuMinutesPerJobLimit AssocMaxCpuPerJobLimit AssocMaxGRESPerNode AssocMaxMemPerJob
-    AssocMaxNodePerJobLimit AssocMaxWallDurationPerJobLimit BadConstraints DependencyNeverSatisfied InvalidAccount
+    AssocMaxNodePerJobLimit AssocMaxWallDurationPerJobLimit BadConstraints DependencyNeverSatisfied
     InvalidQOS JobHoldMaxRequeue MaxMemPerLimit PartitionConfig PartitionTimeLimit QOSMaxCpuPerJobLimit
     QOSMaxCpuPerNode QOSMaxGRESMinutesPerJob QOSMaxMemoryPerJob QOSMaxNodePerJobLimit QOSMaxWallDurationPerJobLimit
     QOSMinCpuNotSatisfied QOSMinGRES QOSNotAllowed ReservationDeleted
@@ -123,8 +126,42 @@ def test_a_limit_that_a_job_can_never_meet_is_no_reason_to_wait(reasons: list[st
     assert all(job.state == WAITING and reason in job.note for reason, job in found.items())
 
 
+@pytest.mark.parametrize("state", ["CONFIGURING", "POWER_UP_NODE"])
+def test_a_node_may_boot_for_half_an_hour(state):
+    # squeue(1), "JOB STATE CODES": the job has its resources, and waits for them to become ready, as by booting.
+    waiting = Allocation("t", 1, 3_600_000, 0, WAITING)
+    assert followed(waiting, {"t": slurm_job(state)}, [], 1_800_000).state == WAITING
+
+
+@pytest.mark.parametrize(
+    ("storage", "minutes", "reason"),
+    [("accounting_storage/slurmdbd", 1, ""), ("accounting_storage/slurmdbd", 6, REFUSED), ("(null)", 60, "")],
+)
+def test_an_invalid_account_is_final_only_if_it_lasts_and_there_is_accounting(storage, minutes, reason):
+    # Slurm 23.11 without slurmdbd, as Ubuntu 24.04 installs it, is reported to show this reason for every new job.
+    def run(words):
+        return f"AccountingStorageType   = {storage}\n" if words[0] == "scontrol" else "7|t|PENDING|InvalidAccount|N/A"
+
+    assert (
+        followed(
+            Allocation("t", 1, 3_600_000, 0, WAITING), Slurm().listed(run, {"t": "7"}), [], minutes * 60_000
+        ).reason
+        == reason
+    )
+
+
+def test_the_ranks_do_not_each_take_the_threads_that_pbs_has_set(monkeypatch):
+    # pbs_resources(7B), "ompthreads": PBS sets OMP_NUM_THREADS and NCPUS to it, and it defaults to ncpus.
+    monkeypatch.setattr(startup, "cores_of", lambda: 64)
+    for name, value in {"PBS_JOBID": "7.head", "NCPUS": "64", "OMP_NUM_THREADS": "64"}.items():
+        monkeypatch.setenv(name, value)
+    assert [environment({}, ranks)["OMP_NUM_THREADS"] for ranks in (64, 16, 1)] == ["1", "4", "64"]
+    monkeypatch.setenv("OMP_NUM_THREADS", "2")
+    assert environment({}, 64)["OMP_NUM_THREADS"] == "2"
+
+
 def test_a_state_that_is_not_known_is_no_end() -> None:
-    for state in ("RESIZING", "EXPEDITING", "POWER_UP_NODE", "COMPLETING", "WHATEVER_COMES"):
+    for state in ("RESIZING", "EXPEDITING", "COMPLETING", "WHATEVER_COMES"):
         assert slurm_job(state) == Listed("7", STARTING)
     assert slurm_job("REQUEUE_HOLD").is_hopeless
     assert slurm_job("CANCELLED", "Prolog") == Listed(

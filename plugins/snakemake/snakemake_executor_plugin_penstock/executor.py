@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+import shlex
 import time
 from collections import defaultdict
 from collections.abc import AsyncIterator, Sequence
@@ -21,6 +22,7 @@ from snakemake_interface_executor_plugins.executors.remote import RemoteExecutor
 from snakemake_interface_executor_plugins.jobs import JobExecutorInterface
 from snakemake_interface_executor_plugins.settings import SharedFSUsage
 
+from .misfits import Misfits
 from .needs import needs_of, runtime_s
 from .records import Record, Records, work_of
 
@@ -54,6 +56,7 @@ class Executor(RemoteExecutor):
             raise WorkflowError("--immediate-submit cannot be combined with --executor penstock: leave it out.")
         # The settings may be None if Snakemake is called through its API.
         self._penstock, settings = penstock, self.workflow.executor_settings
+        self._umask = _umask()
         self._warnings = _Warnings(self.logger)
         logging.getLogger("penstock").addHandler(self._warnings)
         try:
@@ -66,6 +69,7 @@ class Executor(RemoteExecutor):
         self._kept: dict[JobExecutorInterface, Record] = {}
         self._infos: dict[str, SubmittedJobInfo] = {}  # The unfinished jobs, keyed by Penstock job id.
         self._running = self._client.as_completed([])
+        self._misfits = Misfits(self._client, self.logger)
 
     def _check_queue(self) -> None:
         """Fail early if the queue does not exist.
@@ -159,11 +163,12 @@ class Executor(RemoteExecutor):
         self._running.add(handle)
 
     def _command(self, job: JobExecutorInterface) -> list[str]:
-        words = ["sh", "-c", self.format_job_exec(job)]
-        if not self.is_default_jobscript or len(words[-1]) > SCRIPT_BYTES:
+        script = self.format_job_exec(job)
+        if not self.is_default_jobscript or len(script) > SCRIPT_BYTES:
             path = self.get_jobscript(job)
             self.write_jobscript(job, path)
-            words = [path]
+            script = f"exec {shlex.quote(str(path))}"
+        words = ["sh", "-c", f"umask {self._umask:03o}; {script}"]
         limit_s = runtime_s(job)
         return words if limit_s is None else ["timeout", "-k", "10", str(limit_s), *words]
 
@@ -171,8 +176,12 @@ class Executor(RemoteExecutor):
         return "" if self.workflow.storage_settings.assume_common_workdir else IN_NEW_FOLDER
 
     def get_job_args(self, job: JobExecutorInterface) -> str:
-        """Append `--cores`, overriding any earlier value, so that the job does not use every core of its host."""
-        return f"{super().get_job_args(job)} --cores {max(1, job.threads)}"
+        """Limit the job to the cores that were reserved for it.
+
+        The job evaluates the workflow again, so `workflow.cores` has to keep its value if the user has given one.
+        """
+        option = "--cores" if self.cores == "all" else "--max-threads"
+        return f"{super().get_job_args(job)} {option} {max(1, job.threads)}"
 
     def _environment(self) -> dict[str, str]:
         is_shared = SharedFSUsage.SOFTWARE_DEPLOYMENT in self.workflow.storage_settings.shared_fs_usage
@@ -202,11 +211,14 @@ class Executor(RemoteExecutor):
 
     def _ended(self) -> Sequence[penstock.Job]:
         try:
-            return self._running.ended(WAIT_S)
+            ended = self._running.ended(WAIT_S)
         except (self._penstock.Timeout, self._penstock.NoQuorum, self._penstock.SessionExpired) as error:
             self.logger.warning(f"The broker does not answer, but the jobs keep running: {error}")
             time.sleep(WAIT_S)
             return []
+        with suppress(self._penstock.PenstockError):  # The next wait for the jobs reports a missing broker.
+            self._misfits.look({id: info.job for id, info in [*self._infos.items()]})
+        return ended
 
     def _report(self, info: SubmittedJobInfo, handle: penstock.Job) -> None:
         errors = self._penstock
@@ -277,6 +289,13 @@ class _Warnings(logging.Handler):
 
     def emit(self, record: logging.LogRecord) -> None:
         self._logger.warning(record.getMessage())
+
+
+def _umask() -> int:
+    """Return Snakemake's umask, so that the outputs get the same permissions as without Penstock."""
+    umask = os.umask(0o077)
+    os.umask(umask)
+    return umask
 
 
 def _how(error: Any, job: JobExecutorInterface) -> str:
