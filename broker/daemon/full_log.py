@@ -34,6 +34,11 @@ class FullLog:
                 "storage full: a publish was refused, because node %d has room for %d bytes only", context.full_node,
                 max(0, context.room_bytes),
             )  # fmt: skip
+        elif store.is_over_quota:
+            logger.warning(
+                "storage full: a publish was refused, because the file system grants no more space in %s: check your "
+                "disk quota", store.folder,
+            )  # fmt: skip
         else:
             usage = store.usage()
             logger.warning(

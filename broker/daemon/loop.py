@@ -31,6 +31,7 @@ from ..node.turn_context import Counters
 from ..replication.cluster_log import ClusterLog
 from ..storage import damaged_entries
 from ..storage.data_folder import StartError
+from ..storage.file_system import file_system_of
 from ..storage.late_files import LateFiles
 from ..storage.recovery import load_state_machine
 from ..storage.store import Store
@@ -241,6 +242,12 @@ class Daemon:
             node.context.state.applied, recovery_ms, config.storage.durability,
         )  # fmt: skip
         tell_systemd("READY=1")
+        if (system := file_system_of(self.store.folder)).is_shared:
+            logger.warning(
+                "the data directory %s is on a network or FUSE file system (%s), where an outage or a full quota can "
+                "stop the broker: prefer a local disk (--data), and use this directory from one machine only",
+                self.store.folder.absolute(), system.kind,
+            )  # fmt: skip
         if config.storage.durability == "interval":
             logger.warning(
                 "durability=interval: a crash loses what was acknowledged in the last %d ms", config.storage.interval_ms

@@ -13,7 +13,7 @@ import lmdb
 
 from ...peers.durable_file import make_folder, sync_folder
 from ..storage.data_file import RefusedBySystem, Unreadable, run_in_child
-from ..storage.data_folder import StartError, check_data, list_damage
+from ..storage.data_folder import StartError, check_data, list_damage, refuse_other_host
 from ..storage.journal import JOURNAL_BYTES
 from ..storage.journal_file import JournalMissing, content_of, journaled, missing, take_over, warn_if_given_up
 from ..storage.rows import put_new_disk_number
@@ -41,6 +41,7 @@ def back_up(data: Path, target: Path) -> Backup:
     acknowledgements that the node gives after the backup.
     """
     check_data(data)
+    refuse_other_host(data)  # LMDB's locks protect a reader only on the broker's own machine.
     if target.exists():
         raise StartError(f"{target} exists already", "name a new directory")
     part = target.with_name(f"{target.name}.part")

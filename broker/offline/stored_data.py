@@ -18,7 +18,7 @@ from ...peers.entry import CorruptEntry, Entry, decode
 from ..earlier_rows import full_meta
 from ..storage.checkpoint_writer import log_floor
 from ..storage.data_file import cannot_open, check_readable
-from ..storage.data_folder import LOCK, InUse, StartError, check_data, list_damage
+from ..storage.data_folder import LOCK, InUse, StartError, check_data, list_damage, refuse_other_host
 from ..storage.journal_file import entries_behind
 from ..storage.rows import INDEX, TABLES, CorruptRow, Tables, read, refuse_unknown, unseal
 from .backup import back_up
@@ -37,6 +37,7 @@ class StoredData:
         """Open the directory. Raises InUse if a broker is using it, and StartError for other problems."""
         self.folder = folder
         check_data(folder)
+        refuse_other_host(folder)
         with ExitStack() as stack:
             _lock_out_brokers(folder, stack)
             check_readable(folder)

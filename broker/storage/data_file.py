@@ -26,7 +26,8 @@ from typing import Any, BinaryIO, Final
 import lmdb
 
 from .checkpoint_writer import log_floor
-from .data_folder import DATA, StartError
+from .data_folder import DATA, StartError, make_room
+from .disk_reserve import is_full
 from .rows import INDEX, TABLES
 
 MAGIC: Final = 0xBEEFC0DE
@@ -68,6 +69,8 @@ def cannot_open(folder: Path, error: Exception) -> StartError:
     """Build the error for data that cannot be opened. It advises discarding the data only in case of damage."""
     if isinstance(error, DAMAGE_ERRORS):
         return StartError(f"the data in {folder} cannot be opened: {error}", REMEDY)
+    if is_full(folder):
+        return StartError(f"the data in {folder} cannot be opened, and its disk is full: {error}", make_room(folder))
     if isinstance(error, (RefusedBySystem, *SYSTEM_ERRORS)):
         return StartError(
             f"the operating system does not let this process open the data in {folder}: {error}",

@@ -17,8 +17,11 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-from ...peers.durable_file import make_folder
+from ...peers.durable_file import make_folder, sync_folder
 from ...peers.errors import PenstockError
+from .disk_reserve import FILE as RESERVE
+from .disk_reserve import FULL, DiskReserve
+from .owning_host import HOST, HostRecord, other_owner
 
 DATA = "data.mdb"  # The LMDB file, which holds the log and the checkpoint.
 JOURNAL = "data.journal"  # Holds the latest log entries until they are committed to the LMDB file.
@@ -26,8 +29,8 @@ DEFAULT_NAME = "penstock-data"
 LOCK = "daemon.lock"  # Contains the PID of the process that is using the directory.
 INCOMING = "incoming"  # A subdirectory for a new data file that is not in use yet.
 OTHERS = 0o077  # The permission bits for everyone except the owner.
-AT_FIRST = {LOCK, INCOMING, "lost+found"}  # The files that a directory may contain before it has any data.
-WHEN_USED = {"endpoint", "lock.mdb", "reserve", JOURNAL}  # Files that show that a directory has held data before.
+AT_FIRST = {LOCK, HOST, INCOMING, "lost+found"}  # The files that a directory may contain before it has any data.
+WHEN_USED = {"endpoint", "lock.mdb", RESERVE, JOURNAL}  # Files that show that a directory has held data before.
 
 logger = logging.getLogger("penstock.store")
 
@@ -54,6 +57,28 @@ def give_up_damage(folder: Path) -> str:
     return (
         f"restore a backup, or give up the damaged data: penstock check --set-aside --data {shlex.quote(str(folder))}"
     )
+
+
+def make_room(folder: Path) -> str:
+    """Return the hint for a broker that cannot run because its disk or its user's quota is full."""
+    reserve = f" (you may delete {folder / RESERVE})" if (folder / RESERVE).exists() else ""
+    return (
+        f"keep the data directory: free some space on its disk or in your quota{reserve}, or move the whole directory "
+        "to a disk with more room. Then start the broker again"
+    )
+
+
+def refuse_other_host(folder: Path, is_locked_by_us: bool = False) -> None:
+    """Raise StartError if a process on another host may be using the directory."""
+    if not (folder / HOST).exists():
+        return
+    if owner := other_owner(folder, is_locked_by_us or _is_only_read(folder)):
+        raise StartError(
+            f"the data directory {folder} is in use on the host {owner.host} (pid {owner.pid}), "
+            "unless that process has crashed",
+            f"run this command on {owner.host}, or stop the broker there. If you are sure that it no longer runs: "
+            f"rm {shlex.quote(str(folder / HOST))}",
+        )
 
 
 def join_anew(node: int) -> str:
@@ -86,6 +111,7 @@ class FolderLock:
     def __init__(self, folder: Path) -> None:
         """Create the directory if necessary, and lock it. Raises StartError if another process holds the lock."""
         self._descriptors: list[int] = []
+        self.host = HostRecord(folder)
         try:
             is_new = not os.path.exists(folder)
             make_folder(folder)
@@ -95,9 +121,14 @@ class FolderLock:
             _check_use(folder)
             _make_private(folder)
             file = self._lock(folder / LOCK, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW)
-            size = os.pwrite(file, str(os.getpid()).encode(), 0)
-            # Truncate after writing, because an emptied file might not get its space back on a full disk.
-            os.ftruncate(file, size)
+            refuse_other_host(folder, is_locked_by_us=True)
+            try:
+                self._sign(file)
+            except OSError as error:
+                if error.errno not in FULL or not DiskReserve(folder).release():
+                    raise
+                sync_folder(folder)  # btrfs frees a deleted file's space only with its next commit.
+                self._sign(file)
             if is_new and folder.name == DEFAULT_NAME:  # This directory is usually inside the user's project.
                 (folder / ".gitignore").write_text("*\n", encoding="utf-8")
         except BlockingIOError as error:
@@ -107,6 +138,7 @@ class FolderLock:
                     f"the data directory {folder} is being read by `penstock look`",
                     "end that command, or leave its shell with `exit`",
                 ) from error
+            refuse_other_host(folder)
             raise InUse(
                 f"the data directory {folder} is in use by another broker (pid {_holder(folder)})",
                 "stop that broker, or give another directory with --data",
@@ -114,12 +146,18 @@ class FolderLock:
         except OSError as error:
             self.close()
             why = "it is a file" if folder.is_file() else f"{error.strerror}: {error.filename or folder}"
-            raise StartError(
-                f"the data directory {folder} cannot be used: {why}", "give another with --data"
-            ) from error
+            hint = make_room(folder) if error.errno in FULL else "give another with --data"
+            raise StartError(f"the data directory {folder} cannot be used: {why}", hint) from error
         except StartError:
             self.close()
             raise
+
+    def _sign(self, lock_file: int) -> None:
+        """Record which host and process hold the lock."""
+        self.host.write()
+        size = os.pwrite(lock_file, str(os.getpid()).encode(), 0)
+        # Truncate after writing, because an emptied file might not get its space back on a full disk.
+        os.ftruncate(lock_file, size)
 
     def _lock(self, path: Path, flags: int) -> int:
         descriptor = os.open(path, flags, 0o600)
@@ -133,8 +171,11 @@ class FolderLock:
         return descriptor
 
     def close(self) -> None:
-        while self._descriptors:
-            os.close(self._descriptors.pop())
+        try:
+            self.host.remove()
+        finally:
+            while self._descriptors:
+                os.close(self._descriptors.pop())
 
     def __enter__(self) -> Self:
         return self

@@ -7,14 +7,30 @@ deletes it when it finds the disk full, at startup or later, and recreates it wh
 
 from __future__ import annotations
 
+import errno
 import logging
 import os
+import tempfile
 from pathlib import Path
 
 FILE = "reserve"
+FULL = (errno.ENOSPC, errno.EDQUOT)
+PROBE_BYTES = 64 << 10
 RESERVE_BYTES = 16 << 20  # The size of the reserve file, unless a thirtieth of the disk is less.
 
 logger = logging.getLogger("penstock.daemon")
+
+
+def is_full(folder: Path) -> bool:
+    """Return whether a small write to `folder` fails for lack of space. Unlike statvfs, this also detects a quota."""
+    try:
+        with tempfile.TemporaryFile(dir=folder) as file:
+            file.write(os.urandom(PROBE_BYTES))  # Zeros might be compressed.
+            file.flush()
+            os.fsync(file.fileno())
+    except OSError as error:
+        return error.errno in FULL
+    return False
 
 
 class DiskReserve:
@@ -31,16 +47,27 @@ class DiskReserve:
         free_bytes, size = disk.f_bavail * disk.f_frsize, min(RESERVE_BYTES, disk.f_blocks * disk.f_frsize // 30)
         if self._path.exists():
             if free_bytes < size:
-                self._path.unlink()
-                logger.warning("the disk is full: deleted %s, so that messages can be deleted", self._path)
-        elif free_bytes > 10 * size and not self._is_refused:
+                self.release()
+        elif free_bytes > 10 * size and not self._is_refused and hasattr(os, "posix_fallocate"):
             self._allocate(size)
+
+    def release(self, for_good: bool = False) -> bool:
+        """Delete the reserve file, and return whether it existed. With `for_good`, `keep` does not recreate it."""
+        self._is_refused |= for_good
+        try:
+            self._path.unlink()
+        except FileNotFoundError:
+            return False
+        logger.warning("the disk is full: deleted %s, so that messages can be deleted", self._path)
+        return True
 
     def _allocate(self, size: int) -> None:
         try:
             descriptor = os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
             try:
-                os.posix_fallocate(descriptor, 0, size)
+                # Ask for twice the size, so that the reserve never takes the last bytes of a quota.
+                os.posix_fallocate(descriptor, 0, 2 * size)
+                os.ftruncate(descriptor, size)
             finally:
                 os.close(descriptor)
         # The cause may be a quota, a lack of inodes or an unsupported file system. The node works without the reserve

@@ -6,13 +6,11 @@ space.
 
 from __future__ import annotations
 
-import errno
 import logging
 from pathlib import Path
 
 from ...peers.durable_file import write_durably
-
-FULL = (errno.ENOSPC, errno.EDQUOT)
+from .disk_reserve import FULL
 
 logger = logging.getLogger("penstock.daemon")
 

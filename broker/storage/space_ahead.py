@@ -31,10 +31,12 @@ class SpaceAhead:
     def __init__(self, file: Path, used_bytes: int) -> None:
         """Open the file. `used_bytes` is its size up to the last used page."""
         disk = os.statvfs(file)
-        self._ahead_bytes = min(AHEAD_BYTES, disk.f_blocks * disk.f_frsize // 60)
+        self.margin_bytes = min(AHEAD_BYTES, disk.f_blocks * disk.f_frsize // 60)
         self._descriptor = os.open(file, os.O_RDWR)
         self.end_bytes = max(used_bytes, os.fstat(self._descriptor).st_blocks * 512)
-        self.enough_bytes = self.end_bytes - self._ahead_bytes
+        self.enough_bytes = self.end_bytes - self.margin_bytes
+        # Whether the file system refuses space that statvfs reports as free, which is how a quota shows.
+        self.is_refused = False
 
     def keep(self, used_bytes: int, more_bytes: int = 0) -> bool:
         """Preallocate `more_bytes` after the first `used_bytes`, plus the usual margin.
@@ -42,12 +44,16 @@ class SpaceAhead:
         Returns False if the disk does not have that much space.
         """
         missing_bytes = used_bytes + more_bytes - self.enough_bytes
-        if missing_bytes <= 0:
+        if missing_bytes <= 0 and not self.is_refused:
             return True
         disk = os.statvfs(self._descriptor)
-        size = missing_bytes + self._ahead_bytes  # Allocate more than is missing, so that allocations are rare.
-        if disk.f_bavail * disk.f_frsize < size + self._ahead_bytes:
-            return False  # The disk is nearly full, so leave the remaining space for other files.
+        size = max(0, missing_bytes) + self.margin_bytes  # Allocate more than is missing, so that allocations are rare.
+        if disk.f_bavail * disk.f_frsize < size + self.margin_bytes:
+            return missing_bytes <= 0  # The disk is nearly full, so leave the remaining space for other files.
+        self.is_refused = not self._extend(size)
+        return not self.is_refused or missing_bytes <= 0 or self._extend(missing_bytes)
+
+    def _extend(self, size: int) -> bool:
         if error_number := _allocate(self._descriptor, self.end_bytes, size):
             if error_number in NOT_NOW:
                 return False
@@ -70,6 +76,9 @@ def _allocate(descriptor: int, start: int, size: int) -> int:
 
     `os.posix_fallocate` is unsuitable: it extends the file, and writes zeros if the file system cannot preallocate.
     """
-    function = ctypes.CDLL(None, use_errno=True).fallocate
+    library = ctypes.CDLL(None, use_errno=True)
+    if not hasattr(library, "fallocate"):
+        return errno.ENOSYS
+    function = library.fallocate
     function.argtypes = (ctypes.c_int, ctypes.c_int, ctypes.c_int64, ctypes.c_int64)
     return 0 if function(descriptor, KEEP_SIZE, start, size) == 0 else ctypes.get_errno()

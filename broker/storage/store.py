@@ -43,6 +43,7 @@ from .data_folder import DATA, FolderLock, StartError
 from .disk_reserve import DiskReserve
 from .journal import Journal, has_only_entries
 from .journal_file import JournalFile, content_of, journaled, take_over
+from .owning_host import HOST
 from .rows import INDEX, OWN_ROWS, RUN, TABLES, CorruptRow, SavedState, Tables, put, seal, unseal
 from .snapshot_export import SnapshotExport
 from .snapshot_import import SnapshotImport, clear
@@ -141,7 +142,14 @@ class Store:
             self._env.close()
             raise
         self._ahead = SpaceAhead(self._data, self._file_bytes())
-        self._ahead.keep(self._file_bytes())
+        self._keep_margin(self._file_bytes())
+
+    def _keep_margin(self, file_bytes: int) -> None:
+        """Preallocate the space for acks and deletes. If a quota leaves too little of it, use the reserve file's."""
+        ahead = self._ahead
+        is_short = not ahead.keep(file_bytes) and ahead.end_bytes - file_bytes < ahead.margin_bytes // 2
+        if is_short and ahead.is_refused and self.reserve.release(for_good=True):
+            ahead.keep(file_bytes - ahead.margin_bytes // 4)  # Leave some of the freed space for other files.
 
     def _empty_journal(self) -> None:
         """After a crash, copy the journal's entries into LMDB. Raises StartError."""
@@ -300,8 +308,19 @@ class Store:
         """Whether some acknowledged changes are not on disk yet."""
         return self._write is not None and self._journal is None
 
+    @property
+    def is_over_quota(self) -> bool:
+        """Whether the file system refuses more space, although the disk has some."""
+        return self._ahead.is_refused
+
     def check_in_place(self) -> None:
         """Raise StartError if a data file was removed or replaced. Another broker might be using the directory."""
+        if self._lock.host.is_lost():
+            self._has_failed = True  # Closing must not write to files that another host may be using.
+            raise StartError(
+                f"{self.folder / HOST} was removed or replaced, so another host may be using the data directory",
+                "make sure that only one broker uses the directory, and run `penstock check` before you start it again",
+            )
         try:
             is_there = self._data.stat().st_ino == self._inode
         except FileNotFoundError:
@@ -467,8 +486,11 @@ class Store:
 
         The first value includes the file's free pages, its preallocated space, and the free space on the disk.
         """
+        in_file = max(0, self._ahead.end_bytes - self.used_bytes())
+        if self._ahead.is_refused:  # The disk's free space is beyond the user's quota.
+            return in_file, self._ahead.margin_bytes
         disk = os.statvfs(self.folder)
-        free = disk.f_bavail * disk.f_frsize + max(0, self._ahead.end_bytes - self.used_bytes())
+        free = disk.f_bavail * disk.f_frsize + in_file
         return free, min(DISK_RESERVE_BYTES, disk.f_blocks * disk.f_frsize // 10)
 
     def usage(self) -> dict[str, Any]:
@@ -487,7 +509,7 @@ class Store:
         info = self._env.info()
         file_bytes = (info["last_pgno"] + 1) * self._page_bytes
         if file_bytes > self._ahead.enough_bytes:
-            self._ahead.keep(file_bytes)
+            self._keep_margin(file_bytes)
         if file_bytes + HEADROOM_BYTES + self.turn_bytes_max > info["map_size"]:
             self._end_read()
             self._end_export()

@@ -9,6 +9,7 @@ from __future__ import annotations
 import faulthandler
 import json
 import logging
+import os
 import shlex
 import shutil
 import sys
@@ -369,8 +370,11 @@ def data_folder(settings: Config) -> Path:
 def _run(source: str | None, settings: Config) -> int:
     import lmdb
 
+    from ...broker.daemon.bus_error import explaining_bus_errors
     from ...broker.daemon.loop import serve as run  # Imported late, so that --help does not load zmq and lmdb.
     from ...broker.node.internal_errors import StateLost
+    from ...broker.storage.data_folder import make_room
+    from ...broker.storage.disk_reserve import FULL, is_full
     from ...broker.storage.rows import CorruptRow
     from ...peers.entry import CorruptEntry
     from ...peers.raft.log import SafetyViolation
@@ -384,13 +388,16 @@ def _run(source: str | None, settings: Config) -> int:
 
         keep_running(source, settings)
     try:
-        run(settings, source)
+        with explaining_bus_errors(folder):
+            run(settings, source)
     # After a failed commit, the state in memory may differ from the disk. Exit, so that a restart reloads it.
     except lmdb.Error as error:  # When the disk is full, the message may only say "Input/output error".
+        hint = "free some space if the disk is full, then start the broker again; `penstock check` finds damaged data"
+        lacks_space = any(os.strerror(number) in str(error) for number in FULL) or is_full(folder)
         free_bytes = shutil.disk_usage(settings.node.data).free
         raise Refused(
             f"the broker stopped: {error}; the disk of {settings.node.data} has {free_bytes} bytes free",
-            "free some space if the disk is full, then start the broker again; `penstock check` finds damaged data",
+            make_room(folder) if lacks_space else hint,
         ) from error
     except (CorruptEntry, CorruptRow) as error:
         raise Refused(
@@ -410,7 +417,9 @@ def _run(source: str | None, settings: Config) -> int:
     except OSError as error:
         raise Refused(
             f"the broker stopped: {error.filename or settings.node.data}: {error.strerror}",
-            "check that the disk is not full and that the data directory is writable, then start the broker again",
+            make_room(folder)
+            if error.errno in FULL
+            else "check that the disk is not full and that the data directory is writable, then start the broker again",
         ) from error
     return 0
 

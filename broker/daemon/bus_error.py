@@ -1,0 +1,45 @@
+"""Stops the broker with a true message when a full disk causes SIGBUS.
+
+LMDB writes to `lock.mdb` through a memory map. On a copy-on-write file system such as btrfs, even that write needs free
+space, and the kernel can report the lack of it only with SIGBUS. A handler from the `signal` module would never run,
+because the failed instruction is repeated forever. So the handler is installed through the C library.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import faulthandler
+import os
+import signal
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from ..storage.data_folder import make_room
+from ..storage.disk_reserve import is_full
+
+
+@contextmanager
+def explaining_bus_errors(folder: Path) -> Iterator[None]:
+    """Within the block, exit with code 1 and an explanation if SIGBUS arrives while the disk of `folder` is full."""
+    install = ctypes.CDLL(None).signal
+    install.argtypes, install.restype = (ctypes.c_int, ctypes.c_void_p), ctypes.c_void_p
+
+    def handle(number: int) -> None:
+        install(number, None)  # Restore the default action, which ends the process.
+        try:
+            if is_full(folder):
+                text = f"error: the broker stopped: the disk of {folder} is full\nhint: {make_room(folder)}\n"
+                os.write(2, os.fsencode(text))
+                os._exit(1)  # LMDB is in the middle of a call, so the store cannot be closed.
+            os.write(2, b"Fatal Python error: Bus error\n\n")
+            faulthandler.dump_traceback(2)
+        finally:
+            signal.raise_signal(number)
+
+    handler = ctypes.CFUNCTYPE(None, ctypes.c_int)(handle)
+    before = install(signal.SIGBUS, ctypes.cast(handler, ctypes.c_void_p))
+    try:
+        yield
+    finally:
+        install(signal.SIGBUS, before)

@@ -1,0 +1,99 @@
+"""Records which host is using a data directory on a shared file system, where locks may hold only within a machine.
+
+The record exists while a process has locked the directory, and after a crash. On a local disk, the lock is enough. No
+record is written or believed there, so host names may change freely.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import socket
+from pathlib import Path
+from typing import NamedTuple
+
+from ...peers.durable_file import sync_folder
+from ...peers.transport.machine import BOOT
+from .file_system import file_system_of
+
+HOST = "daemon.host"
+
+
+class Owner(NamedTuple):
+    """The contents of the record."""
+
+    host: str
+    pid: int
+    boot: str  # Identifies the running kernel. It is empty if unknown.
+    pid_namespace: int
+    has_global_locks: bool
+    inode: int  # The inode of the record itself, which tells the original from a copy.
+
+
+def other_owner(folder: Path, is_lock_free: bool) -> Owner | None:
+    """Return the process on another host that may still be using `folder`, or None if there is none.
+
+    `is_lock_free` says whether this machine sees no other broker's lock on the directory.
+    """
+    system = file_system_of(folder)
+    if not system.is_shared or (owner := _read(folder)) is None or owner.host == socket.gethostname():
+        return None
+    # FUSE may number the inodes differently on each machine.
+    if not system.is_fuse and owner.inode != (folder / HOST).stat().st_ino:
+        return None
+    boot, pid_namespace = _kernel()
+    is_same_kernel = bool(boot) and owner.boot == boot
+    if system.has_global_locks and owner.has_global_locks and (is_lock_free or is_same_kernel):
+        return None
+    if is_same_kernel and owner.pid_namespace == pid_namespace and not Path("/proc", str(owner.pid)).exists():
+        return None
+    return owner
+
+
+class HostRecord:
+    """This process's claim to a data directory."""
+
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder
+        self._mine: Owner | None = None
+
+    def write(self) -> None:
+        """Write the record if the file system is shared. Call this with the lock, once `other_owner` has found none."""
+        path, system = self._folder / HOST, file_system_of(self._folder)
+        path.unlink(missing_ok=True)
+        if not system.is_shared:
+            return
+        with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w", encoding="utf-8") as file:
+            inode = os.fstat(file.fileno()).st_ino
+            mine = Owner(socket.gethostname(), os.getpid(), *_kernel(), system.has_global_locks, inode)
+            json.dump(mine._asdict(), file)
+            file.flush()
+            os.fsync(file.fileno())
+        sync_folder(self._folder)
+        self._mine = mine
+
+    def is_lost(self) -> bool:
+        """Return whether the record has been deleted, or replaced by another host."""
+        return self._mine is not None and _read(self._folder) != self._mine
+
+    def remove(self) -> None:
+        if self._mine is not None and not self.is_lost():
+            (self._folder / HOST).unlink(missing_ok=True)
+        self._mine = None
+
+
+def _read(folder: Path) -> Owner | None:
+    # A power cut can leave an incomplete record, and then its writer is gone.
+    with contextlib.suppress(FileNotFoundError, ValueError, TypeError, KeyError):
+        found = json.loads((folder / HOST).read_bytes())
+        return Owner(*(found[name] for name in Owner._fields))
+    return None
+
+
+def _kernel() -> tuple[str, int]:
+    """Return the ids of the running kernel and of this process's PID namespace."""
+    try:
+        return BOOT.read_text().strip(), os.stat("/proc/self/ns/pid").st_ino
+    except OSError:
+        return "", 0
