@@ -1,9 +1,15 @@
-"""The ssh command line that reaches a broker on another machine, and the interpretation of its failures."""
+"""The ssh command line that reaches a broker on another machine, and the interpretation of its failures.
+
+If `ssh HOST` works for the user, this command must work too. Options on the command line override the user's
+configuration, so most are passed only after `ssh -G` has shown that they are needed.
+"""
 
 from __future__ import annotations
 
 import os
 import shlex
+import subprocess
+from collections.abc import Mapping
 from typing import Final
 
 from ...peers.errors import InvalidArgument, NotFound, PenstockError, Unauthenticated
@@ -13,68 +19,145 @@ from ...peers.texts.ssh_addresses import SshAddress
 RELAY_MARK: Final = b"\npenstock relay 1\n"
 # the remote relay prints this last, to distinguish a clean close from a broken connection
 FAREWELL: Final = b"\npenstock relay ends\n"
-NO_DIRECTORY, NO_PROGRAM = 72, 127  # exit codes of the remote script
+NO_DIRECTORY, NO_PROGRAM = 72, 69  # exit codes of the remote script
+CANNOT_START: Final = (126, 127)  # exit codes of a shell or of the dynamic loader
 SSH_FAILED: Final = 255
-CONNECT_S: Final = 10  # ssh's timeout for connecting and key exchange; it does not cover password prompts
-ALIVE_S: Final = 5
-OPTIONS: Final = (
-    "ClearAllForwardings=yes", "PermitLocalCommand=no", "RequestTTY=no", "IgnoreUnknown=RemoteCommand",
-    "RemoteCommand=none", f"ConnectTimeout={CONNECT_S}", f"ServerAliveInterval={ALIVE_S}", "ServerAliveCountMax=3",
-)  # fmt: skip
+LOGIN_S: Final = 150  # the time for a person to answer ssh's prompts; most servers allow 120 s
+CONNECT_S: Final = 10
+ALIVE_S: Final = 15
 # This command prefix makes ssh ignore Ctrl-C and the signals of batch jobs, because the program may still need the
 # broker while it shuts down. SIGTERM is not ignored, because this ssh may become a shared connection (ControlMaster),
 # which must exit when the machine shuts down.
 SHIELD: Final = ("/bin/sh", "-c", "trap '' INT QUIT USR1 USR2; exec \"$@\"", "sh")
-# The remote script. The login shell may not be POSIX, so the script is one quoted line for /bin/sh. As a last resort,
-# it looks for `penstock` through a login shell, whose PATH may be longer.
+# The remote script. The login shell may not be POSIX, so the script is one quoted line for /bin/sh. Its first output
+# shows that the login has succeeded. If `penstock` is missing or cannot be loaded, the script takes the search paths of
+# a login shell, which may have loaded modules. csh and tcsh accept -l only as their sole argument.
 FAR_SIDE: Final = (
-    'cd "${1:-.}" || exit 72; [ -z "$3" ] || export PENSTOCK_CONTEXT="$3"; program=$2; '
+    'echo; cd "${1:-.}" || exit 72; [ -z "$3" ] || export PENSTOCK_CONTEXT="$3"; program=$2; shift 3; '
+    'as_after_login() { ask="echo; exec /usr/bin/env"; shell=${SHELL:-/bin/sh}; '
+    'found=$({ "$shell" -lc "$ask" </dev/null || echo "$ask" | "$shell" -l; } 2>/dev/null); '
+    "for name in LD_LIBRARY_PATH PYTHONPATH PATH; do "
+    'value=$(printf %s "$found" | sed -n "s/^$name=//p" | tail -n 1); '
+    '[ -z "$value" ] || export "$name=$value"; done; }; '
     'case $program in "~/"*) program=$HOME/${program#"~/"} ;; esac; '
-    '[ -n "$program" ] || program=$(command -v .venv/bin/penstock || command -v penstock || '
-    '"${SHELL:-/bin/sh}" -lc "command -v penstock" </dev/null 2>/dev/null | tail -n 1); '
-    'command -v "$program" >/dev/null || exit 127; shift 3; exec "$program" "$@"'
+    '[ -n "$program" ] || program=$(command -v .venv/bin/penstock || echo penstock); '
+    'if command -v "$program" >/dev/null; then "$program" "$@"; code=$?; [ $code = 127 ] || exit $code; fi; '
+    'as_after_login; command -v "$program" >/dev/null || exit 69; exec "$program" "$@"'
 )
 BY_HAND: Final = (
     "log in by hand first to see what it asks for: {}; a program that is not at a terminal needs a key, an agent or "
     "a shared connection (ControlMaster)"
 )
-REFUSALS: Final = ("Permission denied", "Host key verification failed", "Too many authentication failures")
+WOULD_ASK: Final = "a jump host asks for input"
+REFUSALS: Final = ("Permission denied", "Host key verification failed", "Too many authentication failures", WOULD_ASK)
+
+Settings = Mapping[str, str]  # the output of `ssh -G`, whose keys are in lower case
 
 
-def command(address: SshAddress, may_ask: bool, verb: str = "relay") -> list[str]:
+def settings_of(address: SshAddress, may_ask: bool) -> Settings:
+    """Return the user's ssh configuration for a host. If ssh cannot read it, the login will report why."""
+    try:
+        shown = _query(address, may_ask, "-G").stdout.decode(errors="replace")
+    except subprocess.TimeoutExpired:
+        return {}
+    return {key: value for key, _, value in (line.partition(" ") for line in shown.splitlines())}
+
+
+def has_proxy(settings: Settings) -> bool:
+    """Return whether ssh connects through a jump host or another command."""
+    return any(settings.get(key, "none") != "none" for key in ("proxyjump", "proxycommand"))
+
+
+def is_shared(address: SshAddress) -> bool:
+    """Return whether a shared connection (ControlMaster) to the host exists, even if its network is gone."""
+    try:
+        return _query(address, False, "-O", "check").returncode == 0
+    except subprocess.TimeoutExpired:
+        return True  # only the process of a shared connection can keep ssh waiting
+
+
+def _query(address: SshAddress, may_ask: bool, *words: str) -> subprocess.CompletedProcess[bytes]:
+    """Run an ssh command that does not log in. It still runs the `Match exec` commands of the configuration."""
+    return subprocess.run(
+        _ssh(address, *words),
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.DEVNULL,
+        timeout=LOGIN_S if may_ask else CONNECT_S,
+        start_new_session=not may_ask,
+        check=False,
+    )
+
+
+def command(
+    address: SshAddress, may_ask: bool, verb: str = "relay", settings: Settings | None = None, may_share: bool = True
+) -> list[str]:
     """Return the local command line that runs `penstock VERB` on the remote machine.
 
-    With `may_ask`, ssh may prompt for a password or about a host key.
+    With `may_ask`, ssh may prompt for a password or about a host key. Without `may_share`, it opens a connection of its
+    own. If `settings` is None, the function runs ssh to read them.
     """
-    words = ["ssh", *(word for option in OPTIONS for word in ("-o", option))]
-    words += [] if may_ask else ["-o", "BatchMode=yes"]
+    options = _options(settings_of(address, may_ask) if settings is None else settings)
+    options += [] if may_ask else ["BatchMode=yes"]
+    options += [] if may_share else ["ControlPath=none"]
     there = [verb, *(["."] if verb == "relay" and address.folder else [])]
     far = ["/bin/sh", "-c", FAR_SIDE, "penstock", address.folder, address.penstock, address.context, *there]
-    return [
-        *(SHIELD if os.name == "posix" else ()),
-        *words,
-        *_user_and_port(address),
-        "--",
-        address.host,
-        f"exec {shlex.join(far)}",
-    ]
+    return [*_ssh(address, "-T", *(word for option in options for word in ("-o", option))), f"exec {shlex.join(far)}"]
+
+
+def _options(settings: Settings) -> list[str]:
+    options = ["ClearAllForwardings=yes", "PermitLocalCommand=no"]
+    if "remotecommand" in settings:  # OpenSSH before 7.6 refuses this option
+        options.append("RemoteCommand=none")
+    # Through a jump host, this timeout would include the time for typing its password.
+    if settings.get("connecttimeout") == "none" and not has_proxy(settings):
+        options.append(f"ConnectTimeout={CONNECT_S}")
+    # This ends an ssh whose network is gone; the session notices the loss much sooner. The product of the two numbers
+    # also limits each step of the login, such as the wait for a second factor.
+    if settings.get("serveraliveinterval") == "0":
+        options += [f"ServerAliveInterval={ALIVE_S}", f"ServerAliveCountMax={LOGIN_S // ALIVE_S}"]
+    # Other sessions may come to share this connection. ControlPersist moves it into a background process, so that they
+    # survive the end of our ssh.
+    if settings.get("controlmaster", "false") != "false" and settings.get("controlpersist") == "no":
+        options.append("ControlPersist=1")
+    return options
+
+
+def _ssh(address: SshAddress, *words: str) -> list[str]:
+    return [*(SHIELD if os.name == "posix" else ()), "ssh", *words, *_user_and_port(address), "--", address.host]
+
+
+def by_hand(address: SshAddress, *words: str) -> str:
+    """Return an ssh command for the user to type."""
+    return shlex.join(["ssh", *words, *_user_and_port(address), address.host])
 
 
 def _user_and_port(address: SshAddress) -> list[str]:
     return [*(("-l", address.user) if address.user else ()), *(("-p", address.port) if address.port else ())]
 
 
+def was_unreachable(settings: Settings, stderr: str) -> bool:
+    """Return whether ssh failed before any server could ask the user something."""
+    signs = ["ssh: connect to host", "ssh: Could not resolve hostname"]
+    signs += [] if has_proxy(settings) else ["_exchange_identification", "banner exchange"]
+    return any(sign in stderr for sign in signs)
+
+
 def failure(address: SshAddress, code: int, stderr: str) -> tuple[str, PenstockError | None]:
     """Explain a failed login from ssh's exit code and stderr. Return the reason, and an error if it is permanent."""
-    lines = [line.strip() for line in stderr.splitlines() if line.strip()]
+    lines = [*dict.fromkeys(line.strip() for line in stderr.splitlines() if line.strip())]
     host, last = address.host, "; ".join(lines[-2:]) or f"ssh ended with exit code {code}"
     if code == SSH_FAILED:
         if "Could not resolve hostname" in stderr:
             return last, NotFound(last, "check the host name, your ssh configuration and this machine's network")
-        if not any(refusal in line for refusal in REFUSALS for line in lines):
+        if "bad configuration options" in stderr:
+            return last, InvalidArgument(f"ssh cannot read its configuration: {last}", "correct that line")
+        refused = [line for line in lines if any(refusal in line for refusal in REFUSALS)]
+        if not refused:
             return last, None
-        by_hand = shlex.join(["ssh", *_user_and_port(address), host])
-        return last, Unauthenticated(f"ssh cannot log in to {host}: {last}", BY_HAND.format(by_hand))
+        if refused[-1] not in last:  # after a jump host's refusal, ssh also reports the closed connection
+            last = refused[-1]
+        return last, Unauthenticated(f"ssh cannot log in to {host}: {last}", BY_HAND.format(by_hand(address)))
     if code == NO_DIRECTORY:
         error: PenstockError = NotFound(
             f"{host} has no directory {address.folder}", "give the directory in which the broker was started"
@@ -84,6 +167,12 @@ def failure(address: SshAddress, code: int, stderr: str) -> tuple[str, PenstockE
             f"{host} has no program {address.penstock or 'penstock'}",
             "give the directory that contains its .venv, or the path of the executable: "
             f"ssh://{host}/~/FOLDER, ssh://{host}?penstock=/path/to/bin/penstock",
+        )
+    elif code in CANNOT_START:
+        error = NotFound(
+            f"{address.penstock or 'penstock'} cannot start on {host}: {last}",
+            "if its Python needs `module load`, add that command to your login profile there, or name a script that "
+            f"loads the module and runs penstock: ssh://{host}?penstock=~/bin/penstock-with-modules",
         )
     elif any("No such command 'relay'" in line for line in lines):
         error = InvalidArgument(f"Penstock on {host} is too old to be reached by ssh", "update it there")

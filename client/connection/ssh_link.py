@@ -24,18 +24,34 @@ import time
 import weakref
 from collections import Counter
 from collections.abc import Sequence
-from contextlib import suppress
+from concurrent.futures import Future, wait
+from contextlib import ExitStack, suppress
 from tempfile import TemporaryFile
 from typing import IO
 
-from ...peers.errors import NotFound, PenstockError, Timeout
+from ...peers.errors import NotFound, PenstockError, Timeout, Unauthenticated
 from ...peers.texts.endpoints import Endpoint
 from ...peers.texts.ssh_addresses import is_ssh, read_ssh
 from .forks import after_fork_in_child
-from .ssh_command import FAREWELL, RELAY_MARK, command, failure
+from .ssh_command import (
+    FAREWELL,
+    LOGIN_S,
+    RELAY_MARK,
+    SSH_FAILED,
+    Settings,
+    by_hand,
+    command,
+    failure,
+    has_proxy,
+    is_shared,
+    settings_of,
+    was_unreachable,
+)
+from .ssh_prompts import environment_without_prompts
 from .steps import Steps, Wait
 
-LOGIN_S = 150.0  # the time for a person to answer ssh's prompts; most servers allow 120 s
+PERSON_S = 5.0  # a login that takes longer may have waited for a person, for example to confirm it on a phone
+SHARED_S = 5.0  # how long a shared connection may stay silent before a login in the background bypasses it
 UNUSED_S = 10.0  # how long an SshLink waits for libzmq to connect to it
 HANDSHAKE_S = 1.0  # the timeout of the local SOCKS handshake with libzmq
 RESTORE_S = 0.05  # the time that ssh gets to restore the terminal before it is killed
@@ -58,6 +74,8 @@ class SshLogins:
         self._failures: Counter[str] = Counter()  # the number of consecutive failed logins, by endpoint
         self._reached: set[str] = set()  # endpoints that have been reached at least once
         self._waiting: dict[str, SshLink] = {}  # logins in progress that the session stopped waiting for
+        self._asked: dict[str, str] = {}  # why a login failed that may have asked the user something, by endpoint
+        self.bypasses = 0  # the number of silent shared connections since a separate connection last helped
         self._why = ""  # why the last login failed
         self._is_closed = False
 
@@ -70,6 +88,10 @@ class SshLogins:
         if link is None:
             link = SshLink(endpoint, self, self._pause_s(endpoint) * random.uniform(0.5, 1.0))
         return link
+
+    def may_ask_for(self, endpoint: str) -> bool:
+        """Return whether a login to this endpoint may prompt. The user is asked during one login at most."""
+        return self.may_ask and endpoint not in self._asked
 
     def _pause_s(self, endpoint: str) -> float:
         failures = self._failures[endpoint]
@@ -92,9 +114,17 @@ class SshLogins:
         """Return `error`. If it is a Timeout, add the reason for the last ssh failure as its hint."""
         return Timeout(error.message, self._why) if isinstance(error, Timeout) and self._why else error
 
-    def ended(self, endpoint: str, why: str, error: PenstockError | None) -> None:
-        """Record the outcome of a login. `why` is "" for a success, and `error` is set for a permanent failure."""
+    def ended(self, endpoint: str, why: str, error: PenstockError | None, has_asked: bool = False) -> None:
+        """Record the outcome of a login.
+
+        `why` is "" for a success, and `error` is set for a permanent failure. `has_asked` is true if a failed login may
+        have asked the user something.
+        """
         is_up = not why
+        if has_asked:
+            self._asked[endpoint] = why
+        elif isinstance(error, Unauthenticated) and endpoint in self._asked and endpoint not in self._reached:
+            why = self._asked[endpoint]  # this login was refused only because it could not prompt again
         if is_up:
             self._reached.add(endpoint)
         elif endpoint in self._reached and isinstance(error, NotFound):
@@ -194,43 +224,91 @@ class SshLink:
     def _run(self) -> None:
         if self._ends.wait(self._pause_s):
             return
-        try:
-            with TemporaryFile() as stderr:
-                self._log_in(stderr)
-        except OSError as error:  # for example, no file descriptor is left
-            self._finish(f"cannot start ssh: {error}", None)
-
-    def _log_in(self, stderr: IO[bytes]) -> None:
         if shutil.which("ssh") is None:
             missing = NotFound("ssh is not installed on this machine", "install the OpenSSH client")
             self._finish(missing.message, missing)
             return
-        with self._lock:
-            if self._ends.is_set():
-                return
-            process = self._process = subprocess.Popen(
-                command(self._address, self._logins.may_ask),
-                bufsize=0,
-                stdin=subprocess.PIPE,
-                stdout=subprocess.PIPE,
-                stderr=stderr,
-                # On Windows, a separate process group keeps Ctrl-C from reaching ssh.
-                creationflags=getattr(subprocess, "CREATE_NEW_PROCESS_GROUP", 0),
-            )
-        assert process.stdin is not None
-        assert process.stdout is not None
-        with process.stdout as far:
-            is_up = _skip_greeting(far)
-            if not is_up or not self._serve(far, process.stdin):
+        try:
+            may_ask = self._logins.may_ask_for(self.endpoint)
+            settings = settings_of(self._address, may_ask)
+            if not self._log_in(settings, may_ask, may_share=True):
+                self._log_in(settings, may_ask, may_share=False)
+        except OSError as error:  # for example, no file descriptor is left
+            self._finish(f"cannot start ssh: {error}", None)
+
+    def _log_in(self, settings: Settings, may_ask: bool, may_share: bool) -> bool:
+        """Run ssh once, and serve the connection until it ends. Return False if a shared connection stays silent."""
+        began_s = time.monotonic()
+        with TemporaryFile() as stderr, ExitStack() as login:
+            silences = not may_ask and has_proxy(settings)
+            environment = login.enter_context(environment_without_prompts()) if silences else None
+            with self._lock:
+                if self._ends.is_set():
+                    return True
+                process = self._process = subprocess.Popen(
+                    command(self._address, may_ask, settings=settings, may_share=may_share),
+                    bufsize=0,
+                    stdin=subprocess.PIPE,
+                    stdout=subprocess.PIPE,
+                    stderr=stderr,
+                    env=environment,
+                    start_new_session=silences,
+                    # On Windows, a separate process group keeps Ctrl-C from reaching ssh.
+                    creationflags=getattr(subprocess, "CREATE_NEW_PROCESS_GROUP", 0),
+                )
+            assert process.stdin is not None
+            assert process.stdout is not None
+            is_watched = may_share and not may_ask and "controlpath" in settings
+            # The remote script prints an empty line as soon as it starts.
+            first = self._first_byte(process, process.stdout) if is_watched else process.stdout.read(1)
+            login.close()
+            if first is None:
                 process.stdin.close()
-            code = _ended(process)
-        stderr.seek(0)
-        why, error = failure(self._address, code, stderr.read().decode(errors="replace"))
+                return False
+            with process.stdout as far:
+                is_up = _skip_greeting(far, first)
+                if is_up and not may_share:
+                    self._logins.bypasses = 0
+                if not is_up or not self._serve(far, process.stdin):
+                    process.stdin.close()
+                code = _ended(process)
+            stderr.seek(0)
+            said = stderr.read().decode(errors="replace")
+        why, error = failure(self._address, code, said)
         if is_up:
             self.why = why if code else ""
             self._close_socket()
+        elif not may_share:
+            close = by_hand(self._address, "-O", "exit")
+            self._finish(f"{why}; the shared ssh connection does not answer: run `{close}` and log in again", error)
         else:
-            self._finish(why, error)
+            has_asked = may_ask and not was_unreachable(settings, said)
+            if has_asked and error is None and code == SSH_FAILED and time.monotonic() - began_s > PERSON_S:
+                # Even a login without prompts could send another request to the user's phone.
+                error = Unauthenticated(
+                    f"the login to {self._address.host} was not completed: {why}",
+                    f"try again, or check that this works: {by_hand(self._address)}",
+                )
+            self._finish(why, error, has_asked)
+        return True
+
+    def _first_byte(self, process: subprocess.Popen[bytes], far: IO[bytes]) -> bytes | None:
+        """Read one byte. Stop ssh and return None if a shared connection is silent, as after a change of network.
+
+        The shared connection belongs to the user, and is left alone. It may only be slow, so the time limit doubles
+        until a separate connection has helped.
+        """
+        # The shared connection holds the pipe open even after ssh is killed, so only a thread can wait for it.
+        read: Future[bytes] = Future()
+        threading.Thread(target=lambda: read.set_result(far.read(1)), name="penstock-ssh-wait", daemon=True).start()
+        wait([read], min(LOGIN_S, SHARED_S * 2**self._logins.bypasses))
+        if read.done() or not is_shared(self._address) or read.done():
+            return read.result()
+        self._logins.bypasses += 1
+        process.kill()
+        process.wait()
+        read.add_done_callback(lambda _: far.close())
+        return None
 
     def _serve(self, far: IO[bytes], near: IO[bytes]) -> bool:
         """Accept libzmq's connection, and forward bytes until one side closes. Return False if it never connects."""
@@ -276,19 +354,21 @@ class SshLink:
                 self._socket.close()
             self._socket = None
 
-    def _finish(self, why: str, error: PenstockError | None) -> None:
+    def _finish(self, why: str, error: PenstockError | None, has_asked: bool = False) -> None:
         """Record the outcome of the ssh login, and make `fd` readable. `why` is the reason for a failure, or ""."""
         self.why = why
-        self._logins.ended(self.endpoint, why, error)
+        self._logins.ended(self.endpoint, why, error, has_asked)
         with self._lock:
             self.is_done = True
             if not self._ends.is_set():
                 self._writer.send(b"1")
 
 
-def _skip_greeting(far: IO[bytes]) -> bool:
-    """Skip what the remote login shell prints, up to RELAY_MARK. Return False if that marker never comes."""
-    seen = b""
+def _skip_greeting(far: IO[bytes], seen: bytes) -> bool:
+    """Skip what the remote login shell prints, up to RELAY_MARK. Return False if that marker never comes.
+
+    `seen` is the output that has already been read.
+    """
     while data := far.read(1):  # one byte at a time, to leave the broker's bytes unread
         seen = (seen + data)[-len(RELAY_MARK) :]
         if seen == RELAY_MARK:

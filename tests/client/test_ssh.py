@@ -1,5 +1,5 @@
 """Goal: a client uses a broker behind ssh as any other one, also after a connection broke. Method: a stand-in for `ssh`
-that runs the command on this machine; tests/faults/test_login_node.py has the real one."""
+that runs the command on this machine; test_ssh_logins.py has the real one."""
 
 from __future__ import annotations
 
@@ -30,6 +30,7 @@ pytestmark = pytest.mark.slow
 
 # It greets, as login shells do, and refuses if there is a file `refuses`. The command outlives a broken connection.
 SSH = """#!/bin/sh
+[ "$1" != -G ] || exit 0
 echo $$ >> "$HOME/started"
 for word; do last=$word; done
 [ ! -e "$HOME/is_slow" ] || sleep 2
@@ -196,7 +197,7 @@ def far(home: Home, address: str, program: str = "penstock") -> subprocess.Compl
         place.write_text('#!/bin/sh\necho "$0|$PWD|$PENSTOCK_CONTEXT|$*"\n')
         place.chmod(0o755)
     path = f"{home.folder / 'bin'}:/usr/bin:/bin"
-    words = ["sh", "-c", command(read_ssh(address), may_ask=True)[-1]]
+    words = ["sh", "-c", command(read_ssh(address), may_ask=True, settings={})[-1]]
     return subprocess.run(
         words,
         cwd=home.folder,
@@ -210,13 +211,13 @@ def far(home: Home, address: str, program: str = "penstock") -> subprocess.Compl
 @pytest.mark.quick
 def test_the_address_chooses_program_folder_and_login(home: Home) -> None:
     here = home.folder
-    assert far(home, "ssh://login").stdout == f"{here}/bin/penstock|{here}||relay\n"
+    assert far(home, "ssh://login").stdout == f"\n{here}/bin/penstock|{here}||relay\n"
     shutil.rmtree(here / "my waves")
-    assert far(home, "ssh://login/~/my%20waves").stdout == f".venv/bin/penstock|{here}/my waves||relay .\n"
+    assert far(home, "ssh://login/~/my%20waves").stdout == f"\n.venv/bin/penstock|{here}/my waves||relay .\n"
     shutil.rmtree(here / "my waves")
     for place in (f"{here}/bin", "~/bin"):
         found = far(home, f"ssh://login?penstock={place}/other&context=lab", "other").stdout
-        assert found == f"{here}/bin/other|{here}|lab|relay\n"
+        assert found == f"\n{here}/bin/other|{here}|lab|relay\n"
         shutil.rmtree(here / "my waves")
 
 
@@ -225,7 +226,9 @@ def test_the_address_chooses_program_folder_and_login(home: Home) -> None:
     ("address", "code", "said", "error"),
     [
         ("ssh://login/x", 72, "sh: cd: can't cd to /x", NotFound("login has no directory /x")),
-        ("ssh://login", 127, "", NotFound("login has no program penstock")),
+        ("ssh://login", 69, "", NotFound("login has no program penstock")),
+        ("ssh://login", 127, "python: no libpython", NotFound("penstock cannot start on login: python: no libpython")),
+        ("ssh://login", 255, "config: terminating, 1 bad configuration options", InvalidArgument("ssh cannot read")),
         ("ssh://login", 2, "error: No such command 'relay'.", InvalidArgument("Penstock on login is too old")),
         ("ssh://login", 255, "Host key verification failed.", Unauthenticated("ssh cannot log in to login")),
         ("ssh://login", 3, "error: no broker runs\nhint: start it", InvalidArgument("login: no broker runs")),
@@ -262,4 +265,4 @@ def test_a_name_that_was_there_before_may_come_back() -> None:
 def test_a_missing_folder_and_a_missing_program_have_exit_codes_of_their_own(home: Home) -> None:
     assert far(home, "ssh://login/~/nothing").returncode == 72
     shutil.rmtree(home.folder / "my waves")
-    assert far(home, "ssh://login?penstock=nothing").returncode == 127
+    assert far(home, "ssh://login?penstock=nothing").returncode == 69
