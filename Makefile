@@ -63,6 +63,10 @@ test-slow: install-all ## Run the tests marked `slow`, in 20 to 30 minutes.
 test-long: install-all ## Run the tests marked `long`, which `make check` leaves out.
 	$(PYTEST) $(ENDLESS) --tier long
 
+test-celery: $(SOURCES)/.celery ## Run Celery's own integration tests for tasks and canvas. They need redis-server.
+	@$(INSTALL) "redis>=5"
+	PYTHONPATH=tests/adapters $(BIN)/python -P -m celery_suite
+
 lint: $(READY) ## Check the style of all code with ruff.
 	$(BIN)/ruff check
 	$(BIN)/ruff format --check
@@ -174,7 +178,7 @@ release: $(EXTRAS) ## Build the packages in dist/, and try them in empty environ
 
 ## The environment
 
-install-all: $(EXTRAS) $(SOURCES)/.ready $(SNAKEMAKE)/.ready ## Install everything that the slow tests need. They do so by themselves.
+install-all: $(EXTRAS) $(SOURCES)/.celery $(SNAKEMAKE)/.ready ## Install everything that the slow tests need. They do so by themselves.
 
 clean: ## Remove the environment, all builds and all caches.
 	rm -rf $(VENV) .editable build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
@@ -218,6 +222,11 @@ $(SOURCES)/.ready: $(EXTRAS)
 	@rm -rf $(SOURCES) && mkdir $(SOURCES)
 	@$(PIP) download --no-deps --no-binary kombu,loky,mpi4py --dest $(SOURCES) kombu==5.7.0 loky==3.7.0 mpi4py==4.1.2
 	@cd $(SOURCES) && for each in *.tar.gz; do tar -xzf $$each; done
+	@touch $@
+
+$(SOURCES)/.celery: $(SOURCES)/.ready
+	@$(PIP) download --no-deps --no-binary celery --dest $(SOURCES) celery==5.7.0
+	@cd $(SOURCES) && tar -xzf celery-5.7.0.tar.gz
 	@touch $@
 
 # Snakemake conflicts with some versions of the tools above, so its packages have a directory of their own.

@@ -18,6 +18,7 @@ from kombu.utils.uuid import uuid
 
 from ...client import Consumer
 from ...peers.errors import InvalidArgument, NotFound, PermissionDenied, ProtocolError
+from .patience import limit, patience_s
 from .publisher import Publisher
 from .puller import Arrival, Puller, Window
 from .routes import Binding
@@ -54,6 +55,7 @@ class Channel(virtual.Channel):
             raise InvalidArgument(f"priority_order is {self.priority_order!r}", 'give "asc" or "desc"')
         self._client, self._target, self._routes = connection.penstock, connection.target, connection.routes
         self._publisher = Publisher(self._client, connection.client, self._create)
+        self._timeout_s = connection.client.connect_timeout
         self._window = Window()
         self._subscriptions: dict[str, Subscription] = {}  # The channel's consumers, keyed by consumer tag.
         # The delivered messages that are not yet acked or rejected, keyed by delivery tag.
@@ -88,15 +90,16 @@ class Channel(virtual.Channel):
         queue = queue or f"amq.gen-{uuid()}"
         name = self._target.name(queue)
         try:
-            if passive:
-                info = self._client.describe(name)
-            else:
-                is_new = not self._routes.is_temporary(queue)
-                info = self._routes.create_temporary(queue) if exclusive or auto_delete else self._create(name)
-                if is_new and exclusive and info.ready:
-                    # A new exclusive queue must start empty. These messages were meant for a killed worker with the
-                    # same name, and may include a shutdown command.
-                    self._client.purge(name)
+            with limit(patience_s(self._timeout_s)):
+                if passive:
+                    info = self._client.describe(name)
+                else:
+                    is_new = not self._routes.is_temporary(queue)
+                    info = self._routes.create_temporary(queue) if exclusive or auto_delete else self._create(name)
+                    if is_new and exclusive and info.ready:
+                        # A new exclusive queue must start empty. These messages were meant for a killed worker with
+                        # the same name, and may include a shutdown command.
+                        self._client.purge(name)
         except NotFound as error:
             raise ChannelError(f"NOT_FOUND - {error}", (50, 10), "Channel.queue_declare", "404") from error
         return queue_declare_ok_t(queue, info.ready, info.consumers or 0)
@@ -114,7 +117,8 @@ class Channel(virtual.Channel):
         self, queue: str, exchange: Any = None, routing_key: str = "", arguments: Any = None, **options: Any
     ) -> None:
         exchange = exchange or "amq.direct"
-        self._routes.bind(Binding(exchange, self.typeof(exchange).type, queue, routing_key or ""))
+        with limit(patience_s(self._timeout_s)):
+            self._routes.bind(Binding(exchange, self.typeof(exchange).type, queue, routing_key or ""))
 
     def queue_unbind(
         self, queue: str, exchange: Any = None, routing_key: str = "", arguments: Any = None, **options: Any
@@ -168,8 +172,10 @@ class Channel(virtual.Channel):
         The tasks of a Celery group are confirmed together, after the whole group has been sent.
         """
         self._inplace_augment_message(message, exchange, routing_key)
-        queues = self._lookup(exchange, routing_key) if exchange else [routing_key]
-        self._publisher.publish([*map(self._target.name, queues)], message, self._options(message))
+        seconds = options.get("confirm_timeout") or options.get("timeout") or patience_s(self._timeout_s)
+        with limit(seconds):
+            queues = self._lookup(exchange, routing_key) if exchange else [routing_key]
+            self._publisher.publish([*map(self._target.name, queues)], message, self._options(message), seconds)
 
     def _lookup(self, exchange: str, routing_key: str, default: Any = None) -> list[str]:
         found: set[str] = set()
@@ -294,7 +300,7 @@ class Channel(virtual.Channel):
     def close(self) -> None:
         """Release unsettled messages, and wait until the broker has received all publishes and acks."""
         if not self.closed and not self.connection.is_inherited:
-            self._publisher.confirm()
+            self._publisher.confirm_group()
         for part in self._end():
             part()
 

@@ -19,11 +19,14 @@ from kombu.utils.url import parse_url
 
 from ...client import Client, Producer, connect
 from ...client.connection.forks import after_fork_in_child
+from ...client.connection.operations import ask
 from ...peers.errors import InvalidArgument
+from .patience import left_s, limit, obey_limits
 from .sent import SentTasks
 
 PORT: Final = 7470
 CONNECT_S: Final = 5.0
+RETRY_FOR_MS: Final = 25_000  # How long a request without a limit waits for the broker.
 NAME_MAX: Final = 180  # Penstock allows 200 characters in a name, but the dead-letter queue needs room for its suffix.
 
 
@@ -79,13 +82,35 @@ def client_of(target: Target, others: Iterable[Target] = (), patience_s: float |
     key = target._replace(path="")
     with _lock:
         if key not in _clients:
-            if target.host is not None:
-                # Probe with a plain socket. ZeroMQ would keep retrying, but kombu needs a quick failure to try its next
-                # URL.
-                socket.create_connection((target.host, target.port), patience_s).close()
+            # Without a host, the endpoint may be an SSH login, which needs time for its prompts.
+            limit_s = None if target.host is None else left_s()
+            retry_for_s = RETRY_FOR_MS / 1000 if limit_s is None else max(limit_s, 1)
+            probe([target], patience_s)
             endpoints = [*dict.fromkeys(each.endpoint for each in (target, *others))]
-            _clients[key] = connect(endpoints if target.host else None, target.user, token=target.token)
+            client = connect(endpoints if target.host else None, target.user, token=target.token, retry_for=retry_for_s)
+            client._connection.retry_for(RETRY_FOR_MS)
+            obey_limits(client)
+            _clients[key] = client
         return _clients[key]
+
+
+def probe(targets: Sequence[Target], patience_s: float | None) -> None:
+    """Raise OSError if none of the nodes listens. ZeroMQ would keep retrying, but kombu needs a quick failure."""
+    for target in targets:
+        try:
+            if target.host is not None:
+                socket.create_connection((target.host, target.port), patience_s).close()
+            return
+        except OSError as error:
+            if target is targets[-1]:
+                raise ConnectionError(f"no broker at {target.endpoint}: {error}") from error
+
+
+def await_broker(client: Client, seconds: float | None) -> None:
+    """Wait until a client that has lost its connection has a new one. Raise Timeout after `seconds`."""
+    if seconds is not None and not client._connection.stands:
+        with limit(seconds):
+            client._run(ask("ping"))
 
 
 def client_of_any(targets: Sequence[Target]) -> Client:

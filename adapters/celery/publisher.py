@@ -6,17 +6,20 @@ last task. These tasks are therefore sent without waiting, and confirmed togethe
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple
+from weakref import WeakKeyDictionary
 
 from kombu.pools import producers
 
 from ...client import Client, Receipt
 from ...peers import values
-from ...peers.errors import NotFound, PenstockError
+from ...peers.errors import NotFound, PenstockError, Timeout
 from ...peers.limits import SENDS_MAX
-from .clients import producer_of, sent_by
+from .clients import await_broker, producer_of, sent_by
+from .patience import as_operational_error, patience_s
 
 TRANSIENT: Final = 1  # The AMQP delivery mode of messages that may be lost.
 
@@ -30,6 +33,10 @@ class Sent(NamedTuple):
     options: Mapping[str, Any]
 
 
+# For each kombu connection, the task whose confirmation was late. kombu retries such a task on a new channel.
+_overdue: WeakKeyDictionary[Any, Sent] = WeakKeyDictionary()
+
+
 class Publisher:
     """The publisher of one channel. `connection` is kombu's connection, and `create_queue` creates a missing queue."""
 
@@ -39,28 +46,55 @@ class Publisher:
         self._create_queue = create_queue
         self._unconfirmed: list[Sent] = []
 
-    def publish(self, queues: Sequence[str], message: Mapping[str, Any], options: Mapping[str, Any]) -> None:
-        """Publish a message to all of these queues."""
+    def publish(
+        self, queues: Sequence[str], message: Mapping[str, Any], options: Mapping[str, Any], timeout_s: float | None
+    ) -> None:
+        """Publish a message to all of these queues. Raise Timeout if the broker does not answer within `timeout_s`."""
         if len(queues) != 1 or "task" not in message["headers"]:
             for start in range(0, len(queues), SENDS_MAX):
                 self._send(queues[start : start + SENDS_MAX], message, options)
             return
         (queue,) = queues
-        receipt = producer_of(self._client, queue).send(values.pack(message), **options)
+        receipt = self._earlier_attempt(queue, message)
+        if receipt is None:
+            # Send nothing while the broker is known to be down, or the task would arrive after the caller gave up.
+            await_broker(self._client, timeout_s)
+            receipt = producer_of(self._client, queue).send(values.pack(message), **options)
         self._unconfirmed.append(Sent(receipt, queue, message, options))
         if not (message["headers"].get("group") and self._confirms_at_release()):
-            self.confirm()
+            last = self._unconfirmed.pop()
+            self.confirm_group()  # kombu's retry would cover only the last task, so it must not see these errors.
+            self._unconfirmed.append(last)
+            self._confirm(timeout_s)
 
-    def confirm(self) -> None:
+    def _earlier_attempt(self, queue: str, message: Mapping[str, Any]) -> Receipt | None:
+        """Return the receipt of an earlier attempt that has not failed, so that a retry does not add a second task."""
+        sent = _overdue.pop(self._connection, None)
+        if sent is None or (sent.receipt.done() and sent.receipt.offset is None):
+            return None
+        is_same = sent.queue == queue and all(sent.message[part] == message[part] for part in ("headers", "body"))
+        return sent.receipt if is_same else None
+
+    def confirm_group(self) -> None:
+        """Wait until the tasks of a group are durable. kombu does not retry this step, nor translate its errors."""
+        if self._unconfirmed:
+            celery = sys.modules.get("celery._state")
+            with as_operational_error():
+                self._confirm(patience_s(self._connection.connect_timeout, celery and celery.get_current_app()))
+
+    def _confirm(self, timeout_s: float | None) -> None:
         """Wait until all sent tasks are durable. If any were refused, raise the first error."""
         unconfirmed, self._unconfirmed = self._unconfirmed, []
         refusals: list[PenstockError] = []
         for sent in unconfirmed:
             try:
-                offset = sent.receipt.wait()
+                offset = sent.receipt.wait(timeout_s)
                 sent_by(self._client).add(sent.queue, offset, sent.receipt.log_index, sent.message)
             except NotFound:
                 self._send([sent.queue], sent.message, sent.options)
+            except Timeout:
+                _overdue[self._connection] = sent
+                raise
             except PenstockError as error:
                 refusals.append(error)
         if refusals:
@@ -95,7 +129,7 @@ class Publisher:
         """Wait until the broker has confirmed the sent tasks, then return the connection to kombu's connection pool."""
         self._connection.release = release
         try:
-            self.confirm()
+            self.confirm_group()
         except BaseException:
             # A kombu producer releases its connection first. If that raises, the producer never returns to its own
             # pool, so return it here.

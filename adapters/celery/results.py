@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import logging
-import math
-import time
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, Final, NamedTuple
 
@@ -14,7 +12,7 @@ from celery import states
 from celery.app.task import Context
 from celery.backends.base import BaseKeyValueStoreBackend, SyncBackendMixin
 from celery.canvas import maybe_signature
-from celery.exceptions import ChordError, TimeoutError, WorkerLostError
+from celery.exceptions import ChordError, WorkerLostError
 from celery.result import GroupResult, allow_join_result
 from celery.utils.functional import _regen
 from kombu.message import Message
@@ -26,10 +24,11 @@ from ...peers.errors import Conflict, PenstockError, PermissionDenied
 from ...peers.job_status import JobStatus
 from ...peers.limits import CHANGES_MAX, ROWS_MAX, VALUE_MAX
 from .clients import Target, all_sent, client_of_any
+from .patience import Unreachable, as_operational_error, limit, patience_s
+from .waiting import Callbacks, Waiting
 
 # The names of the broker tables for task results and for the state of chords.
 RESULTS, CHORDS = "celery.results", "celery.chords"
-INTERVAL_S: Final = 0.5  # Seconds between calls of `on_interval` while the application waits for a result.
 CHORD_TTL: Final = "30d"  # How long the rows of a chord that never finishes are kept.
 # The key suffixes of a chord's rows: two counters, and the outcomes of its header tasks.
 ENDED, SIZE, TASKS = "/ended", "/size", "/task/"
@@ -49,7 +48,7 @@ class Unstored(NamedTuple):
     alone: Callable[[], object]
 
 
-class ResultBackend(BaseKeyValueStoreBackend, SyncBackendMixin):
+class ResultBackend(Waiting, BaseKeyValueStoreBackend, SyncBackendMixin):
     """Celery's result backend on Penstock. Celery creates one per thread, and they share the process's client."""
 
     key_t = staticmethod(bytes_to_str)
@@ -58,6 +57,7 @@ class ResultBackend(BaseKeyValueStoreBackend, SyncBackendMixin):
     supports_result_compression = True
 
     def __init__(self, *args: Any, url: str = "penstock://", **options: Any) -> None:
+        self._callbacks = Callbacks(partial(self.get_many, max_iterations=1))
         super().__init__(*args, url=url, **options)
         self._targets = [Target.parse(each) for each in url.split(";")]
         self._tables: dict[tuple[Client, str], Table] = {}
@@ -88,12 +88,19 @@ class ResultBackend(BaseKeyValueStoreBackend, SyncBackendMixin):
         return ";".join(each if include_password else sanitize_url(each) for each in self.url.split(";"))
 
     def exception_safe_to_retry(self, exc: BaseException) -> bool:
-        return isinstance(exc, PenstockError) and exc.retryable
+        return isinstance(exc, Unreachable) or (isinstance(exc, PenstockError) and exc.retryable)
+
+    @contextmanager
+    def _in_time(self) -> Iterator[None]:
+        """Raise kombu's OperationalError if the broker does not answer within the time that sending a task may take."""
+        with limit(patience_s(self.app.conf.broker_connection_timeout, self.app)), as_operational_error():
+            yield
 
     # -- results ---------------------------------------------------------------------------------------------------
 
     def get(self, key: str) -> Any:
-        row = self._results.get(key)
+        with self._in_time():
+            row = self._results.get(key)
         return None if row is None else row.value
 
     def mget(self, keys: Iterable[str]) -> list[Any]:
@@ -164,68 +171,16 @@ class ResultBackend(BaseKeyValueStoreBackend, SyncBackendMixin):
         return (self.expires if own is None else own) or None
 
     def delete(self, key: str) -> None:
-        self._results.delete(key)
-
-    def wait_for(
-        self,
-        task_id: str,
-        timeout: float | None = None,
-        interval: float | None = INTERVAL_S,
-        no_ack: bool = True,
-        on_interval: Callable[[], object] | None = None,
-    ) -> Any:
-        """Wait for a task to finish and return its result metadata. Raise Celery's TimeoutError after `timeout`."""
-        self._ensure_not_eager()
-        meta = self._cache[task_id] if self.is_cached(task_id) else {"status": states.PENDING}
-        end_s = None if timeout is None else time.monotonic() + timeout
-        with self._results.watch(key=self.get_key_for_task(task_id)) as watch:
-            while meta["status"] not in states.READY_STATES:
-                left_s = math.inf if end_s is None else max(0.0, end_s - time.monotonic())
-                change = watch.receive(min(interval or INTERVAL_S, left_s))
-                if change is None and not left_s:
-                    raise TimeoutError("The operation timed out.")
-                if change is not None and change.row is not None:
-                    meta = self.decode_result(change.value)
-                elif change is None:
-                    self._report_ended()
-                if on_interval:  # This callback raises if a parent task has failed.
-                    on_interval()
-        return meta
-
-    def get_many(
-        self,
-        task_ids: Iterable[str],
-        timeout: float | None = None,
-        interval: float | None = INTERVAL_S,
-        no_ack: bool = True,
-        on_message: Callable[[Any], object] | None = None,
-        on_interval: Callable[[], object] | None = None,
-        max_iterations: int | None = None,
-        READY_STATES: Any = states.READY_STATES,
-    ) -> Iterator[tuple[str, Any]]:
-        """Yield the results of the finished tasks, then wait for the other tasks in order.
-
-        If `max_iterations` is given, do not wait.
-        """
-        end_s = None if timeout is None else time.monotonic() + timeout
-        ids = [*dict.fromkeys(task_ids)]
-        values = self.mget(map(self.get_key_for_task, ids))
-        metas = {id: self.decode_result(value) for id, value in zip(ids, values, strict=True) if value}
-        ended = [id for id in ids if id in metas and metas[id]["status"] in READY_STATES]
-        others = [] if max_iterations else [id for id in ids if id not in {*ended}]
-        for id in ended + others:
-            left_s = None if end_s is None else max(0.0, end_s - time.monotonic())
-            meta = metas[id] if id in ended else self.wait_for(id, left_s, interval, on_interval=on_interval)
-            if on_message is not None:
-                on_message(meta)
-            yield id, meta
+        with self._in_time():
+            self._results.delete(key)
 
     # -- chords ----------------------------------------------------------------------------------------------------
 
     def apply_chord(self, header_result_args: Any, body: Any, **options: Any) -> None:
         """Prepare a chord. Celery calls this before it sends the header tasks."""
         # Clear old rows, because a frozen chord can be applied again with the same id.
-        self._forget_chord(self.get_key_for_chord(header_result_args[0]))
+        with self._in_time():
+            self._forget_chord(self.get_key_for_chord(header_result_args[0]))
         if not isinstance(header_result_args[1], _regen):  # A lazy generator of results must not be consumed yet.
             header = self.app.GroupResult(*header_result_args)
             if any(isinstance(each, GroupResult) for each in header.results):
@@ -233,7 +188,8 @@ class ResultBackend(BaseKeyValueStoreBackend, SyncBackendMixin):
 
     def set_chord_size(self, group_id: str, chord_size: int) -> None:
         """Store the number of header tasks. Celery calls this before it sends the last header task."""
-        self._chords.put(self.get_key_for_chord(group_id) + SIZE, chord_size)
+        with self._in_time():
+            self._chords.put(self.get_key_for_chord(group_id) + SIZE, chord_size)
 
     def add_to_chord(self, group_id: str, result: Any) -> None:
         """Increase a chord's size, because a header task has added another task."""

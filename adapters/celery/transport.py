@@ -12,7 +12,8 @@ from kombu.transport import virtual
 from ...peers.errors import Closed, NoQuorum, NotFound, PenstockError, SessionExpired, Timeout
 from ...peers.version import VERSION
 from .channel import Channel
-from .clients import PORT, Target, client_of
+from .clients import PORT, Target, await_broker, client_of, probe
+from .patience import limit, patience_s
 from .puller import PULL_MAX, Inbox
 from .routes import Routes
 
@@ -44,7 +45,12 @@ class Transport(virtual.Transport):
         kombu = self.client
         self.target = Target.of(kombu.hostname, kombu.port, kombu.userid, kombu.password, kombu.virtual_host)
         others = [Target.parse(url) for url in kombu.alt if "://" in url]
-        self.penstock = client_of(self.target, others, kombu.connect_timeout or None)
+        seconds = patience_s(kombu.connect_timeout)
+        with limit(seconds):
+            self.penstock = client_of(self.target, others, kombu.connect_timeout or None)
+            if seconds is not None and not self.penstock._connection.stands:
+                probe([self.target, *others], seconds)
+                await_broker(self.penstock, seconds)
         self.routes = Routes(self.penstock, self.target)
         self.inbox = Inbox()
         self._pid = os.getpid()

@@ -1,0 +1,226 @@
+"""Waits for the results of tasks, and runs the callbacks of `AsyncResult.then`."""
+
+from __future__ import annotations
+
+import logging
+import os
+import threading
+import time
+from collections.abc import Callable, Iterable, Iterator
+from importlib import import_module
+from typing import Any, Final
+from weakref import WeakValueDictionary
+
+from celery import states
+from celery.exceptions import TimeoutError
+from celery.result import ResultSet, barrier
+from kombu.utils.compat import detect_environment
+
+from ...client import Table
+from ...client.connection.steps import Deadline, Steps
+from ...client.session.request import Request
+from ...client.tables.rows import PackedRow, checked_key, read_rows, rows_of
+from ...peers.limits import ROWS_MAX
+from .patience import Unreachable, as_operational_error, limit
+
+INTERVAL_S: Final = 0.5  # Seconds between calls of `on_interval` while the application waits for a result.
+PAUSE_S: Final = 0.1  # Seconds between attempts to reach a broker that is down.
+
+log = logging.getLogger("penstock")
+
+
+class Rows:
+    """Follows some rows of a table. Unlike `Table.watch`, it never scans the other rows."""
+
+    def __init__(self, keys: Iterable[str]) -> None:
+        self.versions = dict.fromkeys(map(checked_key, keys), 0)  # The last reported version of each followed row.
+        self.unread = [*self.versions]
+        self._prefix = os.path.commonprefix(self.unread)  # noqa: RUF071 - These are keys, not paths.
+        self._position = 0
+
+    def more(self, table: Table, wait_ms: int) -> Steps[list[PackedRow]]:
+        """Return the next rows that exist or have changed. Each call sends one request, so an error loses nothing."""
+        if self.unread:
+            keys = self.unread[:ROWS_MAX]
+            request = Request("rows_get", {"rows": [[table.name, key] for key in keys]})
+            answer = yield from read_rows(table._connection, request)
+            del self.unread[:ROWS_MAX]
+            self._position = self._position or answer.body["at"]
+            found = [*zip(keys, answer.body["rows"], strict=True)]
+        else:
+            where = {"key": next(iter(self.versions))} if len(self.versions) == 1 else {"prefix": self._prefix}
+            args = {"table": table.name, "after": self._position, "limit": ROWS_MAX, "wait_ms": wait_ms, **where}
+            answer = yield from read_rows(table._connection, Request("rows_changes", args, wait_ms=wait_ms))
+            if answer.body["reset"]:  # The node has forgotten some of the changes.
+                self.unread, self._position = [*self.versions], 0
+                return []
+            self._position = answer.body["next"]
+            found = [(key, row) for key, _, row in answer.body["changes"]]
+        rows = rows_of([None if row is None else (key, *row) for key, row in found], answer.data)
+        news = [row for row in rows if row is not None and self.versions.get(row.key, row.version) < row.version]
+        self.versions.update((row.key, row.version) for row in news)
+        return news
+
+
+class Callbacks:
+    """The results that have callbacks. `fetch` yields the id and metadata of the finished tasks among some ids.
+
+    As with Redis, callbacks run while the application waits for any result, or in the background under gevent. Celery's
+    promises are not thread-safe, so a real thread must not run them.
+    """
+
+    def __init__(self, fetch: Callable[[list[str]], Iterable[tuple[str, Any]]]) -> None:
+        self._fetch = fetch
+        self._results: WeakValueDictionary[int, Any] = WeakValueDictionary()
+        self._kept: dict[int, Any] = {}  # The results whose callbacks run even if the application drops the result.
+        self._latest: list[tuple[Any, bool]] = []
+        self._lock = threading.RLock()
+        self._due_s = 0.0
+        self._greenlet: Any = None
+
+    def add(self, result: Any, weak: bool) -> None:
+        with self._lock:
+            self._sort()
+            self._latest.append((result, weak))
+        if not self._greenlet and detect_environment() == "gevent":
+            self._greenlet = import_module("gevent").spawn(self._run)
+
+    def remove(self, result: Any) -> None:
+        self._kept.pop(id(result), None)
+        self._results.pop(id(result), None)
+
+    def _sort(self) -> None:
+        """Look at the callbacks of the latest result, which Celery attaches only after it has called `add`.
+
+        Every group attaches a barrier to its results. Keeping them for that reason would leak each unread group.
+        """
+        while self._latest:
+            result, weak = self._latest.pop()
+            listeners = result.on_ready.listeners
+            if result._cache is None and any(each is not None for each in listeners):
+                self._results[id(result)] = result
+                if not weak and not all(isinstance(each, barrier) for each in listeners):
+                    self._kept[id(result)] = result
+
+    def poll(self) -> None:
+        """Run the callbacks of the tasks that have finished. Polling takes at most a tenth of the time."""
+        if (start_s := time.monotonic()) < self._due_s:
+            return
+        with self._lock:
+            self._sort()
+            results = [*self._results.values()]
+        if not results:
+            return
+        metas = dict(self._fetch([result.id for result in results]))
+        self._due_s = start_s + max(INTERVAL_S, 10 * (time.monotonic() - start_s))
+        for result in results:
+            if result.id in metas and result._cache is None:
+                result._maybe_set_cache(metas[result.id])
+
+    def _run(self) -> None:
+        while self._latest or self._results:
+            time.sleep(INTERVAL_S)
+            try:
+                self.poll()
+            except Exception:
+                log.exception("the callbacks of Celery results could not run")
+
+
+class Waiting:
+    """The methods of `ResultBackend` that wait for results."""
+
+    is_async = True  # Celery runs the callbacks of a group only if this is true.
+
+    def add_pending_result(self: Any, result: Any, weak: bool = False) -> Any:
+        self._callbacks.add(result, weak)
+        return result
+
+    def remove_pending_result(self: Any, result: Any) -> Any:
+        self._callbacks.remove(result)
+        return result
+
+    def wait_for_pending(self: Any, result: Any, callback: Any = None, propagate: bool = True, **options: Any) -> Any:
+        result._maybe_set_cache(self.wait_for(result.id, **options))
+        return result.maybe_throw(propagate=propagate, callback=callback)
+
+    def wait_for(self: Any, task_id: str, *args: Any, **options: Any) -> Any:
+        """Wait for a task to finish and return its result metadata. The options are those of `get_many`."""
+        if self.is_cached(task_id) and self._cache[task_id]["status"] in states.READY_STATES:
+            return self._cache[task_id]
+        ((_, meta),) = self.get_many([task_id], *args, **options)
+        return meta
+
+    def iter_native(self: Any, result: Any, **options: Any) -> Iterator[tuple[str, Any]]:
+        """Yield the results of a group as they arrive, and run their callbacks."""
+        members: dict[str, list[Any]] = {}
+        for each in result.results:
+            if isinstance(each, ResultSet):
+                yield each.id, each.results
+            else:
+                members.setdefault(each.id, []).append(each)
+        for id, meta in self.get_many(members, **options):
+            for each in members[id]:
+                each._maybe_set_cache(meta)
+            yield id, meta
+
+    def get_many(
+        self: Any,
+        task_ids: Iterable[str],
+        timeout: float | None = None,
+        interval: float | None = INTERVAL_S,
+        no_ack: bool = True,
+        on_message: Callable[[Any], object] | None = None,
+        on_interval: Callable[[], object] | None = None,
+        max_iterations: int | None = None,
+        READY_STATES: Any = states.READY_STATES,
+    ) -> Iterator[tuple[str, Any]]:
+        """Yield the id and metadata of each task as it finishes. Raise Celery's TimeoutError after `timeout`.
+
+        `on_message` gets every state that is seen. If `max_iterations` is given, do not wait.
+        """
+        self._ensure_not_eager()
+        ids = {self.get_key_for_task(id): id for id in task_ids}
+        rows, deadline = Rows(ids), Deadline(None if timeout is None else max(0, timeout))
+        interval_s = interval or INTERVAL_S
+        tick = Deadline(interval_s)
+        while rows.versions:
+            news: list[PackedRow] = []
+            outage = None
+            try:
+                # Reading what is already there does not count as waiting, so each page gets its own short grace.
+                with limit(deadline.left_s), as_operational_error():
+                    table = self._results
+                    news = table._run(rows.more(table, deadline.wait_ms(tick.wait_ms(round(interval_s * 1000)))))
+            except Unreachable as error:
+                if timeout is None:
+                    raise
+                outage = error
+            for row in news:
+                meta = self.decode_result(row.unpacked().value)
+                if on_message is not None:
+                    on_message(meta)
+                if meta["status"] in READY_STATES and rows.versions.pop(row.key, 0):
+                    yield ids[row.key], meta
+            if rows.unread and outage is None:
+                continue
+            if max_iterations and outage is None:
+                return
+            if rows.versions and deadline.over:
+                raise TimeoutError("The operation timed out.") from outage
+            try:
+                with limit(deadline.left_s):
+                    if outage is None:
+                        self._callbacks.poll()
+                    if rows.versions and tick.over:
+                        tick = Deadline(interval_s)
+                        with as_operational_error():
+                            self._report_ended()
+                    if on_interval and rows.versions:  # This callback raises if a parent task has failed.
+                        on_interval()
+            except Unreachable as error:
+                if timeout is None and rows.versions:
+                    raise
+                outage = error
+            if outage is not None:
+                log.debug("no results for Celery: %s", outage)
+                time.sleep(PAUSE_S)
