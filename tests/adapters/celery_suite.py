@@ -32,6 +32,7 @@ ALIAS = "redislike"
 EXCLUDED = {
     "test_task_redis_result_backend": "It inspects the subscriptions and keys of the Redis backend.",
     "test_redis_subscribed_channels_leak": "It inspects the subscriptions of the Redis backend.",
+    "test_chord_on_error": "It reads the keys in which the Redis backend stores a chord.",
     "test_error_propagates_from_chord": "Celery expects it to fail with Redis too: a group ignores its failed parent.",
 }
 
