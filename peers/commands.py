@@ -138,6 +138,7 @@ class Pull(NamedTuple):
     # The kinds of job (task and resource needs) to accept, numbered as in broker/queues/kind_index.py, or None for all.
     kinds: tuple[int, ...] | None = None
     shared: bool = False  # Whether the lease belongs to all of the user's sessions, and outlives this session.
+    only: Ranges = ()  # In a fair queue, the messages that the primary has chosen, in order. From protocol 4 on.
 
 
 class Ack(NamedTuple):
@@ -793,5 +794,5 @@ KINDS: dict[int, type[Any]] = {
     80: AddRecord,
 }
 CODES: dict[type[Any], int] = {kind: code for code, kind in KINDS.items()}
-# The commands whose last field is `runs`. It is not stored if it is empty, so that earlier releases can read them.
-WITH_RUNS = frozenset(CODES[kind] for kind in (Complete, Nack, Reject, Release, Progress))
+# The commands whose last field is not stored if it is empty, so that earlier releases can read them.
+WITH_LATE_FIELD = frozenset(CODES[kind] for kind in (Complete, Nack, Reject, Release, Progress, Pull))

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 import msgpack
 from msgpack import Packer
 
-from .commands import CODES, KINDS, WITH_RUNS, Command
+from .commands import CODES, KINDS, WITH_LATE_FIELD, Command
 from .users.audit import Act
 
 _CHECK = struct.Struct(">I")
@@ -62,7 +62,7 @@ def encode(entry: Entry) -> bytes:
     """Return the entry in its disk format, which starts with the checksum."""
     command = entry.command
     code = CODES[type(command)]
-    if code in WITH_RUNS and not command[-1]:
+    if code in WITH_LATE_FIELD and not command[-1]:
         command = command[:-1]
     fields: tuple[Any, ...] = (entry.session, entry.sequence, code, command, entry.request_crc)
     if entry.act is not None or entry.once:

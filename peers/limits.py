@@ -81,3 +81,5 @@ REASON_LISTED_MAX = 200  # The number of characters of each failure reason in a 
 KEPT_ARGUMENTS_MAX = 16 << 20  # The largest value of the queue option `max_kept_arguments`.
 ROWS_MAX = 1_000  # The maximum number of table rows in a reply.
 READ_MAX = 100_000  # The maximum number of messages in one read from a topic.
+TENANT_MAX = 200  # The most characters in the name of a tenant.
+TENANTS_MAX = 50_000  # The most tenants with unfinished jobs in one fair queue.

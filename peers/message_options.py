@@ -19,10 +19,20 @@ from typing import Any, NamedTuple
 
 from .access import SEE
 from .kinds import Each, Integer, Kind, ListOf, Milliseconds, Moment, OneOf, OneOrEach, QueueName, Row, Text
-from .limits import DELAY_MAX_MS, ID_MAX, OFFSET_MAX, PARENTS_MAX, PRIORITY_MAX
+from .limits import DELAY_MAX_MS, ID_MAX, OFFSET_MAX, PARENTS_MAX, PRIORITY_MAX, TENANT_MAX
 from .queue_options import OPTIONS
 
 PARENT = Row(queue=QueueName(SEE), first_offset=Integer(0, OFFSET_MAX), count=Integer(1, OFFSET_MAX))
+
+
+class Tenant(Text):
+    """A validator for the name of a tenant. It also takes the integer or UUID that identifies a customer."""
+
+    metavar = "NAME"
+
+    def pack(self, given: Any, name: str) -> Any:
+        is_id = (hasattr(given, "__index__") and not isinstance(given, bool)) or type(given).__name__ == "UUID"
+        return super().pack(str(given) if is_id else given, name)
 
 
 class Property(NamedTuple):
@@ -64,6 +74,9 @@ PROPERTIES = {
         "Whether to cancel or release this job if a job that it waits for fails.",
         "cancel",
     ),
+    "tenant": Property(
+        "tenant", Tenant(TENANT_MAX, 1), "Customer or group that takes turns in a fair queue.", repeats=True
+    ),
     **{
         option.user_name: Property(option.name, option.kind, option.help, repeats=True)
         for option in OPTIONS.values()
@@ -71,4 +84,4 @@ PROPERTIES = {
     },
 }
 # The properties that a task can declare for its jobs, keyed by their wire names.
-OF_TASKS = {each.name: each.kind for name, each in PROPERTIES.items() if each.repeats and name != "ttl"}
+OF_TASKS = {each.name: each.kind for name, each in PROPERTIES.items() if each.repeats and name not in ("ttl", "tenant")}

@@ -26,6 +26,7 @@ from .limits import DELAY_MAX_MS, KEPT_ARGUMENTS_MAX, VALUE_MAX
 from .units import duration_text
 
 QUEUE, TOPIC, TABLE = "queue", "topic", "table"
+BY_USER, BY_TENANT = "user", "tenant"  # Who takes turns in a fair queue.
 REJECT, DROP_OLDEST = "reject", "drop_oldest"  # What a queue can do when it is full.
 
 
@@ -88,6 +89,12 @@ class Options(NamedTuple):
     max_kept_arguments: Annotated[
         int, _queue(Bytes(0, KEPT_ARGUMENTS_MAX), "Maximum size of the arguments that a finished job keeps.")
     ] = 1 << 10
+    fair_by: Annotated[
+        str | None, _queue(OneOf(BY_USER, BY_TENANT), "Share the workers' time equally among users or tenants.")
+    ] = None
+    max_leased_per_tenant: Annotated[
+        int | None, _queue(Integer(1), "Maximum number of leased messages of one user or tenant in a fair queue.")
+    ] = None
     retention_ms: Annotated[int | None, _topic(Milliseconds(1), "Age at which messages are deleted.")] = None
     retention_bytes: Annotated[
         int | None, _topic(Bytes(1), "Total size above which the oldest messages are deleted.")
@@ -111,6 +118,8 @@ def _rows() -> dict[str, Option]:
 
 OPTIONS = _rows()
 BY_USER_NAME = {option.user_name: option for option in OPTIONS.values()}
+# The options that releases before 0.4.0 do not know.
+NEW_OPTIONS = ("max_kept_arguments", "fair_by", "max_leased_per_tenant")
 _WHY_NOT = {
     QUEUE: "a queue keeps a message until it is done",
     TOPIC: "a topic is limited by its retention, and each group reads at its own pace",

@@ -33,5 +33,5 @@ PROTOCOL: Final = max(PROTOCOLS)
 RIGHTS_PROTOCOL: Final = 3  # Adds the `read` right, and makes schedules follow the rights of their owners.
 # Makes interval schedules remember clock changes, and splits long work over several log entries.
 STEPS_PROTOCOL: Final = 3
-# Adds task options, run records and the history of pools, and lets a job replace another job.
+# Adds task options, run records, the history of pools and fair queues, and lets a job replace another job.
 TASKS_PROTOCOL: Final = 4

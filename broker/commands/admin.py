@@ -9,7 +9,7 @@ from ...peers import commands as cmd
 from ...peers.access import DEAD_SUFFIX
 from ...peers.entry import Entry
 from ...peers.errors import AlreadyExists, InvalidArgument, LeaseLost, LimitReached
-from ...peers.queue_options import OPTIONS, QUEUE, TABLE, Options, check_options
+from ...peers.queue_options import BY_USER, OPTIONS, QUEUE, TABLE, Options, check_options
 from ..queues.queue import Queue
 from ..state.queue_info import queue_info, table_info
 from ..state.sessions import Body
@@ -38,6 +38,7 @@ def create(state: State, entry: Entry, command: cmd.Create) -> Body:
         state.emit("table.created", command.name)
         return table_info(state.new_table(command.name, options, user), state.clock)
     _check_result_queue(state, command.name, options)
+    _check_fairness(state, options, options.fair_by)
     return queue_info(state, state.new_queue(command.name, command.kind, options, user), state.stamp_ms)
 
 
@@ -54,11 +55,26 @@ def configure(state: State, entry: Entry, command: cmd.Configure) -> Body:
             raise InvalidArgument(f"{name} of {queue.name} cannot be changed", "set it when you create the queue")
     options = queue.options._replace(**changes)
     _check_result_queue(state, queue.name, options)
+    _check_fairness(state, options, changes.get("fair_by"))
+    if options.fair_by != queue.options.fair_by:
+        queue.groups[""].pending.shares = None
     queue.options = options
     state.wake(queue)  # A limit of the queue may have been raised, so blocked requests may be able to proceed.
     state.touched_queues.add(queue.id)
     state.emit(f"{queue.kind}.configured", queue.name, options=command.options)
     return queue_info(state, queue, state.stamp_ms)
+
+
+def _check_fairness(state: State, options: Options, new_fair_by: str | None) -> None:
+    if new_fair_by == BY_USER and not state.access.realm:
+        raise InvalidArgument(
+            "fair_by is user, but this broker has no users",
+            "give the jobs a tenant and set fair_by to tenant, or set up users with `penstock init`",
+        )
+    if options.fair_by is not None and options.ordered_by:
+        raise InvalidArgument("a queue that is ordered by key cannot be fair", "use another queue without ordered_by")
+    if options.fair_by is None and options.max_leased_per_tenant is not None:
+        raise InvalidArgument("max_leased_per_tenant needs fair_by", "set both options, or remove both")
 
 
 def _check_result_queue(state: State, name: str, options: Options) -> None:

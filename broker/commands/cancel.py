@@ -80,7 +80,7 @@ def _leased(state: State, queue: Queue, first: int, end: int) -> Iterator[tuple[
         # Any session may extend a shared lease, so there is no single session to notify.
         if lease.shared_by is not None:
             session = None
-        state.count_returned(lease, sum(count for _, count in ranges))
+        state.count_returned(lease, taken)
         if session is not None:
             session.add_cancelled(lease.id, list(ranges))
             state.touched_sessions.add(session.id)

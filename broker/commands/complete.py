@@ -83,7 +83,7 @@ def take_jobs(state: State, entry: Entry, lease_id: int, ranges: cmd.Ranges, sta
     anything.
     """
     holder = holder_of(state, state.leases.get(lease_id))
-    queue, group, taken = take_from_lease(state, entry, lease_id, ranges)
+    queue, group, taken = take_from_lease(state, entry, lease_id, ranges, runs=runs)
     for span in taken:
         own = runs and within(runs, span.first, span.end)
         record_outcome(state, queue, span, JobStatus.DONE, holder=holder, start=start, each=True, runs=own)

@@ -9,6 +9,7 @@ from ...peers import commands as cmd
 from ...peers.entry import Entry
 from ...peers.errors import LeaseLost
 from ...peers.queue_options import QUEUE
+from ...peers.version import TASKS_PROTOCOL
 from ...peers.wire import unpack_payload
 from ..queues import job_records
 from ..queues.consumer_group import Group, Piece
@@ -44,7 +45,10 @@ def pull(state: State, entry: Entry, command: cmd.Pull) -> Body:
     bounds = command.messages, command.size_max, command.ranges_max
     figures = state.job_figures.counting(queue, entry.index)
     count_wait = None if figures is None else figures.wait.add
-    pieces = group.grant(queue.extents, queue.next, entry.stamp_ms, *bounds, command.kinds, count_wait)
+    joins_blocked = state.protocol >= TASKS_PROTOCOL
+    pieces = group.grant(
+        queue.extents, queue.next, entry.stamp_ms, *bounds, command.kinds, count_wait, command.only, joins_blocked
+    )
     if group.pending.total:
         state.set_group_timer(queue, group, entry.stamp_ms)
     if not pieces:
@@ -57,6 +61,11 @@ def pull(state: State, entry: Entry, command: cmd.Pull) -> Body:
     by = state.submitter_of(entry.session) if command.shared else None
     lease = Lease(entry.index, queue.id, group, entry.session, command.pull, spans, ends_ms, entry.stamp_ms, by)
     state.add_lease(lease)
+    if (shares := group.pending.shares) is not None:
+        if shares.can_follow(lease):
+            shares.note_leased(lease)
+        else:
+            group.pending.shares = None
     state.timers.append(Timer(ends_ms, lease.id, queue.name, group.name))
     if queue.kind == QUEUE:
         for span in spans:
@@ -111,7 +120,7 @@ def lost(lease_id: int) -> LeaseLost:
 
 
 def take_from_lease(
-    state: State, entry: Entry, lease_id: int, ranges: cmd.Ranges, is_settled: bool = True
+    state: State, entry: Entry, lease_id: int, ranges: cmd.Ranges, is_settled: bool = True, runs: cmd.Runs = ()
 ) -> tuple[Queue, Group, list[Span]]:
     """Remove messages from a lease of the session that sent the command, and return them in the order of `ranges`.
 
@@ -124,7 +133,7 @@ def take_from_lease(
     if taken is None:
         raise not_held(lease, ranges)
     queue, count = state.queues.of(lease), sum([span.end - span.first for span in taken])
-    state.count_returned(lease, count)
+    state.count_returned(lease, taken, runs if is_settled or runs else None)
     if is_settled and (figures := state.job_figures.counting(queue, entry.index)) is not None:
         names, run_ms = lease.group.kinds.names, entry.stamp_ms - lease.since_ms
         if len(names) == 1:
@@ -173,7 +182,7 @@ def finish(state: State, queue: Queue, group: Group, taken: list[Span], event: s
 
 def nack(state: State, entry: Entry, command: cmd.Nack) -> Body:
     holder = holder_of(state, state.leases.get(command.lease))
-    queue, group, taken = take_from_lease(state, entry, command.lease, command.ranges)
+    queue, group, taken = take_from_lease(state, entry, command.lease, command.ranges, runs=command.runs)
     record_runs(queue, taken, command.runs, holder)
     error = _error(entry, command.has_error)
     reason = FailureReason("it failed too often", job_records.NACKED, holder, command.reason, error).shared_by(taken)
@@ -182,7 +191,7 @@ def nack(state: State, entry: Entry, command: cmd.Nack) -> Body:
 
 def reject(state: State, entry: Entry, command: cmd.Reject) -> Body:
     holder = holder_of(state, state.leases.get(command.lease))
-    queue, group, taken = take_from_lease(state, entry, command.lease, command.ranges)
+    queue, group, taken = take_from_lease(state, entry, command.lease, command.ranges, runs=command.runs)
     record_runs(queue, taken, command.runs, holder)
     failed = [span._replace(failures=span.failures + 1) for span in taken]
     error = _error(entry, command.has_error)
@@ -208,7 +217,7 @@ def release(state: State, entry: Entry, command: cmd.Release) -> Body:
     if ranges is None:  # Release every message that the lease still holds.
         ranges = tuple((span.first, span.end - span.first) for span in lease.spans) if lease is not None else ()
     holder = holder_of(state, lease)
-    queue, group, taken = take_from_lease(state, entry, command.lease, ranges, is_settled=False)
+    queue, group, taken = take_from_lease(state, entry, command.lease, ranges, False, command.runs)
     record_runs(queue, taken, command.runs, holder)
     if command.interrupted and queue.kind == QUEUE:
         taken = interrupt(state, queue, group, taken, command.interrupted, holder)

@@ -21,8 +21,17 @@ from .endings import drop_oldest, make_room
 from .task_options import with_priority
 
 RECHECK_MS = 60_000  # How long to wait before checking a deduplication id again if its job has not finished.
-OF_QUEUES = ("priority", "delay_ms", "due_ms", "ttl_ms", "ids", "after")
-KEPT = ("priority", "max_failures", "retry_delay_ms", "retry_backoff", "retry_delay_max_ms", "retry_jitter", "ids")
+OF_QUEUES = ("priority", "delay_ms", "due_ms", "ttl_ms", "ids", "after", "tenant")
+KEPT = (
+    "tenant",
+    "priority",
+    "max_failures",
+    "retry_delay_ms",
+    "retry_backoff",
+    "retry_delay_max_ms",
+    "retry_jitter",
+    "ids",
+)
 
 
 class Bodies(NamedTuple):

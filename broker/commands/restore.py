@@ -185,7 +185,7 @@ def _skip_to(state: State, queue: Queue, end: int, status: str = JobStatus.DONE)
     queue.holes.add(first, end)
     group = queue.groups[""]
     # Discard the cached counts of unfinished jobs, which never included the skipped offsets.
-    group.kinds.unfinished = None
+    group.kinds.unfinished = group.pending.shares = None
     group.finish(first, end)
     state.queues_with_ended_jobs[queue.name] = None
     if queue.dependents:

@@ -174,7 +174,7 @@ def trim(state: State, entry: Entry, command: cmd.TrimTopic) -> Body:
 def _cut_leases(state: State, topic: Queue, before: int) -> None:
     for lease in state.leases_of(topic):
         kept = [span._replace(first=max(span.first, before)) for span in lease.spans if span.end > before]
-        lost = sum(span.end - span.first for span in lease.spans) - sum(span.end - span.first for span in kept)
+        lost = [span._replace(end=min(span.end, before)) for span in lease.spans if span.first < before]
         if lost:
             state.count_returned(lease, lost)
             lease.spans = kept

@@ -21,6 +21,7 @@ from ...peers.queue_options import QUEUE
 from ..commands.delivery import pieces_of
 from ..commands.retries import is_isolated
 from ..queues.consumer_group import Group, Piece
+from ..queues.fair_shares import Pick
 from ..queues.kind_index import ALL, Numbers, Wanted
 from ..queues.leases import Lease, SharedLeases
 from ..queues.queue import Queue
@@ -28,6 +29,7 @@ from ..requests.payload_reader import delivery, left_out
 from ..requests.proposals import Bounds, lease_ms
 from ..state.sessions import Session
 from ..state.state import RATE_TIMER, Timer
+from ..state.tenants import shares_of
 from .turn_context import TurnContext
 from .wait_queues import Waiter
 
@@ -123,16 +125,23 @@ class Leasing:
         if queue.paused or room <= 0 or not group.has_ready(queue.next, context.now_ms, numbers):
             return False
         count = min(args["messages"], room, DELIVERED_MAX)
-        if group.suspects is not None:
-            count = self._allowance_with_suspects(waiter, queue, group, count, numbers)
-            if count == 0:
-                return False
-        bounds = args["size_max"], args["lease_ms"], RANGES_MAX
-        command = cmd.Pull(queue.name, group.name, waiter.sequence, count, *bounds, numbers, args["shared"])
-        # The `Pull` command is logged without a sequence number. A repeated pull is recognized by the lease that it was
-        # granted.
-        answer = context.propose(waiter.session, 0, command).body
-        if answer["lease"] is None:
+        cursor = group.cursor
+        if queue.options.fair_by is None:
+            answer = self._pull(waiter, queue, group, count, numbers, ())
+        elif (shares := shares_of(state, queue, context.now_ms)) is not None:
+            picks = shares.choose(count, RANGES_MAX, numbers, context.now_ms)
+            try:
+                answer = self._pull(waiter, queue, group, count, numbers, _ranges_of(picks)) if picks else None
+            finally:
+                shares.restore(picks)
+            if answer is None and shares.has_due(context.now_ms):
+                self._wake_at(queue, group, context.now_ms + 1)
+        else:
+            self._wake_at(queue, group, context.now_ms + 1)  # The index is still being built.
+            return False
+        if answer is None:
+            if group.keys is not None and cursor < group.cursor < queue.next:  # More messages must be examined.
+                self._wake_at(queue, group, context.now_ms + 1)
             return False
         lease = state.leases[answer["lease"]]
         try:
@@ -144,6 +153,26 @@ class Leasing:
             self.grants = dict(sorted(self.grants.items(), key=itemgetter(1))[GRANTS_MAX // 2 :])
         self.grants[queue.id, source.group, source.wanted, waiter.session] = context.now_ms
         return True
+
+    def _pull(
+        self, waiter: Waiter, queue: Queue, group: Group, count: int, numbers: tuple[int, ...] | None, only: cmd.Ranges
+    ) -> dict[str, Any] | None:
+        """Propose a `Pull` command, and return its result, or None if it has not granted a lease."""
+        args = waiter.args
+        if group.suspects is not None:
+            count = self._allowance_with_suspects(waiter, queue, group, count, numbers, only)
+            if count == 0:
+                return None
+        bounds = args["size_max"], args["lease_ms"], RANGES_MAX
+        command = cmd.Pull(queue.name, group.name, waiter.sequence, count, *bounds, numbers, args["shared"], only)
+        # The `Pull` command is logged without a sequence number. A repeated pull is recognized by the lease that it was
+        # granted.
+        answer = self.context.propose(waiter.session, 0, command).body
+        return None if answer["lease"] is None else answer
+
+    def _wake_at(self, queue: Queue, group: Group, at_ms: int) -> None:
+        """Try the waiting pulls of a group again at this time."""
+        self.context.state.timers.append(Timer(at_ms, RATE_TIMER, queue.name, group.name))
 
     # -- deliveries --------------------------------------------------------------------------------------------------
 
@@ -186,7 +215,14 @@ class Leasing:
             # holds no other.
             return True
         numbers = group.kinds.numbers_of(source.wanted)
-        return self._allowance_with_suspects(waiter, queue, group, 1, numbers) > 0
+        only: cmd.Ranges = ()
+        if queue.options.fair_by is not None:
+            if (shares := shares_of(self.context.state, queue, self.context.now_ms)) is None:
+                return True
+            shares.restore(picks := shares.choose(1, 1, numbers, self.context.now_ms))
+            if not (only := _ranges_of(picks)):
+                return True
+        return self._allowance_with_suspects(waiter, queue, group, 1, numbers, only) > 0
 
     def _allowance_of_holder(self, waiter: Waiter) -> int:
         """Return how many more messages the pulling session may lease under the `leased_max` limit.
@@ -256,7 +292,7 @@ class Leasing:
                 next_ms = self._rate_timers[queue.id] = max(
                     context.now_ms + 1, queue.rate_limiter.next_ms(options.rate)
                 )
-                context.state.timers.append(Timer(next_ms, RATE_TIMER, queue.name, group.name))
+                self._wake_at(queue, group, next_ms)
         return room
 
     def _is_isolated(self, queue: Queue, lease: Lease) -> bool:
@@ -274,15 +310,15 @@ class Leasing:
         return [lease for lease in leases if lease.group is group]
 
     def _allowance_with_suspects(
-        self, waiter: Waiter, queue: Queue, group: Group, count: int, numbers: Numbers | None
+        self, waiter: Waiter, queue: Queue, group: Group, count: int, numbers: Numbers | None, only: cmd.Ranges
     ) -> int:
         """Return how many of the next `count` messages the session may lease, given that some must be delivered alone.
 
         A message must be delivered alone if it is suspected of crashing consumers. That may be true of the next
         messages or of one that the session already holds. The state machine does not repeat this check, to avoid
-        searching for the messages twice.
+        searching for the messages twice. In a fair queue, `only` has the next messages.
         """
-        pieces = group.peek(queue.extents, queue.next, self.context.now_ms, count, numbers)
+        pieces = group.peek(queue.extents, queue.next, self.context.now_ms, count, numbers, only)
         held = self._leases_of(waiter, group)
         if pieces and any(_has_suspects(group, lease) and self._is_isolated(queue, lease) for lease in held):
             return 0
@@ -292,6 +328,10 @@ class Leasing:
                 return room or int(not held)
             room += piece[1].end - piece[1].first
         return room or count
+
+
+def _ranges_of(picks: list[Pick]) -> cmd.Ranges:
+    return tuple([(pick.first, pick.end - pick.first) for pick in picks])
 
 
 def _has_suspects(group: Group, lease: Lease) -> bool:

@@ -31,6 +31,7 @@ from ..requests import free_ids, job_explain, key_rights, membership, notices, p
 from ..requests.kept_messages import with_arguments
 from ..requests.overview import Overview
 from ..requests.payload_reader import PayloadReader, ReadResult
+from ..requests.permissions import only_of
 from ..requests.proposals import DIRECT, PROPOSALS, Args, MakeProposal, Proposal
 from ..requests.reruns import rerun
 from ..requests.schedule_runner import ScheduleRunner
@@ -309,6 +310,7 @@ class RequestHandler:
             self.blocking.read(route, session, sequence, op, args)
         elif op == "job_explain":
             consumers = self.blocking.consumers(args["queue"], self.pools.serving(args["queue"], context.now_ms))
+            consumers = consumers._replace(may_read=only_of(caller, args["queue"]) is None)
             reasons = job_explain.explain(context.state, args["queue"], args["offset"], context.now_ms, consumers)
             body: dict[str, Any] = {"reasons": reasons}
             if "jobs" in args:

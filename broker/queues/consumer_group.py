@@ -23,10 +23,10 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from itertools import islice, takewhile
 
-from ...peers.commands import JobKinds
+from ...peers.commands import JobKinds, Ranges
 from ..rows.row_store import RowStore
 from .extents import Extents
-from .key_order import BLOCKED_MAX, KeyOrder
+from .key_order import BLOCKED_MAX, BLOCKED_RUN, KeyOrder
 from .kind_index import KindIndex, Numbers
 from .message_ranges import BLOCKED, NEVER, READY, Extent, PendingRange, Span
 from .pending import PendingMessages
@@ -147,16 +147,28 @@ class Group:
 
     def grant(
         self, extents: Extents, next_offset: int, now_ms: int, count: int, size_max: int, ranges_max: int,
-        numbers: Numbers | None = None, count_wait: Callable[[int, int], None] | None = None,
+        numbers: Numbers | None = None, count_wait: Callable[[int, int], None] | None = None, only: Ranges = (),
+        joins_blocked: bool = False,
     ) -> list[Piece]:  # fmt: skip
         """Take up to `count` ready messages for a lease, with about `size_max` bytes in total but at least one message.
 
         `delivery_order` defines which messages come first. `ranges_max` limits the number of offset ranges, because
         finding each one takes time. `numbers` restricts the messages to certain kinds of job (task and resource needs).
-        `count_wait` is called with the time that messages have been ready, in milliseconds, and their count.
+        `count_wait` is called with the time that messages have been ready, in milliseconds, and their count. If
+        `only` is given, just these messages are taken, in this order. `joins_blocked` is true if all nodes store
+        adjacent messages that wait for the same key as one range.
         """
         pieces: list[Piece] = []
-        for extent, start, stop, item in self._candidates(extents, next_offset, now_ms, numbers):
+        if only:
+            candidates = self._chosen(extents, next_offset, now_ms, only)
+        else:
+            candidates = self._candidates(extents, next_offset, now_ms, numbers, joins_blocked)
+        steps = BLOCKED_MAX
+        for extent, start, stop, item in candidates:
+            if joins_blocked and item is None and self.keys is not None and self._block(self.keys, extent, start, stop):
+                if not (steps := steps - 1):  # The primary pulls again, so that no command takes long.
+                    break
+                continue
             each = extent.size // extent.count or 1
             some = min(stop - start, count, max(size_max // each, 0 if pieces else 1))
             if self.keys is not None and some:
@@ -199,8 +211,58 @@ class Group:
             return self.pending.clock.stamp_ms(item.due_ms)
         return None if item.attempt or "after" in (extent.properties or ()) else extent.stamp_ms
 
+    def _block(self, keys: KeyOrder, extent: Extent, start: int, stop: int) -> bool:
+        """If the key of the new message at `start` is in use, set aside the messages with that key from there on."""
+        key, end = extent.key_of(start), start + 1
+        if key is None or keys.owner_of(key) in (None, start):
+            return False
+        stop = min(stop, (start | BLOCKED_RUN - 1) + 1)
+        while end < stop and extent.key_of(end) == key:
+            end += 1
+        item, before = PendingRange(start, end, 0, 0, 0, BLOCKED, NEVER), self.pending.at(start - 1)
+        if keys.block(key, start, end) and before is not None and before[2:] == item[2:]:
+            self.pending.remove(before)
+            item = item._replace(first=before.first)
+        self.pending.put(item)
+        self.cursor = end
+        return True
+
+    def is_jammed(self, joins_blocked: bool) -> bool:
+        """Return whether so many messages wait for their keys that no further new message is examined."""
+        return self.keys is not None and (self.keys.ranges if joins_blocked else self.pending.blocked) >= BLOCKED_MAX
+
+    def _chosen(
+        self, extents: Extents, next_offset: int, now_ms: int, only: Ranges
+    ) -> Iterator[tuple[Extent, int, int, PendingRange | None]]:
+        """Like `_candidates`, but yield the ready messages among `only`."""
+        for first, count in only:
+            end = min(first + count, next_offset)
+            self.move_cursor(next_offset)
+            while (found := next(self.waiting_between(first, end), None)) is not None:
+                start, first, item = found
+                if item is None or self.pending.is_ready(item, now_ms):
+                    extent = extents.at(start)
+                    first = min(first, extent.end)
+                    yield extent, start, first, item
+
+    def waiting_between(self, first: int, end: int) -> Iterator[tuple[int, int, PendingRange | None]]:
+        """Yield the messages in [first, end) that are neither leased nor finished, as (first, end, `PendingRange`).
+
+        The last field is None for messages that are not in `pending`.
+        """
+        first = max(first, self.floor)
+        while first < end:
+            if (stop := self.ended.end_at(first) if self.ended.total else None) is None:
+                if first >= self.cursor and self.skipped.end_at(first) is None:
+                    yield first, (stop := self._fresh_end(first, end, None)), None
+                elif self.pending.total and (item := self.pending.at(first)) is not None:
+                    yield first, (stop := min(end, item.end)), item
+                else:
+                    stop = first + 1
+            first = stop
+
     def _candidates(
-        self, extents: Extents, next_offset: int, now_ms: int, numbers: Numbers | None
+        self, extents: Extents, next_offset: int, now_ms: int, numbers: Numbers | None, joins_blocked: bool
     ) -> Iterator[tuple[Extent, int, int, PendingRange | None]]:
         """Yield the ready messages in delivery order, as (location in the log, first, end, `PendingRange`).
 
@@ -221,7 +283,8 @@ class Group:
         searched = numbers if self.keys is None else None
         while True:
             fresh = self._first_fresh(next_offset, searched)
-            if pending.blocked >= BLOCKED_MAX or (searched is not numbers and pending.ready >= BLOCKED_MAX):
+            is_jammed = pending.blocked and self.is_jammed(joins_blocked)
+            if is_jammed or (searched is not numbers and pending.ready >= BLOCKED_MAX):
                 # Too many messages already wait for their ordering key or for another consumer, so look at no further
                 # new messages.
                 fresh = next_offset
@@ -304,12 +367,26 @@ class Group:
                 yield from self.kinds.within(first, stop, numbers)
 
     def peek(
-        self, extents: Extents, next_offset: int, now_ms: int, count: int, numbers: Numbers | None = None
+        self,
+        extents: Extents,
+        next_offset: int,
+        now_ms: int,
+        count: int,
+        numbers: Numbers | None = None,
+        only: Ranges = (),
     ) -> list[Piece]:
         """Return the next `count` ready messages, roughly in delivery order, without taking them.
 
-        `numbers` restricts the result to certain kinds of job (task and resource needs).
+        `numbers` restricts the result to certain kinds of job (task and resource needs). If `only` is given, these
+        messages are returned instead.
         """
+        if only:
+            return [
+                (extent, Span(start, stop, 0, 0) if item is None else Span(start, stop, item.attempt, item.failures))
+                for first, some in only
+                for low, high, item in self.waiting_between(first, first + some)
+                for extent, start, stop in extents.between(low, high)
+            ]
         fresh = list(islice(self.fresh(next_offset, 0, numbers), count))
         first = fresh[0][0] if fresh else next_offset
         pending = self.pending
@@ -375,6 +452,8 @@ class Group:
 
         Returns whether other messages became ready because their ordering key is no longer in use.
         """
+        if self.pending.shares is not None:
+            self.pending.shares.note_finished(first, end)
         if self.kinds.unfinished is not None:
             self.kinds.unfinished.subtract(self.kinds.count([(first, end)]))
         ended = self.ended
@@ -399,7 +478,7 @@ class Group:
     def _unblock(self, keys: KeyOrder, first: int, end: int) -> bool:
         freed = keys.finish(first, end)
         for key in freed:
-            while (offset := keys.next_blocked(key)) is not None:
+            while (offset := keys.next_blocked(key, self._next_unfinished)) is not None:
                 item = self.pending.at(offset)
                 if item is not None and item.due_ms == BLOCKED:
                     keys.hand_over(key, offset)
@@ -407,6 +486,10 @@ class Group:
                     self.pending.put(item._replace(first=offset, end=offset + 1, due_ms=READY))
                     break
         return bool(freed)
+
+    def _next_unfinished(self, offset: int) -> int:
+        offset = max(offset, self.floor)
+        return self.ended.end_at(offset) or offset
 
     def reopen(self, first: int, end: int) -> list[tuple[int, int]]:
         """Mark the finished messages in [first, end) as unfinished and return their ranges.

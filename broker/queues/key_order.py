@@ -6,11 +6,15 @@ finishes.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from heapq import heapify, heappop, heappush
+from bisect import insort
+from collections.abc import Callable, Iterable, Sequence
 
-# While this many messages wait for an earlier message with the same key, the group delivers no new messages.
+# While this many ranges of messages wait for an earlier message with the same key, the group delivers no new messages.
+# Before protocol 4, each message is a range of its own.
 BLOCKED_MAX = 20_000
+BLOCKED_RUN = 1024  # A range of blocked messages never crosses a multiple of this number.
+
+Stored = int | tuple[int, int]  # A blocked message, or from disk format 9 on a range of them, in a checkpoint.
 
 
 class KeyOrder:
@@ -19,13 +23,14 @@ class KeyOrder:
     Each key has an owner: the message with it that is leased or waiting for a retry.
     """
 
-    __slots__ = ("_blocked", "_owned", "_owner")
+    __slots__ = ("_blocked", "_owned", "_owner", "ranges")
 
     def __init__(self) -> None:
         self._owner: dict[str, int] = {}
         self._owned: dict[int, str] = {}
-        # For each ordering key, a heap of the offsets of the messages that wait until the key is free.
-        self._blocked: dict[str, list[int]] = {}
+        # For each ordering key, the sorted ranges [first, end) of the messages that wait until the key is free.
+        self._blocked: dict[str, list[tuple[int, int]]] = {}
+        self.ranges = 0  # The number of those ranges.
 
     def claim(self, key: str | None, offset: int) -> bool:
         """Mark an ordering key as in use by the message at `offset`, and return True.
@@ -40,8 +45,23 @@ class KeyOrder:
             return True
         if owner == offset:
             return True
-        heappush(self._blocked.setdefault(key, []), offset)
+        insort(self._blocked.setdefault(key, []), (offset, offset + 1))
+        self.ranges += 1
         return False
+
+    def block(self, key: str, first: int, end: int) -> bool:
+        """Record that the new messages [first, end) wait for a key. Return whether they extend an existing range."""
+        blocked = self._blocked.setdefault(key, [])
+        if blocked and blocked[-1][1] == first and first % BLOCKED_RUN:
+            blocked[-1] = blocked[-1][0], end
+            return True
+        insort(blocked, (first, end))
+        self.ranges += 1
+        return False
+
+    def busiest(self) -> str:
+        """Return the key with the most ranges of waiting messages. There must be one."""
+        return max(self._blocked, key=lambda key: (len(self._blocked[key]), key))
 
     def _own(self, key: str, offset: int) -> None:
         self._owner[key] = offset
@@ -66,16 +86,24 @@ class KeyOrder:
                     freed.append(key)
         return freed
 
-    def next_blocked(self, key: str) -> int | None:
+    def next_blocked(self, key: str, next_unfinished: Callable[[int], int]) -> int | None:
         """Remove and return the lowest offset of a message that waits for this ordering key, or None.
 
-        That message may have been cancelled in the meantime.
+        `next_unfinished` skips the messages from an offset on that have been cancelled in the meantime.
         """
         blocked = self._blocked.get(key)
-        if not blocked:
-            self._blocked.pop(key, None)
-            return None
-        return heappop(blocked)
+        while blocked:
+            first, end = blocked[0]
+            first = next_unfinished(first)
+            if first + 1 < end:
+                blocked[0] = first + 1, end
+            else:
+                del blocked[0]
+                self.ranges -= 1
+            if first < end:
+                return first
+        self._blocked.pop(key, None)
+        return None
 
     def hand_over(self, key: str, offset: int) -> None:
         """Mark a freed ordering key as in use by the message at `offset`, which was waiting for it."""
@@ -91,18 +119,22 @@ class KeyOrder:
         self._owner.clear()
         self._owned.clear()
         self._blocked.clear()
+        self.ranges = 0
         for offset, key in kept:
             self._own(key, offset)
 
-    def pack(self) -> list[tuple[str, int, list[int]]]:
-        return [(key, owner, sorted(self._blocked.get(key, ()))) for key, owner in sorted(self._owner.items())]
+    def pack(self) -> list[tuple[str, int, list[Stored]]]:
+        return [
+            (key, owner, [first if end == first + 1 else (first, end) for first, end in self._blocked.get(key, ())])
+            for key, owner in sorted(self._owner.items())
+        ]
 
     @staticmethod
-    def unpack(packed: Iterable[tuple[str, int, Iterable[int]]]) -> KeyOrder:
+    def unpack(packed: Iterable[tuple[str, int, Sequence[Stored]]]) -> KeyOrder:
         made = KeyOrder()
         for key, owner, blocked in packed:
             made._own(key, owner)
             if blocked:
-                made._blocked[key] = list(blocked)
-                heapify(made._blocked[key])
+                made._blocked[key] = sorted((it, it + 1) if isinstance(it, int) else it for it in blocked)
+                made.ranges += len(blocked)
         return made

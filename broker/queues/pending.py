@@ -17,6 +17,7 @@ from collections.abc import Iterator
 from heapq import heappop, heappush
 from itertools import groupby, islice
 
+from .fair_shares import FairShares
 from .kind_index import KindIndex, Numbers
 from .message_ranges import AWAITING_PARENTS, BLOCKED, READY, PendingRange
 from .pending_chunks import CHUNK_BITS, PendingChunks
@@ -56,6 +57,7 @@ class PendingMessages:
         "failed",
         "kinds",
         "ready",
+        "shares",
         "total",
     )  # fmt: skip
 
@@ -63,6 +65,7 @@ class PendingMessages:
         self.clock = clock
         self.kinds = kinds
         self.chunks = chunks
+        self.shares: FairShares | None = None  # The index of a fair queue, once it is needed. It is not replicated.
         # For each lane (job kind and priority), a heap of the first offsets of the ranges that are ready.
         self._ready_heaps: dict[int, list[int]] = {}
         # For each lane (job kind and priority), the ranges with a due time, whether or not it has passed. `_timers` has
@@ -88,6 +91,11 @@ class PendingMessages:
 
     def put(self, item: PendingRange) -> None:
         """Add messages, which must not be pending already."""
+        self._put(item)
+        if self.shares is not None:
+            self.shares.note_pending(item)
+
+    def _put(self, item: PendingRange) -> None:
         first, end = item.first, item.end
         # Split the range at every multiple of 1024 offsets, because `PendingChunks` stores each such block separately.
         while first < end:
@@ -176,11 +184,12 @@ class PendingMessages:
         """Remove the messages [first, end) from a range, keeping the rest of it."""
         self.remove(item)
         if item.first < first:
-            self.put(item._replace(end=first))
+            self._put(item._replace(end=first))
         if end < item.end:
-            self.put(item._replace(first=end))
+            self._put(item._replace(first=end))
 
     def clear(self) -> None:
+        self.shares = None
         self.chunks.clear()
         self._ready_heaps.clear()
         self._timers.clear()
@@ -284,6 +293,11 @@ class PendingMessages:
     def _beginning_at(self, first: int) -> PendingRange | None:
         item = self.at(first)
         return item if item is not None and item.first == first else None
+
+    def is_ready(self, item: PendingRange, now_ms: int) -> bool:
+        """Return whether these pending messages can be delivered now."""
+        present_ms = self.clock.moment(now_ms) if item.due_ms >= MOMENT else now_ms
+        return READY <= item.due_ms <= present_ms and not item.is_over(now_ms)
 
     def has_ready(self, now_ms: int) -> bool:
         """Return whether any pending message can be delivered now."""

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 import msgpack
 
 from ...peers.commands import JobKinds
-from ...peers.queue_options import OPTIONS, QUEUE, Options, options_of
+from ...peers.queue_options import NEW_OPTIONS, OPTIONS, QUEUE, Options, options_of
 from ..rows.row_store import RowStore, number
 from .consumer_group import Group
 from .key_order import KeyOrder
@@ -89,8 +89,9 @@ def row_of(queue: Queue, leases: list[Lease]) -> tuple[Any, ...]:
     for lease in leases:
         of_group.setdefault(lease.group.name, []).append(lease)
     options = options_of(queue.options, queue.kind)
-    if options.get("max_kept_arguments") == OPTIONS["max_kept_arguments"].default:
-        del options["max_kept_arguments"]  # Releases before 0.4.0 do not know this option.
+    for name in NEW_OPTIONS:  # Omit them if they are unused, so that earlier releases can read the row.
+        if name in options and options[name] == OPTIONS[name].default:
+            del options[name]
     row = QueueRow(
         queue.id, queue.name, queue.kind, options, queue.created_ms, queue.paused,
         queue.next, queue.dropped, queue.bytes, queue.trimmed, queue.deleted, queue.outcomes.pack(),

@@ -12,6 +12,7 @@ from ...peers.headers import CALL, pool_option
 from ...peers.job_needs import JobKind, Room, kind_of
 from ...peers.job_status import IN_HAND, UNFINISHED, JobStatus, status_in
 from ...peers.units import moment_text, size_text
+from ...peers.version import TASKS_PROTOCOL
 from ..commands.endings import holder_of
 from ..commands.retries import is_isolated
 from ..queues.job_records import INTERRUPTED
@@ -20,6 +21,7 @@ from ..queues.message_ranges import AWAITING_PARENTS, Span
 from ..queues.queue import Queue
 from ..state.job_status import Jobs, job_queue
 from ..state.state import State
+from ..state.tenants import name_of, shares_of
 
 UNTAKEN_WORK = 8_000  # The most work for `first_untaken`, in the units of `State.work`.
 NAMED_MAX = 10  # The most parent jobs or tasks that one sentence of an explanation lists.
@@ -33,6 +35,7 @@ class Consumers(NamedTuple):
     # The most messages that may be leased at once, or 0 if every user with a waiting pull has reached the per-user
     # limit.
     window: int
+    may_read: bool = True  # Whether the caller may know about the jobs of other users.
 
 
 def explain(state: State, name: str, offset: int, now_ms: int, consumers: Consumers) -> list[dict[str, Any]]:
@@ -119,11 +122,41 @@ def _waiting(state: State, queue: Queue, jobs: Jobs, offset: int, consumers: Con
             else _reason("no_taker", _no_taker(queue.name, kind, present))
         )
         return
+    if any(reason["code"] == "jammed" for reason in held_back):
+        return
+    if queue.options.fair_by is not None:
+        if not held_back and (due_ms or 0) <= now_ms:
+            yield from _turn(state, queue, offset, now_ms, consumers.may_read, bool(takers) and not queue.paused)
+        return
     numbers = {number for wanted in takers for number in kinds.numbers_of(wanted) or kinds.numbers}
     ahead, all_seen = jobs.ahead(offset, tuple(sorted(numbers)) or None)
     if ahead:
         yield _reason("behind", f"{'' if all_seen else 'at least '}{ahead} other jobs come first")
     elif all_seen and not held_back and not queue.paused and (due_ms or 0) <= now_ms and takers:
+        yield _reason("next", "it is the next job that a consumer gets")
+
+
+def _turn(
+    state: State, queue: Queue, offset: int, now_ms: int, may_read: bool, may_run: bool
+) -> Iterator[dict[str, Any]]:
+    """Yield what comes before a ready job in a fair queue."""
+    who, shares = queue.options.fair_by, shares_of(state, queue, now_ms)
+    if shares is None:
+        yield _reason("turn", f"{who}s take turns, and the broker is still counting their jobs")
+        return
+    key, most = shares.key_at(offset), queue.options.max_leased_per_tenant
+    before, (ahead, all_seen) = shares.before(key, now_ms), shares.ahead(offset)
+    if is_limited := most is not None and shares.tenants[key].leased >= most:
+        yield _reason(
+            "max_leased", f"its {who} has {shares.tenants[key].leased} jobs leased, and max_leased_per_tenant is {most}"
+        )
+    if before:
+        names = _some_of(repr(name_of(state, each)) if each else f"jobs without a {who}" for each in before)
+        whose = f"it is the turn of {names}" if may_read else f"it is the turn of another {who}"
+        yield _reason("turn", f"{who}s take turns, and {whose}")
+    if ahead:
+        yield _reason("behind", f"{'' if all_seen else 'at least '}{ahead} other jobs of the same {who} come first")
+    elif may_run and not (before or is_limited):
         yield _reason("next", "it is the next job that a consumer gets")
 
 
@@ -179,6 +212,16 @@ def _held_back(state: State, queue: Queue, offset: int, now_ms: int, consumers: 
     owner = group.keys.owner_of(key) if group.keys is not None and key is not None else None
     if owner is not None and owner != offset:
         yield _reason("key", f"{queue.name}/{owner}, which has the same key {key!r}, is not done")
+    if group.keys is not None and group.is_fresh(offset) and group.is_jammed(state.protocol >= TASKS_PROTOCOL):
+        busiest = group.keys.busiest()
+        which = (
+            f"{busiest!r}, behind {queue.name}/{group.keys.owner_of(busiest)}" if consumers.may_read else "another key"
+        )
+        yield _reason(
+            "jammed",
+            f"{group.pending.blocked:,} earlier messages wait for their keys, which is the limit; "
+            f"most wait for {which}",
+        )
     if options.max_leased is not None and group.leased >= options.max_leased:
         yield _reason(
             "max_leased", f"{group.leased} jobs are leased, and max_leased of {queue.name} is {options.max_leased}"

@@ -20,12 +20,13 @@ from ...peers.limits import CHANGES_MAX, LINES_BYTES_MAX, NESTING_MAX, PARENTS_M
 from ...peers.message_options import OF_TASKS
 from ...peers.notices import NOTICES
 from ...peers.operations import EARLIEST, LATEST, OPERATIONS
-from ...peers.queue_options import QUEUE, check_options
+from ...peers.queue_options import NEW_OPTIONS, QUEUE, check_options
 from ...peers.version import PROTOCOLS, RIGHTS_PROTOCOL, TASKS_PROTOCOL
 from ...peers.wire import Headers, pack_payload, unpack_payload
 from ..queues.queue import Queue
 from ..state.once import check_answer
 from ..state.state import State
+from ..state.tenants import check_tenant
 from .message_properties import Range, check_added, check_headers, keys_of, kinds_of, properties_of
 
 Args = Mapping[str, Any]  # The arguments of a request, after they have been checked.
@@ -96,8 +97,9 @@ def _create(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
 def _options(args: Args, state: State, kind: str | None = None) -> dict[str, Any]:
     """Return the checked options of a request. Raises InvalidArgument."""
     options = check_options(args.get("options", {}), kind)
-    if "max_kept_arguments" in options:
-        check_protocol(state, "has the option max_kept_arguments", TASKS_PROTOCOL)
+    for name in NEW_OPTIONS:
+        if name in options:
+            check_protocol(state, f"has the option {name}", TASKS_PROTOCOL)
     return options
 
 
@@ -170,6 +172,10 @@ def _batch(state: State, args: Args, some: list[bytes], headers: Headers, size: 
     queue, properties = state.queues.get(name), None
     if len(args) > 2:
         properties = properties_of(args, count)
+        if "tenant" in args:
+            check_protocol(state, "has tenants", TASKS_PROTOCOL)
+        if queue is not None and queue.options.fair_by is not None:
+            check_tenant(state, queue, args.get("tenant", ""))
         if args.get("jobs"):
             _check_takes_jobs(queue)
     if queue is not None and (largest := queue.options.max_message) is not None and max(map(len, some)) > largest:
@@ -465,6 +471,8 @@ def _restore(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
                 f"{min(unfit)} is given for a stored message", "use absolute times: expires_ms, due_ms"
             )
         asked = properties_of(batch_args(args["queue"], count, properties), count) if properties else None
+        if "tenant" in properties:
+            check_protocol(bounds.state, "has tenants", TASKS_PROTOCOL)
         ranges += len((asked or {}).get("after", ()))
         size, header = sum(map(len, some_bodies[at : at + count])), headers and headers[at : at + count]
         keys, kinds = _keys_and_kinds(bounds.state, queue, header)

@@ -15,6 +15,7 @@ from ...peers.access import SEE
 from ...peers.limits import ANSWER_BYTES, ITEMS_MAX, RANGES_MAX
 from ...peers.operations import OFFSET
 from ...peers.queue_options import QUEUE, TABLE
+from ...peers.version import TASKS_PROTOCOL
 from ..commands.delivery import RANGE_WORK
 from ..commands.schedules import schedule_of
 from ..commands.topics import start_offset, topic_of
@@ -27,6 +28,7 @@ from ..state.job_status import Jobs, job_queue
 from ..state.queue_info import queue_info, table_info
 from ..state.state import EVERY_ROW, State
 from ..state.status_runs import counts_of_block, status_runs
+from ..state.tenants import tenants_info
 from . import access_reads, job_outcomes, job_reads, job_search, study_reads, table_reads
 from .demand import demand
 from .job_codes import job_codes
@@ -69,6 +71,12 @@ def describe(state: State, args: Args, now_ms: int, payload: PayloadReader, call
     queue = state.queue(args["name"])
     group = state.group(queue, args["group"]).name if "group" in args else None
     info = queue_info(state, queue, now_ms, group) | {"id": queue.id}
+    if only_of(caller, queue.name) is None:  # Keys and tenants belong to other users' jobs.
+        if queue.options.fair_by is not None:
+            info |= tenants_info(state, queue, now_ms)
+        for each in queue.groups.values() if queue.options.ordered_by else ():
+            if each.keys is not None and each.is_jammed(state.protocol >= TASKS_PROTOCOL):
+                info["blocking_key"] = each.keys.busiest()
     return ReadResult(info | state.job_figures.of(queue.id).info() if queue.kind == QUEUE else info)
 
 

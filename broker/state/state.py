@@ -18,7 +18,7 @@ from collections import deque
 from itertools import islice, takewhile
 from typing import Any, NamedTuple
 
-from ...peers.commands import Address, JobKinds
+from ...peers.commands import Address, JobKinds, Runs
 from ...peers.errors import InvalidArgument, NotFound
 from ...peers.job_status import JobStatus
 from ...peers.queue_options import QUEUE, Options
@@ -405,12 +405,18 @@ class State(Meter):
 
     def end_lease(self, lease: Lease) -> None:
         """Remove a lease that still holds messages. The caller decides what happens to them."""
-        self.count_returned(lease, sum([span.end - span.first for span in lease.spans]))
+        self.count_returned(lease, lease.spans)
         lease.spans = []
         self.remove_lease(lease)
 
-    def count_returned(self, lease: Lease, count: int) -> None:
-        """Update the counts of leased messages after `count` messages have left a lease."""
+    def count_returned(self, lease: Lease, spans: list[Span], runs: Runs | None = ()) -> None:
+        """Update the counts of leased messages for messages that leave a lease.
+
+        `runs` has the consumer's records of the messages, and is None if it has not worked on them.
+        """
+        count = spans[0].end - spans[0].first if len(spans) == 1 else sum([span.end - span.first for span in spans])
+        if lease.group.pending.shares is not None:
+            lease.group.pending.shares.note_returned(lease, spans, self.stamp_ms, runs)
         lease.group.leased -= count
         if lease.shared_by is not None:
             user = user_of(lease.shared_by)

@@ -50,7 +50,9 @@ EXAMPLES: dict[type[Any], st.SearchStrategy[Any]] = {
         st.none() | options,
         st.none() | st.tuples(st.none() | text),
     ),
-    cmd.Pull: st.builds(cmd.Pull, text, text, st.integers(-(2**53), 2**53), numbers, numbers, numbers),
+    cmd.Pull: st.builds(
+        cmd.Pull, text, text, st.integers(-(2**53), 2**53), numbers, numbers, numbers, only=st.just(()) | ranges
+    ),
     cmd.Ack: st.builds(cmd.Ack, numbers, ranges),
     cmd.Complete: partial(st.builds, runs=runs)(
         cmd.Complete, numbers, ranges, st.tuples(st.tuples(text, numbers, numbers)), numbers, numbers, st.booleans()

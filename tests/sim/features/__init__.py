@@ -16,6 +16,7 @@ from .schedules import SCHEDULES
 from .seeks import SEEKS
 from .shared_leases import SHARED_LEASES
 from .tasks import PULLS_FOR_TASKS
+from .tenants import TENANTS
 from .throttles import THROTTLES
 from .times_to_live import TIMES_TO_LIVE
 from .uniques import UNIQUES
@@ -24,5 +25,5 @@ __all__ = ["FEATURES", "Feature"]
 
 FEATURES = (
     CALLS, DEAD_LETTERS, FULL_QUEUES, GATHERS, GROUP_LETTERS, JOBS, LOCAL_READS, ORDER_BY_KEY, PRIORITIES, SCHEDULES,
-    MOMENTS, PULLS_FOR_TASKS, SEEKS, THROTTLES, TIMES_TO_LIVE, UNIQUES, ACCOUNTING, SHARED_LEASES,
+    MOMENTS, PULLS_FOR_TASKS, SEEKS, THROTTLES, TIMES_TO_LIVE, UNIQUES, ACCOUNTING, SHARED_LEASES, TENANTS,
 )  # fmt: skip

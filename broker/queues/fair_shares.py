@@ -1,0 +1,385 @@
+"""Chooses the jobs of a fair queue, so that its users or tenants get equal shares of the workers' time.
+
+Nothing here is replicated or stored. The primary builds `FairShares` from the queue when it first needs it, and writes
+its choice into the `Pull` command. See docs/internals/decisions/0055-fair-queues.md.
+
+Each tenant has an account of the worker time that it has used, and the tenant with the lowest account goes next. A new
+tenant starts at `level`, the account of the tenant that was served last, so waiting idle earns no credit.
+
+The waiting jobs of a tenant are kept as *hints*: ranges of offsets that may be ready. A hint is checked against the
+group before it is used, and dropped if it is stale. The group gives a new hint whenever a job is put back.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from heapq import heapify, heappop, heappush, nlargest
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from ...peers.job_needs import kind_of
+from ...peers.queue_options import BY_USER
+from ...peers.runs import Run, RunFields
+from .kind_index import Numbers
+from .message_ranges import READY, PendingRange, Span
+from .wall_clock import MOMENT
+
+if TYPE_CHECKING:
+    from .leases import Lease
+    from .queue import Queue
+
+# The most batches that one call examines, which takes about 10 ms. A longer backlog takes several turns.
+SCAN_MAX: Final = 1_000
+FIRST_JOB_MS: Final = 100.0  # The assumed duration of a job until one has finished.
+LEAST_MS: Final = 0.001
+
+Key = str | int  # The name of a tenant, which is "" for jobs without one, or the id of a user.
+Lane = tuple[int, int]  # The negated priority, and the number of the job kind.
+
+
+class Tenant:
+    """The unfinished jobs of one user or tenant, and the worker time that its jobs have used."""
+
+    __slots__ = ("each_ms", "key", "lanes", "leased", "since_ms", "turn", "unfinished", "used_ms")
+
+    def __init__(self, key: Key, used_ms: float) -> None:
+        self.key = key
+        self.used_ms = used_ms
+        self.each_ms: float | None = None  # The recent mean of the time that one job takes.
+        self.unfinished = self.leased = 0
+        self.since_ms = 0  # The sum of the times at which its leased jobs were leased.
+        self.lanes: dict[Lane, list[tuple[int, int]]] = {}  # A heap of hints for each lane.
+        self.turn = 0  # The number of its valid entry in `FairShares._turns`, or 0.
+
+
+class Pick(NamedTuple):
+    """The ready jobs [first, end), which were taken out of a tenant's hints."""
+
+    tenant: Tenant
+    lane: Lane
+    first: int
+    end: int
+
+
+class FairShares:
+    """The tenants of one queue that have unfinished jobs. `work` adds up the steps taken, for the caller to reset."""
+
+    def __init__(self, queue: Queue) -> None:
+        self.tenants: dict[Key, Tenant] = {}
+        self.work = 0
+        self._queue, self._group = queue, queue.groups[""]
+        self._seen = self._group.floor  # Jobs from this offset on have not been examined yet.
+        self._has_leases = False  # Whether the leased jobs have been counted.
+        self._level_ms, self._each_ms = 0.0, FIRST_JOB_MS
+        # Tenants with hints and no leased job are in the heap `_turns`, as (account, number, tenant). Those with leased
+        # jobs are in `_busy`, because their accounts grow as time passes.
+        self._turns: list[tuple[float, int, Tenant]] = []
+        self._busy: dict[Key, Tenant] = {}
+        self._count = 0
+        # Heaps of (due time, first, end) of delayed jobs, in log time and in wall-clock time.
+        self._delayed: tuple[list[tuple[int, int, int]], ...] = [], []
+        self._settled_ms: dict[int, int] = {}  # When jobs last left each lease that still has others.
+        self._hints = 0  # The number of hints that `note_pending` has added since the last choice.
+
+    # -- building ----------------------------------------------------------------------------------------------------
+
+    def catch_up(self, leases: Iterable[Lease], now_ms: int) -> bool:
+        """Examine some new jobs, and return whether all have been examined. `leases` may include other queues'."""
+        queue, group, left = self._queue, self._group, SCAN_MAX
+        for start, stop in group.ended.gaps(max(self._seen, group.floor), queue.next):
+            for key, first, end in self._keys(start, stop):
+                if left <= 0:
+                    self._seen = first
+                    return False
+                tenant = self.tenants.get(key) or self.tenants.setdefault(key, Tenant(key, self._level_ms))
+                tenant.unfinished += end - first
+                left -= 1 + self._add_hints(tenant, first, end, now_ms)
+        self._seen = queue.next
+        if not self._has_leases:
+            self._has_leases = True
+            for lease in leases:
+                if lease.group is group:
+                    self.note_leased(lease)
+            # The accounts of an earlier primary are unknown, so let the tenants with few jobs go first.
+            for tenant in sorted(self.tenants.values(), key=lambda each: each.unfinished):
+                self._enqueue(tenant)
+        return True
+
+    def key_at(self, offset: int) -> Key:
+        """Return the user or tenant of an unfinished job."""
+        return next(self._keys(offset, offset + 1))[0]
+
+    def _keys(self, first: int, end: int) -> Iterator[tuple[Key, int, int]]:
+        queue = self._queue
+        if queue.options.fair_by == BY_USER:
+            return ((user, start, stop) for start, stop, user in queue.submitters.users(first, end))
+        parts = queue.extents.between(first, end)
+        return (((extent.properties or {}).get("tenant", ""), start, stop) for extent, start, stop in parts)
+
+    def _known(self, first: int, end: int) -> Iterator[tuple[Tenant, int, int]]:
+        """Split the unfinished jobs [first, end) by tenant, leaving out those that have not been examined."""
+        for key, start, stop in self._keys(first, min(end, self._seen)):
+            yield self.tenants[key], start, stop
+
+    def _add_hints(self, tenant: Tenant, first: int, end: int, now_ms: int) -> int:
+        """Add hints for the jobs [first, end) of a tenant that are ready or delayed. Return how many were added."""
+        added = 0
+        for start, stop, item in self._group.waiting_between(first, end):
+            added += 1
+            if item is not None and item.due_ms != READY and not self._group.pending.is_ready(item, now_ms):
+                self._delay(item, start, stop)
+            else:
+                self._hint(tenant, 0 if item is None else item.priority, start, stop)
+        self.work += 1 + added
+        return added
+
+    def _hint(self, tenant: Tenant, priority: int, first: int, end: int) -> None:
+        kinds, was_empty = self._group.kinds, not tenant.lanes
+        while first < end:
+            number = kinds.number_at(first)
+            stop = end if len(kinds.names) == 1 else next(kinds.within(first, end, (number,)))[1]
+            hints = tenant.lanes.setdefault((-priority, number), [])
+            if hints and hints[-1][1] == first:  # Extending a leaf keeps the heap in order.
+                hints[-1] = hints[-1][0], stop
+            else:
+                heappush(hints, (first, stop))
+            first = stop
+        if was_empty:
+            tenant.used_ms = max(tenant.used_ms, self._level_ms)
+            self._enqueue(tenant)
+
+    def _delay(self, item: PendingRange, first: int, end: int) -> None:
+        if item.due_ms > READY:
+            heappush(self._delayed[item.due_ms >= MOMENT], (item.due_ms, first, end))
+
+    def _enqueue(self, tenant: Tenant) -> None:
+        self._count += 1
+        tenant.turn = self._count
+        if tenant.lanes and not tenant.leased:
+            heappush(self._turns, (tenant.used_ms, tenant.turn, tenant))
+        self._drop_stale_turns()
+
+    def _drop_stale_turns(self) -> None:
+        if len(self._turns) > 2 * len(self.tenants):
+            self._turns = [entry for entry in self._turns if entry[1] == entry[2].turn]
+            heapify(self._turns)
+
+    # -- what the state machine reports ------------------------------------------------------------------------------
+
+    def note_pending(self, item: PendingRange) -> None:
+        """Note that jobs were put back, or that they no longer wait for their parents."""
+        if item.first >= self._seen or item.due_ms < READY:
+            return
+        self._hints += 1
+        if item.due_ms != READY:
+            self._delay(item, item.first, min(item.end, self._seen))
+            return
+        for tenant, first, end in self._known(item.first, item.end):
+            self._hint(tenant, item.priority, first, end)
+
+    def note_leased(self, lease: Lease) -> None:
+        for span in lease.spans:
+            for tenant, first, end in self._known(span.first, span.end):
+                tenant.leased += end - first
+                tenant.since_ms += (end - first) * lease.since_ms
+                tenant.turn, self._busy[tenant.key] = 0, tenant
+
+    def note_returned(self, lease: Lease, spans: Sequence[Span], now_ms: int, runs: Sequence[RunFields] | None) -> None:
+        """Charge the tenants for jobs that leave a lease. `runs` is None if the consumer has not worked on the jobs.
+
+        Without a run record, the jobs share the time since the lease was granted or jobs last left it.
+        """
+        if not self._has_leases:
+            return
+        count = sum([span.end - span.first for span in spans])
+        elapsed_ms = now_ms - self._settled_ms.pop(lease.id, lease.since_ms)
+        if lease.spans and lease.spans is not spans:
+            self._settled_ms[lease.id] = now_ms - (elapsed_ms if runs is None else 0)
+        records = sorted([Run(*fields) for fields in runs or ()], key=lambda run: -run.first)
+        for span in sorted(spans):
+            for tenant, first, end in self._known(span.first, span.end):
+                while records and records[-1].first + records[-1].count <= first:
+                    records.pop()
+                if runs is not None:
+                    measured_ms = _measured_ms(records, first, end)
+                    self._charge(tenant, first, end - first, measured_ms or elapsed_ms * (end - first) / count)
+                tenant.leased -= end - first
+                tenant.since_ms -= (end - first) * lease.since_ms
+                if not tenant.leased:
+                    del self._busy[tenant.key]
+                    self._enqueue(tenant)
+
+    def _charge(self, tenant: Tenant, offset: int, count: int, took_ms: float) -> None:
+        kind = self._group.kinds.between(offset, offset + 1)
+        needs = kind_of(None if isinstance(kind, tuple) else kind).needs
+        each_ms = max(LEAST_MS, took_ms * (needs.ranks or 1) * (needs.cores or 1) / count)
+        tenant.used_ms += each_ms * count
+        tenant.each_ms = each_ms if tenant.each_ms is None else (tenant.each_ms + each_ms) / 2
+        self._each_ms += (each_ms - self._each_ms) / 8
+
+    def note_finished(self, first: int, end: int) -> None:
+        for tenant, start, stop in self._known(first, end):
+            tenant.unfinished -= stop - start
+            if not tenant.unfinished:
+                # Without this, a stream of new tenants with one job each would keep all others waiting.
+                self._level_ms += (tenant.each_ms or 0) / len(self.tenants)
+                del self.tenants[tenant.key]
+                tenant.turn, tenant.lanes = 0, {}
+                self._drop_stale_turns()
+        if not self.tenants:
+            self._delayed = [], []
+
+    def can_follow(self, lease: Lease) -> bool:
+        """Return whether this index is complete enough to note a new lease, which another primary may have chosen."""
+        return self._has_leases and lease.spans[-1].end <= self._seen
+
+    @property
+    def is_bloated(self) -> bool:
+        """Whether so many hints may be stale that the index should be built again."""
+        pending = self._group.pending.total
+        return self._hints + sum(map(len, self._delayed)) > 2 * pending + 100 * SCAN_MAX
+
+    # -- choosing ----------------------------------------------------------------------------------------------------
+
+    def choose(self, count: int, ranges_max: int, numbers: Numbers | None, now_ms: int) -> list[Pick]:
+        """Return up to `count` ready jobs with one of these kinds, in the order of their turns.
+
+        The caller must pass the result to `restore` after it has leased some, all or none of the jobs.
+        """
+        self._hints = 0
+        self._ripen(now_ms)
+        most = self._queue.options.max_leased_per_tenant
+        rivals = [
+            (self._account_ms(each, each.leased, now_ms), 0, at, each) for at, each in enumerate(self._busy.values())
+        ]
+        heapify(rivals)
+        self.work += len(rivals)
+        picks, taken, called = list[Pick](), dict[Key, int](), list[tuple[float, int, Tenant]]()
+        portion = max(1, count // max(1, len(self.tenants)))
+        while count > 0 and len(picks) < ranges_max:
+            if self._turns and not (rivals and rivals[0][0] < self._turns[0][0]):
+                entry = heappop(self._turns)
+                if entry[1] != (tenant := entry[2]).turn:
+                    continue
+                called.append(entry)
+            elif rivals:
+                tenant = heappop(rivals)[-1]
+            else:
+                break
+            self.work += 1
+            held = tenant.leased + taken.get(tenant.key, 0)
+            allowed = min(count, portion if rivals or self._turns else count, count if most is None else most - held)
+            pick = self._pick(tenant, allowed, numbers, now_ms) if allowed > 0 else None
+            if pick is not None:
+                picks.append(pick)
+                count -= pick.end - pick.first
+                taken[tenant.key] = taken.get(tenant.key, 0) + pick.end - pick.first
+                heappush(
+                    rivals, (self._account_ms(tenant, held + pick.end - pick.first, now_ms), 1, len(picks), tenant)
+                )
+            elif tenant.key not in taken:  # A tenant earns no credit while its jobs cannot run.
+                tenant.used_ms = max(tenant.used_ms, self._level_ms)
+        for _, turn, tenant in called:
+            if tenant.lanes or tenant.key in taken:
+                heappush(self._turns, (tenant.used_ms, turn, tenant))
+        return picks
+
+    def restore(self, picks: Sequence[Pick]) -> None:
+        """Give back the hints of the chosen jobs that have not been leased."""
+        for tenant, lane, first, end in picks:
+            if tenant.leased and not self._group.waits(first):
+                self._level_ms = max(self._level_ms, tenant.used_ms)
+            if tenant.unfinished and self._group.waits(end - 1):
+                heappush(tenant.lanes.setdefault(lane, []), (first, end))
+
+    def _account_ms(self, tenant: Tenant, held: int, now_ms: int) -> float:
+        """Return a tenant's used time, plus the expected or elapsed time of the `held` jobs, whichever is longer."""
+        each_ms, elapsed_ms = tenant.each_ms or self._each_ms, tenant.leased * now_ms - tenant.since_ms
+        return tenant.used_ms + max(elapsed_ms, tenant.leased * each_ms) + (held - tenant.leased) * each_ms
+
+    def has_due(self, now_ms: int) -> bool:
+        """Return whether delayed jobs have become due that `choose` has had no time to examine."""
+        times = now_ms, self._queue.clock.moment(now_ms)
+        return any(heap and heap[0][0] <= present_ms for heap, present_ms in zip(self._delayed, times, strict=True))
+
+    def _ripen(self, now_ms: int) -> None:
+        """Turn the delayed jobs that have become due into hints."""
+        for heap, present_ms in zip(self._delayed, (now_ms, self._queue.clock.moment(now_ms)), strict=True):
+            for _ in range(SCAN_MAX):
+                if not heap or heap[0][0] > present_ms:
+                    break
+                due_ms, first, end = heappop(heap)
+                for start, stop, item in [*self._group.waiting_between(first, end)]:
+                    if item is not None and item.due_ms == due_ms:
+                        for tenant, *part in self._known(start, stop):
+                            self._hint(tenant, item.priority, *part)
+                self.work += 1
+
+    def _pick(self, tenant: Tenant, count: int, numbers: Numbers | None, now_ms: int) -> Pick | None:
+        """Take a tenant's next ready jobs out of its hints: the highest priority first, and then the lowest offset."""
+        while lanes := [
+            (lane[0], it[0], lane) for lane, it in tenant.lanes.items() if numbers is None or lane[1] in numbers
+        ]:
+            lane = min(lanes)[2]
+            hints = tenant.lanes[lane]
+            first, end = heappop(hints)
+            start, stop, item = next(self._group.waiting_between(first, end), (end, end, None))
+            is_ready = start < stop and (item is None or self._group.pending.is_ready(item, now_ms))
+            # If the hint started with stale jobs, another hint may be next.
+            rest = start if start > first else min(stop, start + count) if is_ready else stop
+            while hints and hints[0][0] < rest:  # Merge hints that overlap, so that no job is chosen twice.
+                end = max(end, heappop(hints)[1])
+            if rest < end:
+                heappush(hints, (rest, end))
+            elif not hints:
+                del tenant.lanes[lane]
+            self.work += 1
+            if start == first and is_ready:
+                return Pick(tenant, lane, start, rest)
+            if start == first and item is not None and not item.is_over(now_ms):
+                self._delay(item, start, stop)
+        return None
+
+    # -- describing --------------------------------------------------------------------------------------------------
+
+    def largest(self, count: int) -> list[Tenant]:
+        """Return the tenants with the most unfinished jobs."""
+        self.work += len(self.tenants) >> 3
+        return nlargest(count, self.tenants.values(), key=lambda each: each.unfinished)
+
+    def before(self, key: Key, now_ms: int) -> list[Key]:
+        """Return the tenants with waiting jobs whose turn comes before the next turn of `key`, in order."""
+        self._ripen(now_ms)
+        most = self._queue.options.max_leased_per_tenant
+        self.work += len(self.tenants)
+        places = {
+            each.key: (self._account_ms(each, each.leased, now_ms), each.turn)
+            for each in self.tenants.values()
+            if each.key == key or (each.lanes and each.unfinished > each.leased and each.leased < (most or 1 << 62))
+        }
+        return sorted((other for other, place in places.items() if place < places[key]), key=places.__getitem__)
+
+    def ahead(self, offset: int) -> tuple[int, bool]:
+        """Return how many waiting jobs of the same tenant come before this job, and whether all were counted."""
+        item, count, left = self._group.pending.at(offset), 0, SCAN_MAX
+        own = 0 if item is None else -item.priority
+        for (rank, _), hints in self.tenants[self.key_at(offset)].lanes.items():
+            counted = 0
+            for first, end in sorted(hints[:SCAN_MAX]) if rank <= own else ():
+                for start, stop, _ in self._group.waiting_between(
+                    max(first, counted), end if rank < own else min(end, offset)
+                ):
+                    count, counted, left = count + stop - start, stop, left - 1
+                    if left <= 0:
+                        return count, False
+            left = 0 if rank <= own and len(hints) > SCAN_MAX else left
+        return count, left > 0
+
+
+def _measured_ms(records: Sequence[Run], first: int, end: int) -> float:
+    """Return the time that the jobs [first, end) took according to `records`, which are in descending order."""
+    total_us = 0.0
+    for run in reversed(records):
+        if run.first >= end:
+            break
+        total_us += run.charged_us * max(0, min(end, run.first + run.count) - max(first, run.first)) / run.count
+    return total_us / 1000

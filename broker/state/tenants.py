@@ -1,0 +1,55 @@
+"""Provides the index of a fair queue, and describes its users or tenants."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from ...peers.errors import LimitReached
+from ...peers.limits import TENANTS_MAX
+from ...peers.queue_options import BY_TENANT
+from ..queues.fair_shares import FairShares, Key
+from ..queues.queue import Queue
+from .state import State
+
+LISTED_MAX: Final = 100
+STEP_WORK: Final = 2  # The cost of one step of `FairShares`, in the units of `State.work`.
+
+
+def shares_of(state: State, queue: Queue, now_ms: int) -> FairShares | None:
+    """Return the index of a fair queue, or None while it is still being built. Each call builds some more of it."""
+    pending = queue.groups[""].pending
+    if pending.shares is None or pending.shares.is_bloated:
+        pending.shares = FairShares(queue)
+    shares = pending.shares
+    is_complete = shares.catch_up(state.leases.values(), now_ms)
+    state.work += STEP_WORK * shares.work
+    shares.work = 0
+    return shares if is_complete else None
+
+
+def check_tenant(state: State, queue: Queue, tenant: str) -> None:
+    """Raise LimitReached if a fair queue cannot take jobs of a further tenant. This also keeps its index current."""
+    shares = shares_of(state, queue, state.stamp_ms)
+    is_new = queue.options.fair_by == BY_TENANT and shares is not None and tenant not in shares.tenants
+    if is_new and shares is not None and len(shares.tenants) >= TENANTS_MAX:
+        raise LimitReached(
+            f"{TENANTS_MAX:,} tenants have unfinished jobs in {queue.name}, which is the limit",
+            "try again when some are done, or use several queues",
+        )
+
+
+def name_of(state: State, key: Key) -> str:
+    """Return the name of a user or tenant. It is empty for jobs that have none."""
+    if isinstance(key, str):
+        return key
+    user = state.access.users.get(key)
+    return user.name if user is not None else f"deleted user {key}" if key else ""
+
+
+def tenants_info(state: State, queue: Queue, now_ms: int) -> dict[str, Any]:
+    """Return the part of a fair queue's description that lists its largest tenants as [name, waiting, leased]."""
+    shares = shares_of(state, queue, now_ms)
+    if shares is None:
+        return {"is_counting": True}
+    rows = [[name_of(state, it.key), it.unfinished - it.leased, it.leased] for it in shares.largest(LISTED_MAX)]
+    return {"tenants": rows, "tenant_count": len(shares.tenants)}
