@@ -73,6 +73,7 @@ if _typing.TYPE_CHECKING:
     from .types.queues import GroupInfo as GroupInfo
     from .types.queues import QueueInfo as QueueInfo
     from .types.queues import TableInfo as TableInfo
+    from .types.queues import TenantInfo as TenantInfo
     from .types.queues import TopicInfo as TopicInfo
     from .types.users import ClientInfo as ClientInfo
     from .types.users import Identity as Identity
@@ -112,7 +113,7 @@ _MODULES = {
     ".types.info": "JobInfo PoolInfo Reason ScheduleInfo Staleness",
     ".types.job_details": "JobDetails JobRun JobStep",
     ".types.job_search": "JobPage JobRow",
-    ".types.queues": "GroupInfo QueueInfo TableInfo TopicInfo",
+    ".types.queues": "GroupInfo QueueInfo TableInfo TenantInfo TopicInfo",
     ".types.users": "ClientInfo Identity RoleInfo TokenInfo UserInfo",
 }
 

@@ -27,6 +27,7 @@ from .steps import AllOf, Steps
 
 log = logging.getLogger("penstock")
 
+COUNTING_MAX = 200  # the most `describe` requests to send while the broker counts the tenants of a fair queue
 HOSTS_REVISION = 9  # the first protocol revision in which pools report the hosts of their ranks
 
 # -- queues and topics -------------------------------------------------------------------------------------------------
@@ -109,7 +110,10 @@ def listing(kind: str) -> Steps[list[types.Info | types.TableInfo]]:
 
 
 def describe(name: str) -> Steps[types.QueueInfo | types.TopicInfo | Any]:
-    answer = yield _request("describe", name=name)
+    for _ in range(COUNTING_MAX):
+        answer = yield _request("describe", name=name)
+        if not answer.body.get("is_counting"):
+            break
     return types.info_from_body(answer.body)
 
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol, TypeAlias, TypedDict
+from uuid import UUID
 
 from ...peers.errors import InvalidArgument, shown
 from ...peers.message_options import PROPERTIES
@@ -57,10 +58,13 @@ class RepeatableOptions(OwnRetryOptions, total=False):
     Attributes:
         priority: A number from 0 (the default) to 9. Higher priorities are delivered first.
         ttl: The duration after which an unfinished message expires.
+        tenant: The customer or group that the message belongs to: a string of 1 to 200 characters, an integer or a
+            UUID. Tenants take turns in a queue with `fair_by="tenant"`.
     """
 
     priority: int
     ttl: Duration | None
+    tenant: str | int | UUID | None
 
 
 class CommonOptions(RepeatableOptions, total=False):
@@ -88,6 +92,8 @@ class SendOptions(CommonOptions, total=False):
         delay: The duration before the message can be delivered.
         due: The time before which the message is not delivered. It cannot be combined with `delay`.
         ttl: The duration after which an unfinished message expires. An expired message is never delivered.
+        tenant: The customer or group that the message belongs to: a string of 1 to 200 characters, an integer or a
+            UUID. Tenants take turns in a queue with `fair_by="tenant"`.
         id: A deduplication id of 1 to 200 characters. Another message with this id is refused with `AlreadyExists`
             while this message is unfinished, and for the queue's `unique` period after it was published.
         after: The jobs, job arrays or job ids that must finish first.
@@ -155,6 +161,8 @@ class JobOptions(SendOptions, WorkOptions, total=False):
         due: The time before which the job does not start: a `datetime`, seconds since 1970, or a string such as
             `"2030-01-31 18:00"`. A time in the past means now. It cannot be combined with `delay`.
         ttl: The duration after which an unfinished job expires, even if it is still waiting for other jobs.
+        tenant: The customer or group that the job belongs to: a string of 1 to 200 characters, an integer or a
+            UUID. Tenants take turns in a queue with `fair_by="tenant"`.
         after: The parent jobs that must finish first, as jobs, job arrays or ids. They may be in other queues, and may
             have finished already.
         on_failure: If a parent does not succeed, `"cancel"` (the default) cancels this job, and `"release"` runs it

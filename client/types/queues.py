@@ -46,6 +46,8 @@ class ChangeableQueueOptions(CommonOptions, total=False):
     unique: Duration
     max_kept_arguments: int | str
     result_queue: str | None
+    fair_by: Literal["user", "tenant"] | None
+    max_leased_per_tenant: int | None
 
 
 class ChangeableTopicOptions(CommonOptions, total=False):
@@ -84,6 +86,11 @@ class QueueOptions(ChangeableQueueOptions, total=False):
             again.
         result_queue: A queue to which each result is also appended, with the job's id in the header `penstock-job`.
             Give that queue no limits, because completions are refused while it is full.
+        fair_by: Share the workers' time equally. With `"tenant"`, the jobs take turns by their `tenant` option. With
+            `"user"`, they take turns by the user who submitted them, which needs a broker with users. Priorities then
+            order only the jobs of one user or tenant. It cannot be combined with `ordered_by`.
+        max_leased_per_tenant: The maximum number of messages of one user or tenant that consumers may hold at once. It
+            needs `fair_by`.
         ordered_by: With `"key"`, only one message of each key is leased at a time, oldest first. A failed message
             blocks its key until it is done or dead. The queue then has no priorities. This option cannot be changed
             later.
@@ -169,6 +176,21 @@ class GroupInfo:
         return cls(**{name: body[name] for name in cls.__slots__})
 
 
+@dataclass(frozen=True, slots=True)
+class TenantInfo:
+    """The unfinished jobs of one user or tenant in a fair queue.
+
+    Attributes:
+        name: The name of the user or tenant. It is empty for the jobs that have none.
+        waiting: The number of jobs that are ready, delayed, or waiting for their parents.
+        leased: The number of jobs that consumers hold.
+    """
+
+    name: str
+    waiting: int
+    leased: int
+
+
 class _Kept(Generic[T]):
     """A descriptor that exposes one entry of `options` as an attribute of the same name."""
 
@@ -206,6 +228,9 @@ class Info:
     wait_seconds: Histogram | None = field(default=None, compare=False)
     run_seconds: Histogram | None = field(default=None, compare=False)
     outcomes: dict[str, int] | None = field(default=None, compare=False)
+    tenants: tuple[TenantInfo, ...] | None = field(default=None, compare=False)
+    tenant_count: int | None = field(default=None, compare=False)
+    blocking_key: str | None = field(default=None, compare=False)
 
     max_message = _Kept[int | None]()
     ordered_by = _Kept[str | None]()
@@ -227,6 +252,8 @@ class QueueInfo(Info):
     Each of the `QueueOptions` is an attribute. Durations are in milliseconds, and their names end in `_ms`.
     `wait_seconds`, `run_seconds` and `outcomes` count from the start of the answering node, and only `Client.describe`
     fills them in.
+
+    `tenants`, `tenant_count` and `blocking_key` also come only from `Client.describe`, and need the right `read`.
 
     Attributes:
         name: The name of the queue.
@@ -251,6 +278,11 @@ class QueueInfo(Info):
         wait_seconds: A histogram of how long jobs were ready before a consumer got them.
         run_seconds: A histogram of how long consumers held jobs before settling them.
         outcomes: How many jobs ended as `"done"`, `"dead"`, `"cancelled"` and `"expired"`.
+        tenants: In a fair queue, the 100 users or tenants with the most unfinished jobs, as `TenantInfo` objects. It is
+            `None` for other queues, and while the broker is still counting a very long backlog after a restart.
+        tenant_count: The number of users or tenants with unfinished jobs, or `None` if `tenants` is `None`.
+        blocking_key: If so many messages wait for their keys that no new messages are delivered, the key that most of
+            them wait for. Otherwise `None`.
     """
 
     __slots__ = ()
@@ -264,6 +296,8 @@ class QueueInfo(Info):
     unique_ms = _Kept[int]()
     max_kept_arguments = _Kept[int]()
     result_queue = _Kept[str | None]()
+    fair_by = _Kept[str | None]()
+    max_leased_per_tenant = _Kept[int | None]()
 
     @property
     def fullness(self) -> float | None:
@@ -300,6 +334,8 @@ class TopicInfo(Info):
         dead_letters: The number of dead letters currently in the queue `NAME.dead`.
         consumers: The number of clients that hold or wait for messages. Only `Client.describe` on the primary fills it
             in.
+        blocking_key: If so many messages wait for their keys that no new messages are delivered, the key that most of
+            them wait for. Otherwise `None`.
     """
 
     __slots__ = ()
@@ -357,6 +393,8 @@ def info_from_body(body: Mapping[str, Any]) -> QueueInfo | TopicInfo | Any:
     fields = {name: body[name] for name in Info.__slots__ if name in body and name != "groups"}
     fields["options"] = dict(body["options"])
     fields |= {name: Histogram.from_body(body[name]) for name in ("wait_seconds", "run_seconds") if name in body}
+    if "tenants" in body:
+        fields["tenants"] = tuple(TenantInfo(*row) for row in body["tenants"])
     groups = tuple(GroupInfo.from_body(group) for group in body["groups"])
     kind = TopicInfo if body["kind"] == "topic" else QueueInfo
     return kind(**fields, groups=groups)

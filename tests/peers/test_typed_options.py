@@ -41,4 +41,4 @@ def test_the_typed_options_of_messages_are_the_properties_of_the_table() -> None
         "headers",
         *message_options.PoolOptions.__annotations__,
     }
-    assert {*Policy.__annotations__} == repeatable - {"ttl"} | {"cores", "gpus", "memory"}
+    assert {*Policy.__annotations__} == repeatable - {"ttl", "tenant"} | {"cores", "gpus", "memory"}
