@@ -26,7 +26,7 @@ from ...peers.access import (
 )
 from ...peers.entry import Entry
 from ...peers.errors import AlreadyExists, InvalidArgument, LimitReached, NotFound
-from ...peers.version import RIGHTS_PROTOCOL
+from ...peers.version import RIGHTS_PROTOCOL, TASKS_PROTOCOL
 from ..state.access import NODE_USER, AccessTable, Key, User
 from ..state.sessions import Body
 from ..state.state import State
@@ -117,7 +117,7 @@ def remove_user(state: State, entry: Entry, command: cmd.RemoveUser) -> Body:
     )
     _check_admins(access, changed, command.name)
     end_sessions_of(state, user.id)
-    state.access = changed
+    _change_keys(state, changed)
     return follow_rights(state)
 
 
@@ -219,6 +219,11 @@ def owner_of(state: State, entry: Entry, name: str | None) -> User:
     return user
 
 
+def _change_keys(state: State, changed: AccessTable) -> None:
+    """Replace the state's table with one that may lack some keys, and remember who had those keys."""
+    state.access = changed.remembering(state.access) if state.protocol >= TASKS_PROTOCOL else changed
+
+
 def add_key(state: State, entry: Entry, command: cmd.AddKey) -> Body:
     """Add a password, login or token key to a user.
 
@@ -235,6 +240,9 @@ def add_key(state: State, entry: Entry, command: cmd.AddKey) -> Body:
     known = access.keys.get(public)
     if known is not None and (known.user, known.kind) != (user.id, command.kind):
         raise AlreadyExists("this key is in use", "generate a new key pair")
+    # A program that still has a revoked key would otherwise connect as the user who registers it.
+    if known is None and access.was_of_another(public, user.id):
+        raise AlreadyExists("this key has belonged to another user", "generate a new key pair")
     kept = {other: key for other, key in access.keys.items() if not _is_forgotten(key, now_ms)}
     expires_ms = command.expires_ms
     if command.kind == PASSWORD:
@@ -252,7 +260,7 @@ def add_key(state: State, entry: Entry, command: cmd.AddKey) -> Body:
     # A client that logs in with a broker node's own key may add a key even if the user already has KEYS_MAX keys.
     if not _is_by_node(state, entry):
         _enforce_key_limit(kept, key, user.name, now_ms)
-    state.access = replace(access, keys={**kept, public: key})
+    _change_keys(state, replace(access, keys={**kept, public: key}))
     lasting = sorted(key.name for key in own if key.kind == TOKEN and _lasts(key.expires_ms, now_ms))
     tokens = lasting if command.kind == PASSWORD else []
     return {"expires_ms": expires_ms, "tokens": tokens}
@@ -312,7 +320,7 @@ def remove_key(state: State, entry: Entry, command: cmd.RemoveKey) -> Body:
     if not gone and not command.logins:
         raise _no_such_key(state, entry, command)
     gone |= access.issued_with(gone)
-    state.access = access.without_keys(gone)
+    _change_keys(state, access.without_keys(gone))
     now_ms = state.clock.at(entry.stamp_ms)
     is_last = (
         not access.has_passwords and _has_admin_token(access, now_ms) and not _has_admin_token(state.access, now_ms)

@@ -2,7 +2,8 @@
 
 The cost of each request is bounded, but one client may send thousands of requests at once. So each *payer* (a user, or
 a connection if there are no users) gets a share of the turn. A payer that has used up its share continues in the next
-turn, so other payers do not have to wait. `State.work` measures the cost of each request.
+turn, so other payers do not have to wait. This also holds for a payer that is alone in a turn, because another payer's
+request may arrive at any moment. `State.work` measures the cost of each request.
 """
 
 from __future__ import annotations
@@ -32,13 +33,11 @@ def handle_fairly(
         return [] if handle(*received[0]) else [*received]
     left: list[Message] = []
     used: dict[Payer, int] = {}
-    state, before, is_shared = context.state, context.state.work, False
-    # Whether the requests come from several users or connections, or None if not checked yet. A single one may use the
-    # whole work budget.
-    has_others: bool | None = None
+    state, before = context.state, context.state.work
+    is_any_spent = False  # Until a share is used up, there is no need to look up the payer of each request.
     for count, message in enumerate(received, 1):
         route, frames = message
-        if is_shared and used.get(payer_of(route), 0) >= SHARE_MAX:
+        if is_any_spent and used.get(payer_of(route), 0) >= SHARE_MAX:
             left.append(message)
             continue
         if not handle(route, frames):
@@ -47,10 +46,8 @@ def handle_fairly(
             payer = payer_of(route)
             used[payer] = used.get(payer, 0) + state.work - before
             before = state.work
-            if used[payer] >= SHARE_MAX and not is_shared:
-                if has_others is None:
-                    has_others = len({payer_of(route) for route, _ in received}) > 1
-                is_shared = has_others
+            if used[payer] >= SHARE_MAX:
+                is_any_spent = True
         if context.reply_bytes >= REPLY_BYTES_MAX or before >= WORK_MAX:
             left += received[count:]
             break

@@ -47,9 +47,10 @@ from .pool_reports import PoolReports
 from .turn_context import LARGE_BYTES, SHARE_MAX, Frames, TurnContext
 
 BULK_WORK = 16  # The estimated cost of each message in a bulk operation such as a move, in the units of `State.work`.
-# The estimated base cost of a change to users, roles or keys, in the units of `State.work`. Scanning the keys, users
-# and connections costs extra.
-ACCESS_WORK = 128
+# The base charge for a change to users, roles or keys, in the units of `State.work`. Scanning the keys, users and
+# connections costs extra. Every user may change keys without having any right, so the charge is high enough to allow
+# each user only two changes per loop iteration.
+ACCESS_WORK = SHARE_MAX // 2
 # Operations that change something although they are not logged under a sequence number. A read-only copy refuses them
 # too.
 NO_READS = ("pull", "pool_report", "cluster_transfer", "crash", "snapshot")

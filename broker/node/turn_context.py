@@ -38,7 +38,7 @@ ASIDE_BYTES = 4 << 20
 # The work budget of one loop iteration, in the units of `State.work`. It is about 130 ms, so that heartbeats and
 # replies are on time.
 WORK_MAX = 64 << 10
-SHARE_MAX = WORK_MAX // 8  # The work budget of one client or user per loop iteration, while other clients are waiting.
+SHARE_MAX = WORK_MAX // 8  # The work budget of one client or user per loop iteration.
 # Request and reply headers up to this size are not charged to the client's work budget (`State.work`).
 LARGE_BYTES = 1 << 10
 # The most bytes of reply payloads per loop iteration. Further replies wait for the next iteration.

@@ -8,12 +8,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
+from heapq import heapify, heapreplace
 from typing import Any, NamedTuple
 from zlib import crc32
 
-from ...peers.access import ADMIN, EVERYTHING, ISSUE, LOGIN, NODE, ROLES, Grant, Grants, Scope, rights_on
+from ...peers.access import ADMIN, EVERYTHING, ISSUE, LOGIN, NODE, PASSWORD, ROLES, Grant, Grants, Scope, rights_on
 
 REMEMBERED_MAX = 1_000  # The most queue names for which a caller's rights are cached. Clients can ask about any name.
+FORMER_KEYS_MAX = 20_000  # The most removed keys, of all users together, whose owners are remembered.
 NODE_USER = 0  # The user id for anything created with a node's key, or before there were users.
 
 
@@ -115,6 +117,8 @@ class AccessTable:
     # The passwords, logins and tokens of all users, keyed by public key.
     keys: Mapping[bytes, Key] = field(default_factory=dict)
     has_passwords: bool = True
+    # The public keys of removed logins and tokens, oldest first, keyed by the id of the user who had them.
+    former_keys: Mapping[int, tuple[bytes, ...]] = field(default_factory=dict)
     _callers: dict[bytes, Caller | None] = field(default_factory=dict, init=False, repr=False)
 
     def caller(self, public: bytes) -> Caller | None:
@@ -150,6 +154,27 @@ class AccessTable:
     def without_keys(self, gone: set[bytes]) -> AccessTable:
         return replace(self, keys={public: key for public, key in self.keys.items() if public not in gone})
 
+    def was_of_another(self, public: bytes, user: int) -> bool:
+        """Return whether a user other than `user` is remembered to have had this key."""
+        return any(public in keys for owner, keys in self.former_keys.items() if owner != user)
+
+    def remembering(self, before: AccessTable) -> AccessTable:
+        """Return a table that also remembers the owners of the logins and tokens that only `before` has.
+
+        Passwords are left out, because refusing such a key would confirm a guess of a former password.
+        """
+        gone: dict[int, list[bytes]] = {}
+        # Sort the keys, because their order in a table depends on whether it was loaded from a checkpoint.
+        for public in sorted(before.keys.keys() - self.keys.keys(), key=lambda it: (before.keys[it].created_ms, it)):
+            if before.keys[public].kind != PASSWORD:
+                gone.setdefault(before.keys[public].user, []).append(public)
+        if not gone:
+            return self
+        former = {**self.former_keys}
+        for user, keys in gone.items():
+            former[user] = tuple(dict.fromkeys((*former.get(user, ()), *keys)))
+        return replace(self, former_keys=_trimmed(former))
+
     def named(self, user: int, name: str | None, logins: bool) -> set[bytes]:
         """Return a user's keys that have this name, plus all of the user's login keys if `logins` is true."""
         own = [(public, key) for public, key in self.keys.items() if key.user == user]
@@ -174,6 +199,8 @@ class AccessTable:
         return [
             self.realm, self.next_user, sorted(self.users.values()), sorted(self.roles.items()),
             sorted(self.keys.items(), key=lambda item: item[0]), self.has_passwords,
+            # Earlier disk formats lack this field, and it stays empty as long as they are in use.
+            *([sorted(self.former_keys.items())] if self.former_keys else []),
         ]  # fmt: skip
 
     @classmethod
@@ -188,8 +215,25 @@ class AccessTable:
                 public: Key(user, kind, None if scope is None else _grants(scope), *rest)
                 for public, (user, kind, scope, *rest) in keys
             },
-            *later,
+            later[0] if later else True,
+            {user: tuple(former) for user, former in later[1]} if later[1:] else {},
         )
+
+
+def _trimmed(former: dict[int, tuple[bytes, ...]]) -> dict[int, tuple[bytes, ...]]:
+    """Return at most FORMER_KEYS_MAX of these keys, by dropping the oldest keys of the users who have the most.
+
+    So a user who revokes many keys does not make the broker forget the few keys of another user.
+    """
+    excess = sum(map(len, former.values())) - FORMER_KEYS_MAX
+    if excess <= 0:
+        return former
+    largest = [(-len(keys), user) for user, keys in former.items()]
+    heapify(largest)
+    for _ in range(excess):
+        negative_count, user = largest[0]
+        heapreplace(largest, (negative_count + 1, user))
+    return {user: former[user][negative_count:] for negative_count, user in largest if negative_count}
 
 
 def _grants(rows: list[Any]) -> Grants:

@@ -610,8 +610,8 @@ def test_a_new_user_of_the_same_name_does_not_own_the_jobs_of_the_earlier_one(of
     office["pia"].append("q", b"a")
     office.admin.do("user_remove", name="pia")
     office.admin.do("user_set", name="pia", roles=["pusher"], create=True)
-    office.admin.do("key_add", user="pia", public=key("pia"), kind="login")
-    assert denied(office["pia"].do("job_info", queue="q", offset=0))
+    office.admin.do("key_add", user="pia", public=key("new pia"), kind="login")
+    assert denied(office["new pia"].do("job_info", queue="q", offset=0))
 
 
 def test_a_group_is_sought_by_who_created_it_and_by_who_manages_the_topic(office: Office) -> None:

@@ -92,6 +92,24 @@ def test_many_connections_of_one_user_have_one_share() -> None:
     assert office.postponed
 
 
+def test_a_sender_who_is_alone_gets_no_more_than_a_share(world: World) -> None:
+    greedy = Client(world, "greedy")
+    world.turn(heavy(greedy, 60))
+    assert world.node.context.state.work < 2 * SHARE_MAX + SCAN_MAX * 4
+    assert world.postponed
+
+
+def test_a_flood_of_new_tokens_is_spread_over_short_turns() -> None:
+    office = Office()
+    paul = office["paul"]
+    tokens = [{"public": key(f"flood {number}"), "kind": "token", "name": f"flood {number}"} for number in range(20)]
+    office.turn([(paul.route, wire.request("key_add", paul.number("key_add"), args)) for args in tokens])
+    for _ in range(10):
+        assert [reply.status for reply in paul.heard()] == ["ok", "ok"]
+        office.turn()
+    assert not office.postponed
+
+
 def test_what_is_rare_is_looked_for_step_by_step(world: World) -> None:
     ana, after, steps = Client(world, "ana"), -1, 0
     while True:
