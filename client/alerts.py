@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from ..peers.queue_options import QUEUE
@@ -44,6 +44,10 @@ class Alert(NamedTuple):
 def is_late(counts: QueueCounts) -> bool:
     """Return whether a queue has ready messages and its oldest message is older than `LATE_S`."""
     return counts.ready > 0 and (counts.oldest_s or 0) > LATE_S
+
+
+def unfinished(counts: QueueCounts) -> int:
+    return counts.ready + counts.delayed + counts.waiting + counts.leased
 
 
 def of_cluster(cluster: ClusterInfo) -> list[Alert]:
@@ -98,9 +102,12 @@ def _nodes(members: Sequence[MemberInfo]) -> str:
     return f"node {numbers}" if len(members) == 1 else f"nodes {numbers}"
 
 
-def of_queues(rows: Iterable[QueueCounts]) -> list[Alert]:
-    """Return alerts for queues and topics. Alerts about dead jobs come first, and then the longest waits."""
-    found = [it for it in rows if it.dead or is_late(it) or (it.paused and it.ready)]
+def of_queues(rows: Iterable[QueueCounts], stuck: Container[str] = ()) -> list[Alert]:
+    """Return alerts for queues and topics. Alerts about dead jobs come first, and then the longest waits.
+
+    `stuck` names those that get an alert whatever their counts are. `explained` adds the reason.
+    """
+    found = [it for it in rows if it.dead or is_late(it) or (it.paused and it.ready) or it.name in stuck]
     found.sort(key=lambda it: (not it.dead, -(it.oldest_s or 0), it.name))
     return [Alert(it.kind, it.name, _words(it), it.dead > 0, _command(it)) for it in found]
 
@@ -138,12 +145,15 @@ def is_full(info: QueueInfo | TopicInfo) -> bool:
 
 
 def explained(alert: Alert, info: QueueInfo | TopicInfo, pools: Sequence[PoolInfo] = (), now_ms: int = 0) -> Alert:
-    """Return a queue's alert, extended by the cause: the queue is full, has no consumer, or all its workers are busy.
+    """Return a queue's alert, extended by the cause.
 
+    The queue may be full, be held up by a key, have no consumer, or have only busy workers.
     `info` describes the queue, `pools` lists all pools, and `now_ms` is the broker's time.
     """
     if is_full(info):
         alert = alert._replace(text=f"{alert.text}, full")
+    if info.blocking_key is not None:
+        alert = alert._replace(text=f"{alert.text}, the key {info.blocking_key!r} holds up all other keys")
     if info.kind != QUEUE or not info.ready or info.paused:
         return alert
     if info.consumers == 0:
@@ -164,7 +174,7 @@ def _words(it: QueueCounts) -> str:
         words.append(f"paused with {count_text(it.ready)} ready")
     elif is_late(it):
         words.append(f"{count_text(it.ready)} ready, oldest {age_text(it.oldest_s or 0)}")
-    return ", ".join(words)
+    return ", ".join(words) or f"{count_text(unfinished(it))} unfinished"
 
 
 def _command(it: QueueCounts) -> str:

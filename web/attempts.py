@@ -6,7 +6,7 @@ import asyncio
 import time
 from collections import Counter, OrderedDict, defaultdict
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Final
 
 from ..peers.errors import LimitReached, Unauthenticated
@@ -14,17 +14,22 @@ from ..peers.errors import LimitReached, Unauthenticated
 AT_ONCE: Final = 2  # The most passwords to check at once. Each check takes half a second of CPU time and 128 MiB.
 WAITING_MAX: Final = 20  # The most password checks from one host that may be queued.
 PAUSE_MAX_S: Final = 60.0
-REFUSED_MAX: Final = 10  # A host that sends more invalid tokens than this in a minute may be guessing.
+# More invalid tokens from one host, or wrong passwords for one user, than this in a minute may be guesses.
+REFUSED_MAX: Final = 10
+USER_PAUSE_S: Final = 5.0  # The delay before each check of a password that somebody seems to be guessing.
+USER_WAITING_MAX: Final = 100  # The most password checks for one user that may be queued.
 REMEMBERED_MAX: Final = 10_000  # The most hosts, or pairs of user and host, for which failed attempts are remembered.
 
 
 class Line:
     """Lets each host's requests proceed one at a time, so that a flood from one host does not delay other hosts.
 
-    At most `size_max` requests from one host may be waiting or in progress.
+    At most `size_max` requests from one host may be waiting or in progress. A line can also be keyed by user, with
+    "for" as the `preposition` that precedes the name in its error message.
     """
 
-    def __init__(self, size_max: int) -> None:
+    def __init__(self, size_max: int, preposition: str = "from") -> None:
+        self._preposition = preposition
         self._size_max = size_max
         self._sizes: Counter[str] = Counter()
         self._turns: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
@@ -37,7 +42,9 @@ class Line:
         """Wait for the earlier requests from `host` to finish. Raise LimitReached if too many are already waiting."""
         if self._sizes[host] == self._size_max:
             raise LimitReached(
-                f"too many logins are in progress from {host}", "try again in a few seconds", retryable=True
+                f"too many logins are in progress {self._preposition} {host}",
+                "try again in a few seconds",
+                retryable=True,
             )
         self._sizes[host] += 1
         try:
@@ -50,7 +57,7 @@ class Line:
 
 
 class Refusals:
-    """Tracks the hosts that have recently sent invalid tokens."""
+    """Tracks the hosts that have recently sent invalid tokens, or the users for whom wrong passwords were sent."""
 
     def __init__(self) -> None:
         # For each host, the time until which its invalid tokens count against it. Each invalid token extends that time.
@@ -70,23 +77,38 @@ class Refusals:
 
 
 class Attempts:
-    """Throttles password attempts. Each wrong password makes that host wait longer before it can retry that user."""
+    """Throttles password attempts. Each wrong password makes that host wait longer before it can retry that user.
+
+    A guesser may have many addresses, or forge them. So the attempts for one user also proceed one at a time, and
+    slowly after many wrong passwords. They are delayed instead of refused, and hosts from which the user has logged in
+    are exempt, so that the guesser does not lock the user out.
+    """
 
     def __init__(self) -> None:
         self._free = asyncio.Semaphore(AT_ONCE)
         self._line = Line(WAITING_MAX)
         # For each user and host: the number of wrong passwords, and the time at which the next attempt is allowed.
         self._wrong: OrderedDict[tuple[str, str], tuple[int, float]] = OrderedDict()
+        self._user_line = Line(USER_WAITING_MAX, "for")
+        self._guessed = Refusals()
+        # The pairs of user and host that have given the right password, with the most recent last.
+        self._familiar: OrderedDict[tuple[str, str], None] = OrderedDict()
 
     @asynccontextmanager
     async def one(self, user: str, host: str) -> AsyncIterator[None]:
         """Allow one password attempt within the block. Raise LimitReached if the host has to wait."""
         self._check(user, host)
-        async with self._line.turn(host), self._free:
+        async with self._line.turn(host), AsyncExitStack() as stack:
             count = self._check(user, host)
+            if (user, host) not in self._familiar:
+                await stack.enter_async_context(self._user_line.turn(user))
+                if self._guessed.are_many(user):
+                    await asyncio.sleep(USER_PAUSE_S)
+            await stack.enter_async_context(self._free)
             try:
                 yield
             except Unauthenticated:
+                self._guessed.add(user)
                 pause_s = min(PAUSE_MAX_S, 2.0 ** min(count, 10) - 1)  # Cap the exponent, because 2.0**1024 overflows.
                 self._wrong[user, host] = count + 1, time.monotonic() + pause_s
                 self._wrong.move_to_end((user, host))
@@ -94,6 +116,10 @@ class Attempts:
                     self._wrong.popitem(last=False)
                 raise
             self._wrong.pop((user, host), None)
+            self._familiar[user, host] = None
+            self._familiar.move_to_end((user, host))
+            if len(self._familiar) > REMEMBERED_MAX:
+                self._familiar.popitem(last=False)
 
     def _check(self, user: str, host: str) -> int:
         """Return the number of wrong passwords so far. Raise LimitReached during the pause after the last wrong one."""

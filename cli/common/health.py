@@ -7,7 +7,7 @@ the reasons if not.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
@@ -19,8 +19,13 @@ from .options import Options
 
 if TYPE_CHECKING:
     from ...client import Client
+    from ...client.types.info import PoolInfo
+    from ...client.types.queues import QueueInfo, TopicInfo
 
 ASKED_MAX: Final = 50  # The most queues for which one health check requests details.
+# A queue or topic with this many unfinished messages is checked for a key that holds up the others. That takes at
+# least 20,000 messages.
+LONG_BACKLOG: Final = 10_000
 NEWEST_MAX: Final = 100  # The number of recent jobs to read from a full queue, to find out who submitted them.
 
 OK, UNAVAILABLE = "200 OK", "503 Service Unavailable"
@@ -69,11 +74,25 @@ def _alerts(client: Client) -> Iterator[alerts.Alert]:
     yield from alerts.of_schedules(status["stopped_schedules"])
     with suppress(PermissionDenied):  # Only admins may list the connected clients.
         yield from alerts.of_clients(client.users.clients())
-    for index, it in enumerate(alerts.of_queues(client.overview().queues.values())):
-        if index < ASKED_MAX:
+    yield from _of_queues(client, pools, status["now_ms"])
+
+
+def _of_queues(client: Client, pools: Sequence[PoolInfo], now_ms: int) -> Iterator[alerts.Alert]:
+    rows = client.overview().queues.values()
+    # The counts alone show neither that a queue is full nor that a key holds it up.
+    stuck: dict[str, QueueInfo | TopicInfo] = {it.name: it for it in client.list_queues() if alerts.is_full(it)}
+    for row in rows:
+        if alerts.unfinished(row) >= LONG_BACKLOG:
+            with suppress(NotFound):  # The queue has just been deleted.
+                if (info := client.describe(row.name)).blocking_key is not None:
+                    stuck[row.name] = info
+    for index, it in enumerate(alerts.of_queues(rows, stuck)):
+        if index >= ASKED_MAX and it.name in stuck:
+            it = alerts.explained(it, stuck[it.name], pools, now_ms)
+        elif index < ASKED_MAX:
             try:
                 info = client.describe(it.name)
-                it = alerts.explained(it, info, pools, status["now_ms"])
+                it = alerts.explained(it, info, pools, now_ms)
                 if alerts.is_full(info):
                     with suppress(PermissionDenied):  # The user may not be allowed to read jobs.
                         it = alerts.filled(it, client.search_jobs(it.name, limit=NEWEST_MAX).jobs)

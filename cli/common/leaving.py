@@ -24,8 +24,8 @@ LOGIN: Final = "login"  # The `kind` of a client that has connected with a user'
 class Belongings(NamedTuple):
     """The schedules, tokens, clients and pools that belong to a user.
 
-    `tokens` omits tokens that other tokens issued for jobs. `clients` are the currently connected clients, including
-    the `pools`.
+    `tokens` omits the expired tokens that other tokens have issued, because a scheduler leaves one behind for each job.
+    `clients` are the currently connected clients, including the `pools`.
     """
 
     schedules: Sequence[ScheduleInfo]
@@ -35,9 +35,10 @@ class Belongings(NamedTuple):
 
     @classmethod
     def of(cls, client: Client, user: str) -> Belongings:
+        now_ms = round(time.time() * 1000)
         return cls(
             [each for each in client.schedules.list() if each.user == user],
-            [each for each in client.users.tokens(user) if each.issuer is None],
+            [each for each in client.users.tokens(user) if each.issuer is None or _lasts(each, now_ms)],
             [each for each in client.users.clients() if each.user == user],
             [each for each in client.pools() if each.user == user],
         )
@@ -61,6 +62,10 @@ class Belongings(NamedTuple):
         """Return the names of the user's schedules, tokens, clients and pools, by type, for machine-readable output."""
         found = {kind: [each.name for each in getattr(self, kind)] for kind in self._fields}
         return {kind: names for kind, names in found.items() if names}
+
+
+def _lasts(token: TokenInfo, now_ms: int) -> bool:
+    return token.expires_ms is None or token.expires_ms > now_ms
 
 
 def _allowed(token: TokenInfo) -> str:
@@ -94,8 +99,8 @@ def hand_over(client: Client, own: Belongings, user: str, heir: str) -> dict[str
     now_ms, taken = round(time.time() * 1000), {each.name for each in client.users.tokens(heir)}
     made: dict[str, str] = {}
     for token in own.tokens:
-        left_ms = None if token.expires_ms is None else token.expires_ms - now_ms
-        if left_ms is None or left_ms > 0:
+        if _lasts(token, now_ms):
+            left_ms = None if token.expires_ms is None else token.expires_ms - now_ms
             name = _free_name(token.name, user, taken)
             made[token.name] = client.users.add_token(name, token.scope, left_ms and left_ms / 1000, heir)
             taken.add(name)

@@ -4,9 +4,11 @@ from unittest.mock import MagicMock
 
 import pytest
 
+from penstock.cli.common import health
 from penstock.cli.common.health import problems
 from penstock.cli.common.options import Options
 
+from ..client.test_concerns import counts
 from .conftest import Here
 
 pytestmark = pytest.mark.slow
@@ -56,3 +58,25 @@ def test_all_that_needs_attention_is_listed_with_a_command_that_helps(here: Here
     assert (done.returncode, done.stderr) == (1, "")
     assert "held-up: paused with 1 ready (penstock queue resume held-up)" in done.stdout.splitlines()
     here.ok("queue", "delete", "held-up", "--yes")
+
+
+def test_a_full_queue_is_named_at_once(here: Here) -> None:
+    here.ok("queue", "create", "brimming", "--max-messages", "1")
+    here.ok("push", "brimming", "x")
+    done = here("health", "--all")
+    here.ok("queue", "delete", "brimming", "--yes")
+    assert done.returncode == 1
+    assert "brimming: 1 unfinished, full" in done.stdout
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize("asked_max", [0, health.ASKED_MAX])
+@pytest.mark.parametrize("kind", ["queue", "topic"])
+def test_a_key_that_holds_up_the_others_is_named(kind: str, asked_max: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(health, "ASKED_MAX", asked_max)
+    client = MagicMock()
+    client.overview().queues = {name: counts(name, kind=kind, ready=20_000) for name in ("orders", "long")}
+    client.describe = lambda name: MagicMock(kind=kind, blocking_key="acme" if name == "orders" else None)
+    (alert,) = health._of_queues(client, [], 0)
+    assert alert.name == "orders"
+    assert alert.text.endswith("unfinished, the key 'acme' holds up all other keys")

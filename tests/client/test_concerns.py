@@ -63,7 +63,7 @@ def test_a_queue_that_waits_is_explained_by_its_consumers() -> None:
 
     def text(consumers: int, *pools: PoolInfo, fullness: float = 0.5) -> str:
         info = Mock(spec=QueueInfo, kind="queue", ready=5, paused=False, consumers=consumers, fullness=fullness)
-        info.name = "pdf"
+        info.name, info.blocking_key = "pdf", None
         return explained(late, info, pools, 600_999).text.removeprefix(late.text)
 
     assert text(0) == ", no consumer"
