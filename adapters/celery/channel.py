@@ -17,7 +17,10 @@ from kombu.transport import virtual
 from kombu.utils.uuid import uuid
 
 from ...client import Consumer
+from ...client.jobs.submit import check_revision
 from ...peers.errors import InvalidArgument, NotFound, PermissionDenied, ProtocolError
+from ...peers.limits import TENANT_MAX
+from ...peers.message_options import Tenant
 from .patience import limit, patience_s
 from .publisher import Publisher
 from .puller import Arrival, Puller, Window
@@ -186,7 +189,7 @@ class Channel(virtual.Channel):
         return sorted(found)
 
     def _options(self, message: Mapping[str, Any]) -> dict[str, Any]:
-        """Translate a kombu message's priority, expiry and ETA into Penstock's message options."""
+        """Translate a kombu message's priority, expiry, ETA and tenant into Penstock's message options."""
         properties, headers = message["properties"], message["headers"]
         options: dict[str, Any] = {
             "priority": self._get_message_priority(message, reverse=self.priority_order == "desc")
@@ -199,6 +202,11 @@ class Channel(virtual.Channel):
         else:
             # Use the task's name as the message key, so that it is visible to anyone who inspects the queue.
             options["key"] = str(headers["task"])
+            if headers.get("tenant") is not None:
+                # An application may have its own header of this name, so a task is never refused because of it.
+                with suppress(InvalidArgument):
+                    check_revision(self._client._connection, "store tenants")
+                    options["tenant"] = Tenant(TENANT_MAX, 1).pack(headers["tenant"], "tenant")
             if isinstance(headers.get("eta"), str):
                 # The broker keeps the task until it is due. Otherwise a worker would have to keep it in memory.
                 with suppress(ValueError):  # Leave an invalid ETA for the worker to report.

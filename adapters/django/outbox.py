@@ -85,6 +85,8 @@ def _call_of(queue: str, args: Any, task: str, options: Mapping[str, Any]) -> Ca
     if if_exists_of(checked) == REPLACE:
         check_replacing(checked)
     properties = pack_job(args, task, checked).args
+    if "tenant" in properties:
+        given["tenant"] = properties["tenant"]
     given.pop("delay", None)
     if "delay_ms" in properties or "due_ms" in properties:
         given["due"] = properties.get("due_ms", 1000 * time.time() + properties.get("delay_ms", 0)) / 1000

@@ -79,6 +79,8 @@ Cases:
 Cases with pools of two ranks each. `jobs` runs all of them:
   plain_jobs       100,000 tiny jobs
   batch_jobs       the same with a batch task
+  fair_jobs        tiny jobs of 100 tenants in a fair queue. over_plain is
+                   their rate relative to a plain queue
   millisecond_jobs jobs of 1 ms. over_loop is their rate relative to a loop
                    in two MPI processes
   mpi_batches      tiny jobs of an MPI batch task, beside a plain batch task

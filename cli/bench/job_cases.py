@@ -37,9 +37,10 @@ from .processes import Ready, run_processes
 
 RANKS: Final = 2  # The number of ranks in each pool.
 TINY_JOBS: Final = 100_000
+TENANTS: Final = 100  # The number of tenants in `fair_jobs`.
 QUICK_JOBS: Final = 3_000  # The number of quick jobs that `mixed_jobs` submits before the long jobs.
 MILLISECOND_JOBS: Final = 2_000
-TURNS: Final = 3  # How many times `millisecond_jobs` and `mpi_batches` repeat their measurements.
+TURNS: Final = 3  # How many times `fair_jobs`, `millisecond_jobs` and `mpi_batches` repeat their measurements.
 LONG_S: Final = 2.0
 ROUND_S: Final = 3.0  # The duration of a long job in `long_jobs` and `wide_jobs`, in seconds.
 SAMPLES: Final = 1_000
@@ -128,6 +129,25 @@ def _tiny_jobs(setting: Setting, case: str, task: str) -> Row:
         began_s = _submit_at_once(setting.client, [(task, [{"n": n} for n in range(jobs)])])
         took_s = pools.await_jobs(jobs) - began_s
     return _row(setting, case, jobs) | {"rate": round(jobs / took_s)}
+
+
+def fair_jobs(setting: Setting) -> Row:
+    """Compare the tiny jobs of many tenants in a fair queue with as many jobs in a plain queue, alternating."""
+    client, each = setting.client, max(1, (setting.messages or TINY_JOBS) // TENANTS)
+    arguments, plain_s, fair_s = [{"n": n} for n in range(each)], 0.0, 0.0
+    with _pools(setting, 1) as pools:
+        for _ in range(TURNS):
+            client.configure(QUEUE, fair_by=None)
+            plain_s += pools.time_jobs("plain", arguments * TENANTS)
+            done = client.configure(QUEUE, fair_by="tenant").done
+            client.pause(QUEUE)
+            arrays = [client.submit_many(QUEUE, arguments, task="plain", tenant=tenant) for tenant in range(TENANTS)]
+            began_s = monotonic()
+            client.resume(QUEUE)
+            arrays[-1][-1].result(PATIENCE_S)
+            fair_s += pools.await_jobs(done + each * TENANTS) - began_s
+    jobs = TURNS * TENANTS * each
+    return _row(setting, "fair_jobs", jobs) | {"rate": round(jobs / fair_s), "over_plain": round(plain_s / fair_s, 3)}
 
 
 def millisecond_jobs(setting: Setting) -> Row:
@@ -280,6 +300,7 @@ def crashes(setting: Setting) -> Row:
 JOB_CASES: Final[dict[str, Case]] = {
     "plain_jobs": plain_jobs,
     "batch_jobs": batch_jobs,
+    "fair_jobs": fair_jobs,
     "millisecond_jobs": millisecond_jobs,
     "mpi_batches": mpi_batches,
     "calls": calls,
@@ -293,6 +314,7 @@ MAKESPAN: Final = ("jobs", "makespan_s", "ideal_s", "over_ideal")
 COLUMNS: Final[dict[str, tuple[str, ...]]] = {
     "plain_jobs": ("jobs",),
     "batch_jobs": ("jobs",),
+    "fair_jobs": ("jobs", "over_plain"),
     "millisecond_jobs": ("jobs", "over_loop"),
     "mpi_batches": (
         "jobs", "batch_rate", "over_batch", "futures_rate", "futures_chunk", "ms_rate", "futures_ms_rate", "over_loop",

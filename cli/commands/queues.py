@@ -74,9 +74,17 @@ def list_(options: Options) -> None:
 @name_argument
 @click.pass_obj
 def show(options: Options, name: str) -> None:
-    """Show the options and counts of a queue."""
+    """Show the options and counts of a queue.
+
+    For a fair queue, it also lists the 100 users or tenants with the most unfinished jobs. Columns: name, waiting,
+    leased.
+    """
     with options.reading() as client:
-        output.one(_row(client.describe(name), options), options.json)
+        info = client.describe(name)
+        output.one(_row(info, options), options.json)
+        if not options.json and info.kind == QUEUE and info.tenants:
+            rows = (info_row(each) | {"name": each.name or None} for each in info.tenants)
+            output.section(info.options["fair_by"] + "s", rows, ("name", "waiting", "leased"))
 
 
 @queue.command(cls=ReadCommand)
@@ -204,6 +212,9 @@ def _row(info: QueueInfo | TopicInfo, options: Options) -> dict[str, Any]:
     Text output summarizes the histograms and omits the queue's unnamed group, whose counts equal the queue's.
     """
     row = info_row(info)
+    if not options.json:
+        row.pop("tenants", None)
+        row = {name: it for name, it in row.items() if it is not None or name not in ("tenant_count", "blocking_key")}
     if info.kind == QUEUE and not options.json:
         del row["groups"]
         row |= {name: it.summary() for name in ("wait_seconds", "run_seconds") if (it := getattr(info, name))}

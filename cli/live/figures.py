@@ -6,13 +6,13 @@ import time
 from collections import deque
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, cast
 
 from ...peers.errors import InvalidArgument, NotFound, PermissionDenied, ProtocolError
 from .running import Running, running_jobs
 
 if TYPE_CHECKING:
-    from ...client import Client, ClientInfo, Overview, QueueCounts
+    from ...client import Client, ClientInfo, Overview, QueueCounts, QueueInfo
     from ...client.types.cluster_info import ClusterInfo
     from ...client.types.info import PoolInfo
 
@@ -40,6 +40,7 @@ class Sample:
     running: Sequence[Running] | None = None
     opened: str = ""
     refused: Mapping[str, str] = field(default_factory=dict)
+    described: QueueInfo | None = None  # The description of the queue `opened`, if it was requested.
 
 
 def take_sample(client: Client, overview: Overview, pages: Collection[str], opened: str = "") -> Sample:
@@ -71,6 +72,7 @@ def take_sample(client: Client, overview: Overview, pages: Collection[str], open
         ask(JOBS, lambda: [*running_jobs(client, {opened: 0})]),
         opened,
         refused,
+        ask(JOBS, lambda: cast("QueueInfo", client.describe(opened))),
     )
 
 

@@ -7,13 +7,14 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from rich.text import Text
 
-from ...peers.units import age_text
-from .lines import DIM, PROGRESS, Column, progress, table
+from ...peers.units import age_text, count_text
+from .lines import DIM, PROGRESS, Column, progress, table, words
 
 if TYPE_CHECKING:
-    from ...client import Client
+    from ...client import Client, QueueInfo, TenantInfo
 
 LOOKED_AT: Final = 100  # The most running jobs to fetch from each queue.
+TENANTS_SHOWN: Final = 10  # The most users or tenants to list above the running jobs.
 
 
 class Running(NamedTuple):
@@ -50,3 +51,18 @@ def running_lines(jobs: Iterable[Running], width: int, now_s: float) -> list[Tex
         Column("", 16, lambda job: job.text, most=200, vanishes=1, left=True),
     )
     return table(columns, jobs, width)
+
+
+def tenant_lines(info: QueueInfo, width: int) -> Iterator[Text]:
+    """Yield a table of the users or tenants that have the most jobs in a fair queue. Other queues get no lines."""
+    if not info.tenants:
+        return
+    columns: Sequence[Column[TenantInfo]] = (
+        Column(f"  {info.fair_by}".upper(), 14, lambda each: f"  {each.name or '-'}", most=40, left=True),
+        Column("WAITING", 7, lambda each: count_text(each.waiting)),
+        Column("LEASED", 7, lambda each: count_text(each.leased)),
+    )
+    yield from table(columns, info.tenants[:TENANTS_SHOWN], width)
+    if (more := (info.tenant_count or 0) - TENANTS_SHOWN) > 0:
+        yield words([(f"  and {more:,} more", DIM)], width)
+    yield Text()

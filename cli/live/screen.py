@@ -16,7 +16,7 @@ from ...peers.units import age_text, count_text, rate_text, size_text
 from . import ranks
 from .figures import CLIENTS, JOBS, NODES, POOLS, QUEUES, TABS, History, Sample
 from .lines import DIM, HEADER, Column, Part, one_line, sparkline, table, words
-from .running import running_lines
+from .running import running_lines, tenant_lines
 from .view import View
 
 if TYPE_CHECKING:
@@ -147,6 +147,8 @@ def _body(sample: Sample, history: History, view: View, width: int, body_height:
 def _other_rows(sample: Sample, view: View, width: int) -> Iterator[Text]:
     fits = matcher(view.filter)
     if view.page == JOBS and sample.opened == view.selected and sample.running is not None:
+        if sample.described is not None and sample.described.kind == QUEUE:
+            yield from tenant_lines(sample.described, width)
         yield from running_lines(sample.running, width, sample.at)
         if not sample.running:
             yield words([(f"no job of {view.selected} is running", DIM)], width)

@@ -366,7 +366,7 @@ class Session:
             self._elsewhere(request, error, now_ms)
         else:
             self._window.settle(request)
-            self._finish(request, error)
+            self._finish(request, _explained(error))
 
     def _elsewhere(self, request: Request, error: PenstockError, now_ms: int) -> None:
         if request.refused_ms is None:
@@ -487,3 +487,14 @@ class Session:
         for request in self._window.unanswered():
             if not request.done:
                 self._give_up(request, error)
+
+
+def _explained(error: PenstockError) -> PenstockError:
+    """Return a broker's error, or a clearer error if the broker is too old to know the options of fair queues."""
+    if error.code == "InvalidArgument":
+        for name in ("tenant", "fair_by", "max_leased_per_tenant"):
+            if error.message.endswith((f"unknown argument {name!r}", f"unknown option {name!r}")):
+                return InvalidArgument(
+                    f"the broker does not know the option {name}", "upgrade all its nodes to Penstock 0.4.0 or later"
+                )
+    return error

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol, TypeAlias, TypedDict
-from uuid import UUID
 
 from ...peers.errors import InvalidArgument, shown
 from ...peers.message_options import PROPERTIES
@@ -17,6 +16,8 @@ from .job_ids import parse_array_id
 from .moments import read_due
 
 if TYPE_CHECKING:
+    from uuid import UUID
+
     from .queues import QueueOptions
 
 OnFailure = Literal["cancel", "release"]

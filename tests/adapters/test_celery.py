@@ -249,3 +249,11 @@ def test_the_python_of_the_page_sends_a_task(cluster: PrivateCluster) -> None:
     names["app"].send_task("shop.invoice", [np.arange(3)])
     with penstock.connect(cluster.endpoints) as client:
         assert client.describe("page.celery").ready == 1
+
+
+def test_the_header_tenant_sets_the_tenant_if_it_is_a_name(tasks: Any, cluster: PrivateCluster) -> None:
+    with penstock.connect(cluster.endpoints) as client:
+        client.create_queue("fair", fair_by="tenant")
+        for tenant in ("acme", "acme", 7, {"schema": "of the application"}):
+            tasks.add.apply_async((1, 2), queue="fair", headers={"tenant": tenant})
+        assert {each.name: each.waiting for each in client.describe("fair").tenants} == {"acme": 2, "7": 1, "": 1}

@@ -3,6 +3,7 @@
 import asyncio
 from datetime import timedelta
 from unittest import mock
+from uuid import UUID
 
 from asgiref.sync import async_to_sync
 from django.contrib.auth.models import User
@@ -67,6 +68,13 @@ class Tests(TransactionTestCase):
         penstock.default_client().submit("default", {"n": 3}, task=record.module_path)  # as the command line does
         self.broker.run_jobs()
         self.assertEqual(ran, [1, 3])
+
+    def test_a_job_keeps_its_tenant_in_the_outbox(self):
+        client = self.broker.connect()
+        client.create_queue("native", fair_by="tenant")
+        with transaction.atomic():
+            native.options(tenant=UUID(int=1)).enqueue(1)
+        self.assertEqual([each.name for each in client.describe("native").tenants], [str(UUID(int=1))])
 
     def test_a_job_exists_only_after_its_commit(self):
         with transaction.atomic():

@@ -58,7 +58,7 @@ def start_pool(project, *options):
 
 def test_the_tests_of_the_page_and_of_the_adapter_pass(project):
     project.write("shop/test_adapter.py", Path(__file__).with_name("shop_tests.py").read_text())
-    assert "Ran 10 tests" in project.run(*MANAGE, "test").stderr
+    assert "Ran 11 tests" in project.run(*MANAGE, "test").stderr
 
 
 def test_the_pool_runs_the_mail_and_the_nightly_job_of_the_page_and_reloads(project):

@@ -36,6 +36,8 @@ def fields_of(options: Mapping[str, Any]) -> list[Field]:
         if (option := OPTIONS.get(name)) is not None:  # Skip unknown options, which a newer broker may have.
             kind = _plain(option.kind)
             choices = kind.choices if isinstance(kind, OneOf) else ()
+            if choices and option.kind.fits(None):  # Otherwise the browser would select and submit the first choice.
+                choices = ("", *choices)
             label = option.user_name.replace("_", " ")
             is_default = value == option.default
             found.append(Field(name, label, _text(kind, value), option.help, choices, option.fixed, is_default))
