@@ -67,12 +67,16 @@ test-celery: $(SOURCES)/.celery ## Run Celery's own integration tests for tasks 
 	@$(INSTALL) "redis>=5"
 	PYTHONPATH=tests/adapters $(BIN)/python -P -m celery_suite
 
+test-windows: $(EXTRAS) ## Run the clients and commands with a Windows Python. This needs wine and micromamba.
+	NO_SKIPS=1 $(BIN)/pytest -q tests/systems/test_windows.py
+
 lint: $(READY) ## Check the style of all code with ruff.
 	$(BIN)/ruff check
 	$(BIN)/ruff format --check
 
-types: $(READY) ## Check the types of the source with mypy.
-	$(BIN)/mypy
+types: $(READY) ## Check the types of the source with mypy, for Linux and for macOS.
+	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin & darwin=$$!; \
+		$(BIN)/mypy --platform linux; linux=$$?; wait $$darwin && exit $$linux
 
 imports: $(READY) ## Check that each directory imports only from those below it.
 	$(BIN)/lint-imports --no-cache

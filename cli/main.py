@@ -182,7 +182,7 @@ def run(arguments: Sequence[str] | None = None) -> int:
         if error.name not in NOT_ON_WINDOWS:
             raise
         away = Refused(
-            "Windows lacks what this command needs", "run it on Linux, and connect from this machine with --endpoint"
+            "Windows lacks what this command needs", "run it in WSL 2 or on a Linux host, and connect with --endpoint"
         )
         print_error(away, _json_asked(arguments))
         return exit_code(away)

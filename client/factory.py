@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from .async_client import AsyncClient
     from .client import Client
 
-SELECTOR_LOOP = "use a selector loop: asyncio.run(main(), loop_factory=asyncio.SelectorEventLoop)"
+SELECTOR_LOOP = "use a selector loop: asyncio.Runner(loop_factory=asyncio.SelectorEventLoop).run(main())"
 
 
 def connect(

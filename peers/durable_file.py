@@ -13,6 +13,8 @@ from importlib import import_module
 from pathlib import Path
 from typing import BinaryIO
 
+from .system import system
+
 try:
     import fcntl
 except ImportError:  # Windows has no fcntl.
@@ -38,7 +40,7 @@ def writing_durably(path: Path, mode: int = 0o600, replace: bool = True) -> Iter
         with open(descriptor, "wb") as file:
             yield file
             file.flush()
-            os.fsync(descriptor)
+            system.sync(descriptor)
         if replace:
             draft.replace(path)
         else:
@@ -54,7 +56,7 @@ def sync_folder(folder: Path) -> None:
         return
     descriptor = os.open(folder, os.O_RDONLY)
     try:
-        os.fsync(descriptor)
+        system.sync(descriptor)
     finally:
         os.close(descriptor)
 

@@ -14,6 +14,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import shutil
+import socket
 import sys
 import tempfile
 import time
@@ -23,6 +24,8 @@ from datetime import UTC, datetime
 from pathlib import Path
 from types import ModuleType, TracebackType
 from typing import Any, Self
+
+import zmq
 
 from ..broker.node.turn_context import Limits
 from ..client import Client, connect
@@ -78,7 +81,7 @@ class Broker:
         timeout_ms = NEVER_MS if session_timeout is None else duration_ms(session_timeout, "session_timeout")
         start_ms = time.time_ns() // 1_000_000 if start is None else round(start.timestamp() * 1000)
         self._directory = Path(tempfile.mkdtemp(prefix="penstock-testing-"))
-        self._endpoints = {number: f"ipc://{self._directory}/{number}" for number in range(1, nodes + 1)}
+        self._endpoints = {number: _endpoint_in(self._directory, number) for number in range(1, nodes + 1)}
         self._clients: list[Client] = []
         # The client through which `run_tasks` leases jobs. It is created on first use.
         self._worker: Client | None = None
@@ -319,3 +322,11 @@ class Broker:
 
     def _await_more(self, queues: Iterable[str]) -> bool:
         return any(self._worker_client().describe(queue).unfinished for queue in queues) and self.advance_to_next()
+
+
+def _endpoint_in(directory: Path, node: int) -> str:
+    """Return a Unix socket in `directory`, or a free port on loopback if libzmq has no Unix sockets, as on Windows."""
+    if zmq.has("ipc"):
+        return f"ipc://{directory}/{node}"
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        return f"tcp://127.0.0.1:{probe.getsockname()[1]}"

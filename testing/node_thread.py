@@ -19,7 +19,7 @@ import zmq
 
 from ..broker.node.outbox import Message
 from ..broker.node.turn_context import Limits
-from ..client.connection.wakeup import Wakeup
+from ..client.connection.polling import new_wakeup
 from ..peers.errors import Closed, InvalidArgument, PenstockError
 from ..peers.limits import WAIT_MAX_MS
 from .client_socket import ClientSocket
@@ -55,7 +55,7 @@ class NodeThread:
         self._endpoints = endpoints
         self._sockets: dict[int, ClientSocket] = {}  # The client socket of each running node, by node id.
         self._calls: deque[Callable[[], None]] = deque()
-        self._wakeup = Wakeup()
+        self._wakeup = new_wakeup()
         self._thread = threading.Thread(target=self._run, name="penstock-testing", daemon=True)
         self._thread.start()
 

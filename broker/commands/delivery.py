@@ -13,6 +13,7 @@ from ...peers.version import TASKS_PROTOCOL
 from ...peers.wire import unpack_payload
 from ..queues import job_records
 from ..queues.consumer_group import Group, Piece
+from ..queues.fair_shares import FairShares
 from ..queues.leases import Lease
 from ..queues.message_ranges import Span
 from ..queues.queue import Queue
@@ -61,7 +62,7 @@ def pull(state: State, entry: Entry, command: cmd.Pull) -> Body:
     by = state.submitter_of(entry.session) if command.shared else None
     lease = Lease(entry.index, queue.id, group, entry.session, command.pull, spans, ends_ms, entry.stamp_ms, by)
     state.add_lease(lease)
-    if (shares := group.pending.shares) is not None:
+    if isinstance(shares := group.pending.shares, FairShares):
         if shares.can_follow(lease):
             shares.note_leased(lease)
         else:

@@ -7,22 +7,19 @@ have received data, so an idle broker does not need to query any connection.
 
 from __future__ import annotations
 
-import select
 import time
 from collections.abc import Mapping
 
+from ...peers.system import system
 from ...peers.transport.kernel_socket import NO_SOCKET, KernelSocket
 
 REQUEST_BYTES = 300  # The memory that libzmq needs for each request, in addition to its content.
 BACKLOG_MS = 100  # The minimum time between two checks of how much unprocessed data clients have sent.
-# epoll reports an event only if the socket is still ready when the event is fetched. By then libzmq has read the
-# incoming data, so EPOLLOUT is watched too: the socket is still writable. A client that has stopped reading replies
-# causes no event at all, and is found only by the periodic check of all connections.
+# A client that has stopped reading replies is found only by the periodic check of all connections.
 ALL_MS = 1_000  # The minimum time between two backlog checks that cover every connection.
 # The backlog of every connection is checked only if the process has used this much CPU time since the last full check.
 # That is enough time to receive about 20 MB.
 BUSY_S = 0.02
-CHANGES = select.EPOLLIN | select.EPOLLOUT | select.EPOLLET
 
 
 class Arrival:
@@ -85,17 +82,14 @@ class Backlog:
         self._arrivals = arrivals
         # The bytes of unprocessed requests at the last check, keyed by the connection's file descriptor.
         self._bytes: dict[int, float] = {}
-        self._changes = select.epoll()
+        self._changes = system.Traffic()
         self.fileno = self._changes.fileno
         self.close = self._changes.close
 
     def watch(self, connection: KernelSocket) -> None:
         """Start watching a connection. The kernel stops watching it automatically when it is closed."""
         try:
-            self._changes.register(connection.fd, CHANGES)
-        # An earlier connection that had the same file descriptor has already registered it.
-        except FileExistsError:
-            return
+            self._changes.watch(connection.fd)
         except OSError:  # The connection has closed, or the kernel has no memory to watch it.
             connection.shut()
 
@@ -107,7 +101,7 @@ class Backlog:
 
         Only connections whose `number` is lower than `before` can be returned.
         """
-        changed = [descriptor for descriptor, _ in self._changes.poll(0, len(self._arrivals) + 1)]
+        changed = self._changes.changed(len(self._arrivals) + 1)
         now_s = time.monotonic()
         if now_s >= self.all_s:
             self.all_s = now_s + max(ALL_MS, len(self._arrivals)) / 1000

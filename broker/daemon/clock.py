@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import time
 
+from ...peers.system import system
 from ...peers.units import duration_text
 from ..node.turn_context import TurnContext
 
@@ -36,7 +37,7 @@ class Clock:
         self.check_ms = 0  # The time at which `check` should next be called.
 
     def now_ms(self) -> int:
-        return self._start_ms + time.clock_gettime_ns(time.CLOCK_BOOTTIME) // 1_000_000
+        return self._start_ms + time.clock_gettime_ns(system.ELAPSED_CLOCK) // 1_000_000
 
     def check(self, now_ms: int) -> None:
         """Update `wall_ahead_ms` and `slept_ms` from the system clocks."""
@@ -50,15 +51,12 @@ class Clock:
 
 
 def _elapsed_ns() -> int:
-    return time.clock_gettime_ns(time.CLOCK_BOOTTIME)
+    return time.clock_gettime_ns(system.ELAPSED_CLOCK)
 
 
 def _asleep_ns() -> int:
-    """Return the total time that the machine has been suspended since boot.
-
-    CLOCK_MONOTONIC does not count that time.
-    """
-    return _elapsed_ns() - time.clock_gettime_ns(time.CLOCK_MONOTONIC)
+    """Return the total time that the machine has been suspended since boot."""
+    return _elapsed_ns() - time.clock_gettime_ns(system.AWAKE_CLOCK)
 
 
 class ClockLog:

@@ -16,8 +16,8 @@ from collections import Counter
 from collections.abc import Iterator
 from heapq import heappop, heappush
 from itertools import groupby, islice
+from typing import Protocol
 
-from .fair_shares import FairShares
 from .kind_index import KindIndex, Numbers
 from .message_ranges import AWAITING_PARENTS, BLOCKED, READY, PendingRange
 from .pending_chunks import CHUNK_BITS, PendingChunks
@@ -32,6 +32,14 @@ NUMBER_BITS = 8  # The number of bits needed for the number of a job kind (task 
 NUMBER_MASK = (1 << NUMBER_BITS) - 1
 # An index of pending messages is cleaned up when its stale entries outnumber the pending ranges by this many.
 STALE_MAX = 10_000
+
+
+class PendingIndex(Protocol):
+    """An index that follows the changes of a group's messages, such as `FairShares`."""
+
+    def note_pending(self, item: PendingRange) -> None: ...
+
+    def note_finished(self, first: int, end: int) -> None: ...
 
 
 class PendingMessages:
@@ -65,7 +73,7 @@ class PendingMessages:
         self.clock = clock
         self.kinds = kinds
         self.chunks = chunks
-        self.shares: FairShares | None = None  # The index of a fair queue, once it is needed. It is not replicated.
+        self.shares: PendingIndex | None = None  # The index of a fair queue, once it is needed. It is not replicated.
         # For each lane (job kind and priority), a heap of the first offsets of the ranges that are ready.
         self._ready_heaps: dict[int, list[int]] = {}
         # For each lane (job kind and priority), the ranges with a due time, whether or not it has passed. `_timers` has

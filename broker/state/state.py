@@ -25,6 +25,7 @@ from ...peers.queue_options import QUEUE, Options
 from ...peers.version import STEPS_PROTOCOL, TASKS_PROTOCOL
 from ..queues.consumer_group import Group
 from ..queues.dependents import ParentEnd
+from ..queues.fair_shares import FairShares
 from ..queues.leases import Lease, SharedLeases
 from ..queues.message_ranges import Extent, Outcome, SavedValues, Span
 from ..queues.outcomes import entries_of
@@ -415,7 +416,7 @@ class State(Meter):
         `runs` has the consumer's records of the messages, and is None if it has not worked on them.
         """
         count = spans[0].end - spans[0].first if len(spans) == 1 else sum([span.end - span.first for span in spans])
-        if lease.group.pending.shares is not None:
+        if isinstance(lease.group.pending.shares, FairShares):
             lease.group.pending.shares.note_returned(lease, spans, self.stamp_ms, runs)
         lease.group.leased -= count
         if lease.shared_by is not None:

@@ -18,7 +18,7 @@ STEP_WORK: Final = 2  # The cost of one step of `FairShares`, in the units of `S
 def shares_of(state: State, queue: Queue, now_ms: int) -> FairShares | None:
     """Return the index of a fair queue, or None while it is still being built. Each call builds some more of it."""
     pending = queue.groups[""].pending
-    if pending.shares is None or pending.shares.is_bloated:
+    if not isinstance(pending.shares, FairShares) or pending.shares.is_bloated:
         pending.shares = FairShares(queue)
     shares = pending.shares
     is_complete = shares.catch_up(state.leases.values(), now_ms)

@@ -7,10 +7,8 @@ by mistake.
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import logging
 import os
-import pwd
 import shlex
 import stat
 from pathlib import Path
@@ -22,6 +20,10 @@ from ...peers.errors import PenstockError
 from .disk_reserve import FILE as RESERVE
 from .disk_reserve import FULL, DiskReserve
 from .owning_host import HOST, HostRecord, other_owner
+
+if os.name != "nt":  # `penstock.testing` imports the exceptions of this module on Windows too.
+    import fcntl
+    import pwd
 
 DATA = "data.mdb"  # The LMDB file, which holds the log and the checkpoint.
 JOURNAL = "data.journal"  # Holds the latest log entries until they are committed to the LMDB file.

@@ -13,6 +13,8 @@ import os
 import tempfile
 from pathlib import Path
 
+from ...peers.system import system
+
 FILE = "reserve"
 FULL = (errno.ENOSPC, errno.EDQUOT)
 PROBE_BYTES = 64 << 10
@@ -27,7 +29,7 @@ def is_full(folder: Path) -> bool:
         with tempfile.TemporaryFile(dir=folder) as file:
             file.write(os.urandom(PROBE_BYTES))  # Zeros might be compressed.
             file.flush()
-            os.fsync(file.fileno())
+            system.sync(file.fileno())
     except OSError as error:
         return error.errno in FULL
     return False
@@ -48,7 +50,7 @@ class DiskReserve:
         if self._path.exists():
             if free_bytes < size:
                 self.release()
-        elif free_bytes > 10 * size and not self._is_refused and hasattr(os, "posix_fallocate"):
+        elif free_bytes > 10 * size and not self._is_refused and system.CAN_PREALLOCATE:
             self._allocate(size)
 
     def release(self, for_good: bool = False) -> bool:
@@ -66,7 +68,7 @@ class DiskReserve:
             descriptor = os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
             try:
                 # Ask for twice the size, so that the reserve never takes the last bytes of a quota.
-                os.posix_fallocate(descriptor, 0, 2 * size)
+                system.allocate(descriptor, 2 * size)
                 os.ftruncate(descriptor, size)
             finally:
                 os.close(descriptor)

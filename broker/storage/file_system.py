@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import re
 from pathlib import Path
 from typing import NamedTuple
 
-MOUNTS = Path("/proc/self/mounts")
+from ...peers.system import system
+
 NETWORK = {
     "nfs", "nfs4", "cifs", "smb3", "lustre", "gpfs", "beegfs", "ceph", "panfs", "afs", "wekafs", "pvfs2", "gfs2",
-    "ocfs2",
+    "ocfs2", "smbfs", "afpfs", "webdav",
 }  # fmt: skip
 # Any other FUSE file system may be shared.
 LOCAL_FUSE = {"gocryptfs", "encfs", "cryfs", "mergerfs", "shfs", "fuse-overlayfs", "grpcfuse", "osxfs"}
@@ -41,15 +41,9 @@ class FileSystem(NamedTuple):
 
 
 def file_system_of(folder: Path) -> FileSystem:
-    """Return the file system that holds `folder`. Without /proc, its type is unknown, and it counts as local."""
-    try:
-        lines = MOUNTS.read_text(errors="surrogateescape").split("\n")
-    except OSError:
-        return FileSystem("")
+    """Return the file system that holds `folder`. If its type is unknown, it counts as local."""
     folder, found, longest = folder.resolve(), FileSystem(""), 0
-    for line in filter(None, lines):
-        _, escaped, kind, options, *_ = line.split(" ")
-        point = re.sub(r"\\([0-7]{3})", lambda octal: chr(int(octal[1], 8)), escaped)
+    for point, kind, options in system.mounts():
         # A later mount hides an earlier one at the same place.
         if len(point) >= longest and folder.is_relative_to(point):
             found, longest = FileSystem(kind, frozenset(options.split(","))), len(point)

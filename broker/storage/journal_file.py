@@ -20,6 +20,7 @@ from shlex import quote
 from typing import Any, Final
 
 from ...peers.durable_file import sync_folder
+from ...peers.system import system
 from .data_folder import DATA, JOURNAL, StartError
 from .journal import BLOCK_BYTES, JOURNAL_BYTES, RUN_BYTES, Journal, Journaled, read
 from .rows import INDEX, RUN, put, unseal
@@ -88,7 +89,7 @@ class JournalFile:
             return False
 
     def sync(self) -> None:
-        os.fdatasync(self._descriptor)
+        system.sync_data(self._descriptor)
 
     def is_in_place(self) -> bool:
         """Return False if the open file has been deleted, renamed or resized by someone else."""

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ...peers.durable_file import sync_folder
-from ...peers.transport.machine import BOOT
+from ...peers.system import system
 from .file_system import file_system_of
 
 HOST = "daemon.host"
@@ -36,17 +36,17 @@ def other_owner(folder: Path, is_lock_free: bool) -> Owner | None:
 
     `is_lock_free` says whether this machine sees no other broker's lock on the directory.
     """
-    system = file_system_of(folder)
-    if not system.is_shared or (owner := _read(folder)) is None or owner.host == socket.gethostname():
+    disk = file_system_of(folder)
+    if not disk.is_shared or (owner := _read(folder)) is None or owner.host == socket.gethostname():
         return None
     # FUSE may number the inodes differently on each machine.
-    if not system.is_fuse and owner.inode != (folder / HOST).stat().st_ino:
+    if not disk.is_fuse and owner.inode != (folder / HOST).stat().st_ino:
         return None
-    boot, pid_namespace = _kernel()
+    boot, pid_namespace = system.namespace("pid")
     is_same_kernel = bool(boot) and owner.boot == boot
-    if system.has_global_locks and owner.has_global_locks and (is_lock_free or is_same_kernel):
+    if disk.has_global_locks and owner.has_global_locks and (is_lock_free or is_same_kernel):
         return None
-    if is_same_kernel and owner.pid_namespace == pid_namespace and not Path("/proc", str(owner.pid)).exists():
+    if is_same_kernel and owner.pid_namespace == pid_namespace and system.parent_of(owner.pid) is None:
         return None
     return owner
 
@@ -60,16 +60,16 @@ class HostRecord:
 
     def write(self) -> None:
         """Write the record if the file system is shared. Call this with the lock, once `other_owner` has found none."""
-        path, system = self._folder / HOST, file_system_of(self._folder)
+        path, disk = self._folder / HOST, file_system_of(self._folder)
         path.unlink(missing_ok=True)
-        if not system.is_shared:
+        if not disk.is_shared:
             return
         with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w", encoding="utf-8") as file:
             inode = os.fstat(file.fileno()).st_ino
-            mine = Owner(socket.gethostname(), os.getpid(), *_kernel(), system.has_global_locks, inode)
+            mine = Owner(socket.gethostname(), os.getpid(), *system.namespace("pid"), disk.has_global_locks, inode)
             json.dump(mine._asdict(), file)
             file.flush()
-            os.fsync(file.fileno())
+            system.sync(file.fileno())
         sync_folder(self._folder)
         self._mine = mine
 
@@ -89,11 +89,3 @@ def _read(folder: Path) -> Owner | None:
         found = json.loads((folder / HOST).read_bytes())
         return Owner(*(found[name] for name in Owner._fields))
     return None
-
-
-def _kernel() -> tuple[str, int]:
-    """Return the ids of the running kernel and of this process's PID namespace."""
-    try:
-        return BOOT.read_text().strip(), os.stat("/proc/self/ns/pid").st_ino
-    except OSError:
-        return "", 0

@@ -7,15 +7,15 @@ for a publish is also preallocated before the publish is accepted (`Store.room_b
 
 from __future__ import annotations
 
-import ctypes
 import errno
 import logging
 import os
 from pathlib import Path
 
+from ...peers.system import system
+
 # The disk space that is always preallocated after the data file's last page, unless a sixtieth of the disk is less.
 AHEAD_BYTES = 16 << 20
-KEEP_SIZE = 1  # FALLOC_FL_KEEP_SIZE, which allocates blocks past the end of the file without changing its size.
 NOT_NOW = (errno.ENOSPC, errno.EDQUOT, errno.EINTR)
 
 logger = logging.getLogger("penstock.daemon")
@@ -54,7 +54,7 @@ class SpaceAhead:
         return not self.is_refused or missing_bytes <= 0 or self._extend(missing_bytes)
 
     def _extend(self, size: int) -> bool:
-        if error_number := _allocate(self._descriptor, self.end_bytes, size):
+        if error_number := system.preallocate(self._descriptor, self.end_bytes, size):
             if error_number in NOT_NOW:
                 return False
             self.enough_bytes = 1 << 62
@@ -69,16 +69,3 @@ class SpaceAhead:
         if self._descriptor >= 0:
             os.close(self._descriptor)
             self._descriptor = -1
-
-
-def _allocate(descriptor: int, start: int, size: int) -> int:
-    """Call fallocate(2), and return 0 or an errno.
-
-    `os.posix_fallocate` is unsuitable: it extends the file, and writes zeros if the file system cannot preallocate.
-    """
-    library = ctypes.CDLL(None, use_errno=True)
-    if not hasattr(library, "fallocate"):
-        return errno.ENOSYS
-    function = library.fallocate
-    function.argtypes = (ctypes.c_int, ctypes.c_int, ctypes.c_int64, ctypes.c_int64)
-    return 0 if function(descriptor, KEEP_SIZE, start, size) == 0 else ctypes.get_errno()

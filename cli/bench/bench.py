@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from ...peers.errors import InvalidArgument
+from ...peers.system import system
 from ..common import options as kinds
 from ..common import output
 from ..common.options import Command, Options
@@ -143,6 +144,7 @@ def bench(
     `rate` is messages per second, from the first send to the last confirmation. p50_ms, p99_ms and worst_ms are
     latencies, and per_commit is the number of messages that share one fsync. A case fails if any message is missing.
     """
+    system.require_linux("`penstock bench`")
     _check_options(options, nodes, secure, rounds)
     chosen, columns = _chosen(cases, nodes, secure, own=not options.endpoint)
     if rounds > 1:

@@ -27,6 +27,7 @@ from ...broker.config import Config, Pool, key_path
 from ...peers.errors import InvalidArgument, NotFound, PermissionDenied
 from ...peers.headers import COMMAND, pool_option
 from ...peers.stderr_log import log_to_stderr
+from ...peers.system import system
 from ...peers.users.addresses import ADDRESS_FILE, LOGIN_FILE
 from ..common import output
 from ..common.exit_codes import FAILED, OK, Refused
@@ -368,6 +369,11 @@ def data_folder(settings: Config) -> Path:
 
 
 def _run(source: str | None, settings: Config) -> int:
+    if settings.cluster.peers:
+        system.require_linux("a replicated broker")
+    if settings.reachable():
+        system.require_linux("listening beyond loopback")
+
     import lmdb
 
     from ...broker.daemon.bus_error import explaining_bus_errors

@@ -11,6 +11,7 @@ from typing import Final
 
 import click
 
+from ...peers.system import system
 from ..common import output
 from ..common.exit_codes import FAILED, OK
 from ..common.options import Command, Options
@@ -80,7 +81,7 @@ def simulate(
                     seeds,
                     first_seed=first_seed,
                     faults=faults,
-                    jobs=jobs or len(os.sched_getaffinity(0)),
+                    jobs=jobs or system.cores(),
                     played=played,
                 )
     except SimulationFailed as failure:

@@ -142,6 +142,7 @@ class Options:
         With --json, also silence the client's log within the block.
         """
         from ...client.connection.base_connection import log
+        from ...client.connection.io_loop import NOT_ATTEMPTED
 
         was_silent, log.disabled = log.disabled, log.disabled or self.json
         try:
@@ -151,9 +152,11 @@ class Options:
             what = f"the cluster elected no primary within {self.patience:g} s: too few of its nodes are connected"
             raise NoQuorum(what, hint) from error
         except (Timeout, Closed) as error:
+            refusal = re.search(f"{NOT_ATTEMPTED} [^;]*", str(error))
             raise Closed(
                 f"no broker answers at {', '.join(where)} within {self.patience:g} s",
                 (error.hint if any(map(is_ssh, where)) else "")
+                or (refusal[0] if refusal else "")
                 or _unknown_host(where)
                 or _other_logins(where)
                 or _moved(where)

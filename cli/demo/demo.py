@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
+from ...peers.system import system
 from ..common import output
 from ..common.exit_codes import FAILED, OK
 from ..common.options import CommandGroup, Options
@@ -117,6 +118,7 @@ def failover(options: Options, kills: int) -> int:
     which is the longest time without a confirmed publish. Also prints how many messages were lost or were delivered
     again after their ack, and exits with 1 if there are any.
     """
+    system.require_linux("`penstock demo failover`")
     from .failover import run
 
     with _live_table(options.json) as show:

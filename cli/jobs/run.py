@@ -132,7 +132,7 @@ def run(
         _warn(
             f"these variables are not sent, because they are not valid UTF-8: {', '.join(map(ascii, unsent))}", options
         )
-    meant = None if env_all or "PATH" in dict(env) else _executable(template[0])
+    meant = None if env_all or "PATH" in dict(env) or os.name == "nt" else _executable(template[0])
     with PackedJobs() as packed:
         first: list[Any] = []
         labels: list[dict[str, Any]] = []

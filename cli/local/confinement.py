@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from ...peers.errors import AlreadyExists, NoQuorum, NotFound, Timeout
+from ...peers.system import system
 from ..common.exit_codes import Refused
 from . import hiding
 from .node_folder import node_token
@@ -35,6 +36,7 @@ class Confinement:
     def __init__(self, data: Path, key_file: Path, tasks: Mapping[str, Tasks]) -> None:
         from ...client.login import contexts
 
+        system.require_linux("--allow for a broker with users, whose key must be hidden from the jobs,")
         self._data, self._key_file, self._tasks = data, key_file, tasks
         logins = contexts.path().parent
         self._hidden = [str(path.resolve()) for path in (key_file, data, logins)]

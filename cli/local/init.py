@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from ...peers.errors import AlreadyExists, InvalidArgument, PenstockError
+from ...peers.system import system
 from ..common import output
 from ..common.options import Command, Options
 from .node_folder import EXAMPLE, KEY_FILE, address_at, cluster_configuration, configuration, key_in, write
@@ -77,6 +78,8 @@ def init(
         raise InvalidArgument(
             "--join and --host must be used together, and not with --nodes", "give both, or --nodes alone"
         )
+    if systemd:
+        system.require_linux("--systemd")
     if join is not None and host is not None:
         _init_joining(options, directory, node, Path(join), parse_hosts(host, "--host", 1)[0], force)
     elif nodes is None:

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from ...peers.commands import Address
+from ...peers.system import system
 from ..common import output
 
 if TYPE_CHECKING:
@@ -112,22 +113,16 @@ def node_token(data: Path, key_file: Path) -> Token | None:
 def has_daemon(data: Path) -> bool:
     """Return whether one of this user's brokers is running in the data directory.
 
-    This inspects /proc instead of trying the lock, because taking the lock could make a starting broker fail.
+    This inspects the process instead of trying the lock, because taking the lock could make a starting broker fail.
     """
     from ...broker.storage.data_folder import LOCK  # Imported late to keep startup fast.
 
     try:
-        process, lock = Path("/proc", (data / LOCK).read_text().strip()), (data / LOCK).stat()
-        if b"serve" not in (process / "cmdline").read_bytes().split(b"\0"):
-            return False  # The lock is held by another command, such as `penstock check`, and not by a broker.
-        opened = [*(process / "fd").iterdir()]
-    except OSError:
+        pid, lock = int((data / LOCK).read_text()), (data / LOCK).stat()
+    except (OSError, ValueError):
         return False
-    for each in opened:
-        with contextlib.suppress(OSError):  # The descriptor has just been closed.
-            if os.path.samestat(each.stat(), lock):
-                return True
-    return False
+    # The lock may be held by another command, such as `penstock check`.
+    return "serve" in system.command_line(pid) and system.has_open(pid, lock)
 
 
 def write(path: Path, text: str) -> None:

@@ -24,13 +24,14 @@ from typing import Any, Final
 
 from ...client.jobs.functions import EVERYTHING, FUNCTIONS_QUEUE
 from ...compute.process import program_runner
+from ...compute.process.process_table import freeze
 from ...compute.process.resources import cores_of
-from ...compute.process.startup import die_with_parent
+from ...peers.system import system
 
 LOOK_S: Final = 0.1  # Seconds between checks of whether the user's program is still running.
 START_LOOK_S: Final = 0.005
-# The longest usable temporary directory path. Sockets are two levels below it, and a socket path is limited to 107
-# bytes.
+# The longest usable temporary directory path. Sockets are two levels below it, and a socket path is limited to
+# about 100 bytes.
 DIRECTORY_BYTES_MAX: Final = 30
 STOP_S: Final = 15.0  # How long the broker of a study may take for its last checkpoint.
 KEPT: Final = "36500d"  # How long a study keeps results.
@@ -41,7 +42,8 @@ _ENDS: Final = {signal.SIGTERM, signal.SIGHUP, signal.SIGINT, signal.SIGCHLD}
 
 def main(asked: Mapping[str, Any]) -> int:
     signal.pthread_sigmask(signal.SIG_BLOCK, _ENDS)
-    program_runner.adopt_orphans()
+    if system.HAS_PRCTL:
+        program_runner.adopt_orphans()
     usual = tempfile.gettempdir()
     directory = Path(
         tempfile.mkdtemp(prefix="penstock-", dir=usual if len(os.fsencode(usual)) <= DIRECTORY_BYTES_MAX else "/tmp")
@@ -62,10 +64,9 @@ def main(asked: Mapping[str, Any]) -> int:
                 answer = {"endpoint": endpoint, "ranks": ranks, "directory": str(directory)}
                 os.write(asked["answer"], json.dumps(answer).encode() + b"\n")
                 has_answered = True
-            received = signal.sigtimedwait(_ENDS, LOOK_S if has_answered else START_LOOK_S)
-            if received is not None and received.si_signo != signal.SIGCHLD:
+            if system.wait_for_signal(_ENDS, LOOK_S if has_answered else START_LOOK_S) not in (None, signal.SIGCHLD):
                 break
-            if received is not None and not children.isdisjoint(_exited()):
+            if not children.isdisjoint(_exited()):
                 last = (directory / "log").read_text(errors="replace").splitlines()[-30:]
                 sys.stderr.write("\n".join(["penstock: the private broker or its pool has exited:", *last, ""]))
                 return 1
@@ -73,8 +74,21 @@ def main(asked: Mapping[str, Any]) -> int:
     finally:
         if broker is not None and asked["study"]:
             _stop(broker)
-        program_runner.kill_descendants({})
+        _kill_descendants()
         shutil.rmtree(directory, ignore_errors=True)
+
+
+def _kill_descendants() -> None:
+    if system.HAS_PRCTL:
+        program_runner.kill_descendants({})
+        return
+    # Orphans are not adopted, so find all descendants before killing the first.
+    children = [pid for pid in system.pids() if system.parent_of(pid) == os.getpid()]
+    for pid in [pid for child in children for pid in freeze(child)]:
+        with suppress(ProcessLookupError, PermissionError):
+            os.kill(pid, signal.SIGKILL)
+    for child in children:
+        os.waitpid(child, 0)
 
 
 def _is_serving(data: Path, endpoint: str) -> bool:
@@ -115,7 +129,7 @@ def _fork(directory: Path, answer: int, run: Callable[[tuple[int, int]], object]
     if pid := os.fork():
         return pid
     try:
-        die_with_parent(parent)
+        system.die_with_parent(parent)
         os.close(answer)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, _ENDS)
         output = os.dup(1), os.dup(2)

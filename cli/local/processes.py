@@ -21,6 +21,7 @@ from typing import IO, Any, Final, Self
 import click
 
 from ...peers.stderr_log import LEVELS
+from ...peers.system import system
 from ..common.options import memory
 
 # -P: otherwise a file in the current directory, such as random.py, would replace a module of Python.
@@ -138,11 +139,9 @@ def spawn(
 
 
 def end_with_parent(parent_pid: int | None) -> None:
-    """Ask the kernel to kill this process when the parent thread that started it exits. Call this in the child."""
+    """Have this process killed when the parent thread that started it exits. Call this in the child."""
     if parent_pid is not None:
-        from ...compute.process.startup import die_with_parent  # Imported late because it works only on Linux.
-
-        die_with_parent(parent_pid)
+        system.die_with_parent(parent_pid)
 
 
 def stop(child: subprocess.Popen[bytes], patience_s: float = STOP_S) -> int:

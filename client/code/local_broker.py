@@ -28,9 +28,10 @@ class LocalBroker:
     """
 
     def __init__(self, ranks: int | None, jobs_per_process: int | None, study: Path | None = None) -> None:
-        if sys.platform != "linux":
+        if os.name == "nt":
             raise InvalidArgument(
-                "Executor.local() needs Linux", 'connect to a broker on a Linux host: Executor("tcp://HOST:7470")'
+                "Executor.local() needs Linux or macOS",
+                'connect to a broker in WSL 2 or on a Linux host: Executor("tcp://HOST:7470")',
             )
         self.prints = sys.stdout is sys.__stdout__ and sys.stderr is sys.__stderr__
         self.environment = dict(os.environ)

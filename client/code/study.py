@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from ...peers.errors import AlreadyExists, InvalidArgument, NotFound
+from ...peers.system import system
 
 OWN: Final = "penstock-study"  # Penstock's subdirectory of a study; the user may keep other files beside it
 DATA: Final = "data"  # the broker's data directory inside OWN
@@ -63,7 +64,4 @@ def lock(study: Path) -> int:
 
 
 def _is_running(pid: str) -> bool:
-    try:
-        return Path("/proc", pid, "stat").read_text().rpartition(") ")[2][:1] not in "ZX"
-    except OSError:
-        return False
+    return pid.isdecimal() and system.started(int(pid)) is not None

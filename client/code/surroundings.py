@@ -16,6 +16,7 @@ from types import CodeType
 from typing import Final
 
 from ...peers.errors import InvalidArgument, shown
+from ...peers.system import system
 from .modules import Source, attributes_of, codes_in
 
 log = logging.getLogger("penstock")
@@ -63,12 +64,8 @@ def warn_of_unsent_variables(named: Collection[str]) -> None:
 @cache
 def _initial_environment() -> dict[str, str]:
     """Return the environment with which this process started, or the current environment if that is unavailable."""
-    with suppress(OSError), open("/proc/self/environ", "rb") as file:
-        pairs = (os.fsdecode(entry).partition("=") for entry in file.read().split(b"\0"))
-        found = {name: value for name, equals, value in pairs if equals}
-        if "PATH" in found:  # PATH is missing if `setproctitle` has overwritten /proc/self/environ
-            return found
-    return dict(os.environ)
+    found = system.initial_environment()
+    return found if "PATH" in found else dict(os.environ)  # PATH is missing if `setproctitle` has overwritten it
 
 
 def matching_files(patterns: Sequence[str], directory: str) -> list[str]:

@@ -22,6 +22,7 @@ from .socket import NodeSocket
 from .ssh_link import SshLogins
 
 POLL_MAX_MS = 5_000  # the longest time between two runs of the timers
+NOT_ATTEMPTED = "cannot even try to connect to"  # the start of the reason if libzmq refuses an endpoint
 FILES = 10  # the file descriptors needed for a connection and its address lookup
 
 log = logging.getLogger("penstock")
@@ -176,7 +177,7 @@ class IoLoop:
                 except LimitReached as error:
                     session.rejected(error, now_ms)
                 except zmq.ZMQError as error:
-                    session.disconnected(now_ms, f"{session.endpoint}: {error}")
+                    session.disconnected(now_ms, f"{NOT_ATTEMPTED} {session.endpoint}: {error}")
             if self.socket is not None:
                 self.read_events(self.socket, now_ms)
         self.tick_ms = min(self.tick_ms, session.next_ms(now_ms))

@@ -8,6 +8,8 @@ import select
 import sys
 import weakref
 
+from ...peers.system import system
+
 ONE = (1).to_bytes(8, sys.byteorder)  # the value that `set` writes, in the 8-byte counter format of `eventfd`
 
 
@@ -15,16 +17,12 @@ class Wakeup:
     """A wake-up signal: `set` makes `fd` readable. Any thread or signal handler may call `set`."""
 
     def __init__(self) -> None:
-        if hasattr(os, "eventfd"):  # Linux only
-            self.fd = self._writer = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
-        else:
-            self.fd, self._writer = os.pipe()
-            os.set_blocking(self.fd, False)
-            os.set_blocking(self._writer, False)
+        self.fd, self._writer = system.event_descriptors()
         self._poll = select.poll()
         self._poll.register(self.fd, select.POLLIN)
         # Do not close the descriptors at exit, because threads may still poll them and the system closes them anyway.
-        weakref.finalize(self, _close, {self.fd, self._writer}).atexit = False
+        self.close = weakref.finalize(self, _close, {self.fd, self._writer})
+        self.close.atexit = False
 
     def set(self) -> None:
         # If the write would block, `fd` is already readable.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable, Mapping
+from pathlib import PureWindowsPath
 from typing import Any, TypedDict
 
 from ...peers.errors import InvalidArgument, shown
@@ -40,9 +41,22 @@ def command_job(
     """
     given = several(command, "command", 'strings, such as ["./simulate", "--x", "3"]')
     words = [os.fspath(word) if isinstance(word, os.PathLike) else word for word in given]
-    directory, environment = os.path.abspath(cwd or "."), dict(env or {})
+    directory, environment = _on_the_pool(cwd) if os.name == "nt" else os.path.abspath(cwd or "."), dict(env or {})
     check_command(words, directory, environment)
     return {"command": words, "cwd": directory, "env": environment, "final": final}
+
+
+def _on_the_pool(cwd: str | os.PathLike[str] | None) -> str | None:
+    """Return the directory for a command from Windows. No pool runs there, so the default is the pool's directory."""
+    if cwd is None:
+        return None
+    path = PureWindowsPath(cwd)
+    if path.drive or not path.root:
+        raise InvalidArgument(
+            f"cwd is {os.fspath(cwd)}, but the command runs on the pool's host",
+            "give an absolute path on that host, such as /home/me/study",
+        )
+    return path.as_posix()
 
 
 def check_command(

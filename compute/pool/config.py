@@ -14,6 +14,7 @@ from typing import Any
 
 from ...peers.errors import InvalidArgument
 from ...peers.stderr_log import LEVELS
+from ...peers.system import system
 from ...peers.texts.moments import next_moment
 from ...peers.units import Duration, Moment, duration_ms, moment_ms, size_bytes
 from ..process.open_files import check_ranks
@@ -296,6 +297,8 @@ def plan_of_tasks(config: PoolConfig) -> PoolPlan:
     if not config.mpi:
         found = _without_mpi(found)
     check_allowed(config.allow)
+    if config.hosts:
+        system.require_linux("a pool on several hosts")
     left_out = {name: task for tasks in found.values() for name, task in tasks.items() if _why_not(task, config)}
     chosen = {
         queue: {name: task for name, task in tasks.items() if name not in left_out} for queue, tasks in found.items()

@@ -17,9 +17,10 @@ from typing import NamedTuple
 
 from ...peers.errors import InvalidArgument, NotFound
 from ...peers.installation import install_hint
+from ...peers.system import system
 from ..process import program_runner
 from ..process.resources import cores_of
-from ..process.startup import die_with_parent, share_cores, without_threads_of_pbs
+from ..process.startup import share_cores, without_threads_of_pbs
 from ..protocol.pool_settings import OWN_SAFE_PATH
 
 DEFAULT = "{bin}/mpiexec -n {ranks}"
@@ -132,13 +133,16 @@ def start_mpi(command: list[str], env: dict[str, str], output: int, remote: bool
     If `remote` is true, the processes that it uses to reach other hosts, such as ssh, are also killed.
     """
     env = {**UNBOUND, **env}
-    setpriv = shutil.which("setpriv")
+    setpriv, before_exec = shutil.which("setpriv"), None
     if remote:
         env.setdefault("OMPI_MCA_mca_base_env_list", ";".join(name for name in env if not OF_A_HOST.match(name)))
+    if remote or not system.HAS_PRCTL:
         runner = [sys.executable, "-I", "-S", program_runner.__file__, program_runner.PATIENT, str(os.getpid())]
         command = [*runner, command[0], *command]
     elif setpriv is not None:  # setpriv sets the parent-death signal without running Python code between fork and exec.
         command = [setpriv, "--pdeathsig", "KILL", *command]
+    else:
+        before_exec = system.before_exec()
     return subprocess.Popen(
         command,
         env=env,
@@ -146,7 +150,7 @@ def start_mpi(command: list[str], env: dict[str, str], output: int, remote: bool
         stdout=output,
         stderr=output,
         start_new_session=True,
-        preexec_fn=None if remote or setpriv is not None else die_with_parent,
+        preexec_fn=before_exec,
     )
 
 

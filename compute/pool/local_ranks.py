@@ -1,15 +1,14 @@
 """MPI ranks on the supervisor's host. Each rank has a socket to the supervisor, and dumps its Python stack to a file.
 
 When one rank exits, the launcher kills the other ranks. Only the order in which their sockets close shows which rank
-exited first: MPICH reports the lowest rank that died from a signal, which may be a rank that the launcher killed. A
-dedicated epoll object that waits only for hang-ups preserves this order, however late the supervisor polls it. The main
-selector does not, because it reports sockets in the order in which they became readable.
+exited first: MPICH reports the lowest rank that died from a signal, which may be a rank that the launcher killed. The
+class `system.Hangups` preserves this order, however late the supervisor asks. The main selector does not, because it
+reports sockets in the order in which they became readable.
 """
 
 from __future__ import annotations
 
 import re
-import select
 import socket
 import time
 from collections.abc import Callable, Collection, Mapping
@@ -18,6 +17,7 @@ from pathlib import Path
 from selectors import EVENT_READ, BaseSelector
 from types import MappingProxyType
 
+from ...peers.system import system
 from ..process.process_table import started_ticks
 from ..process.stacks import ask_for_stacks, fatal_signal, take_stacks
 from ..protocol.frame_stream import FrameStream
@@ -55,7 +55,7 @@ class LocalRanks:
         self._handle = handle
         self._connecting: list[FrameStream] = []
         self._ranks: dict[int, _Rank] = {}
-        self._hangups = select.epoll()
+        self._hangups = system.Hangups()
         # The first rank that exited, and the time at which that was noticed.
         self._lost: tuple[int, float] | None = None
         self._has_begun = False  # Whether MPI has started in at least one rank.
@@ -83,7 +83,7 @@ class LocalRanks:
     def stop(self) -> None:
         for each in self._ranks.values():
             # Closing alone would not unregister the socket if a newly forked child also has it open.
-            self._hangups.unregister(each.descriptor)
+            self._hangups.forget(each.descriptor)
             each.stream.close()
         self._ranks.clear()
 
@@ -108,8 +108,8 @@ class LocalRanks:
         return Cause(rank, f"MPI rank {rank} on {socket.gethostname()} {how}", stacks)
 
     def _look_who_ended(self) -> None:
-        if self._lost is None and (ended := self._hangups.poll(0, maxevents=1)):
-            rank = next(rank for rank, each in self._ranks.items() if each.descriptor == ended[0][0])
+        if self._lost is None and (ended := self._hangups.first()) is not None:
+            rank = next(rank for rank, each in self._ranks.items() if each.descriptor == ended)
             self._lost = rank, time.monotonic()
 
     def close(self) -> None:
@@ -131,7 +131,7 @@ class LocalRanks:
             if frame.kind is Kind.READY and frame.rank not in self._ranks:
                 self._connecting.remove(stream)
                 self._ranks[frame.rank] = _Rank(frame.size, started_ticks(frame.size) or 0, stream, connection.fileno())
-                self._hangups.register(connection, select.EPOLLRDHUP)
+                self._hangups.watch(connection.fileno())
             self._handle(frame)
 
         stream = FrameStream(connection, self._selector, handle)

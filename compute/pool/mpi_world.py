@@ -24,6 +24,7 @@ from selectors import EVENT_READ, BaseSelector
 from types import MappingProxyType
 from typing import NamedTuple, Protocol
 
+from ...peers.system import system
 from ..process import mpi_files
 from ..process.child_end import ChildEnd
 from ..process.process_table import freeze, started_ticks
@@ -169,7 +170,7 @@ class MpiWorld:
         if self._process.poll() is None:
             remaining |= freeze(self._process.pid)
             self._files |= mpi_files.files_of(remaining)
-            os.killpg(self._process.pid, signal.SIGKILL)
+            system.kill_group(self._process.pid, signal.SIGKILL)
             self._process.wait()
         for pid, ticks in remaining.items():
             if started_ticks(pid) == ticks:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from ..process.usage import resident_bytes
+from ...peers.system import system
 
 PARKED_EACH: Final = 2  # The maximum number of parked (idle, reusable) processes per rank.
 MEMORY_SHARE: Final = 8  # Idle worker processes that are kept for reuse may use 1/MEMORY_SHARE of the pool's memory.
@@ -36,7 +36,7 @@ class Parking(NamedTuple):
         """
         room, kept = self.memory_bytes // MEMORY_SHARE, 0
         for pid in reversed(pids):
-            room -= resident_bytes(pid)
+            room -= system.resident_bytes(pid)
             if room < 0 or kept == PARKED_EACH * ranks:
                 break
             kept += 1

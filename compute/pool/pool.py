@@ -34,10 +34,11 @@ from ...peers.bundles import pool_client_name
 from ...peers.errors import PenstockError
 from ...peers.errors import Timeout as TimedOut
 from ...peers.stderr_log import log_to_stderr
+from ...peers.system import system
 from ...peers.transport.open_files import raise_file_limit
 from ...peers.units import duration_ms
 from ..process.process_table import started_ticks
-from ..process.startup import die_with_parent, ignore, keep_freed_memory
+from ..process.startup import ignore, keep_freed_memory
 from ..tasks.ending import NEVER, Ending
 from ..tasks.pool_code import PoolCode
 from ..tasks.task_module import search_here
@@ -372,7 +373,7 @@ def main() -> int:
     atexit.register(gc.freeze)  # The process exits faster if Python skips garbage-collecting all modules.
     search_here(first=True)
     if given.parent is not None:
-        die_with_parent(given.parent)
+        system.die_with_parent(given.parent)
     try:
         config = PoolConfig(
             endpoint=tuple(given.endpoint),

@@ -26,6 +26,7 @@ from typing import Any
 from ...peers.durable_file import write_durably
 from ...peers.errors import InvalidArgument, NotFound, PermissionDenied
 from ...peers.errors import Timeout as TimedOut
+from ...peers.system import system
 from ..process.mpi_files import remove_unused
 from ..process.open_files import check_ranks
 from ..process.process_table import pid_space, started_ticks
@@ -37,8 +38,8 @@ WRITE_S = 0.5  # The minimum interval between writes of the state file.
 SILENT_S = 15.0  # A pool whose main loop has not run for this long is reported as unresponsive.
 # `pool_status` reports these values as a pool's `phase` if the pool hangs or has lost its broker.
 UNRESPONSIVE, DISCONNECTED = "unresponsive", "disconnected"
-# The longest allowed path of the pool's directory. A socket's name must fit after it, within the limit of 107 bytes.
-FOLDER_BYTES_MAX = 80
+# The longest allowed path of the pool's directory. A socket's name must fit after it.
+FOLDER_BYTES_MAX = system.SOCKET_PATH_MAX - 27
 
 
 @dataclass(frozen=True)
@@ -151,7 +152,7 @@ def temporary_folder() -> tempfile.TemporaryDirectory[str]:
         folder.cleanup()
         raise InvalidArgument(
             f"the temporary directory {folder.name} has too long a path",
-            "socket paths are limited to 107 bytes: set TMPDIR to a shorter path, such as /tmp",
+            f"socket paths are limited to {system.SOCKET_PATH_MAX} bytes: set TMPDIR to a shorter path, such as /tmp",
         )
     return folder
 

@@ -19,7 +19,7 @@ from typing import Final, NoReturn
 
 from ...client.code.modules import files_below
 from ...peers.errors import PenstockError
-from ..process.startup import die_with_parent
+from ...peers.system import system
 from ..tasks.pool_code import VARIABLE, PoolCode
 from .config import PoolConfig, plan_of_tasks
 from .source_files import SourceFiles
@@ -138,7 +138,7 @@ def _stamp(path: str) -> tuple[int, int] | None:
 def check() -> None:
     """Import a pool's code, and write the packed code to a file. Runs in the subprocess that `Reloader` starts."""
     parent, file, path, edited, hosts, queue, tasks, ranks, allow, allow_commands, mpi = json.loads(sys.argv[1])
-    die_with_parent(parent)
+    system.die_with_parent(parent)
     sys.path[:] = path
     queues = queue if isinstance(queue, str) else tuple(queue)
     config = PoolConfig(

@@ -13,7 +13,6 @@ worker process is reaped, because after that its pid could be reused.
 
 from __future__ import annotations
 
-import os
 import shutil
 import signal
 import socket
@@ -25,6 +24,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from selectors import EVENT_READ, BaseSelector
 
+from ...peers.system import system
 from ..dispatch.placement import OWN_CODE, ProcessKind
 from ..dispatch.processes import Death
 from ..process.child_end import ChildEnd
@@ -188,13 +188,13 @@ class Workers:
         if self._slots.read(rank) != running:  # The job has finished in the meantime.
             return
         worker.killed = running, pack_error(kind, message, rank, with_stacks(f"{kind}: {message}\n", stacks))
-        self._kill_group(pid)
+        system.kill_group(pid, signal.SIGKILL)
 
     def restart(self, rank: int) -> None:
         """Kill a worker process without blaming any of its jobs. A new process replaces it."""
         worker = self._workers[rank]
         worker.killed = worker.killed or (None, b"")
-        self._kill_group(worker.process.pid)
+        system.kill_group(worker.process.pid, signal.SIGKILL)
 
     def close(self, is_free: Callable[[int], bool], copy_output: Callable[[], None]) -> None:
         """Let all idle processes exit in parallel, and kill the processes that are running a job."""
@@ -211,19 +211,19 @@ class Workers:
             worker.stream.close()
         for worker in self._workers.values():
             if worker not in idle:
-                self._kill_group(worker.process.pid)
+                system.kill_group(worker.process.pid, signal.SIGKILL)
         deadline_s = time.monotonic() + self._end_s
         for end in ends:
             while not end.wait(COPY_S) and time.monotonic() < deadline_s:
                 copy_output()  # Drain the output pipe, because a process that blocks on a full pipe never exits.
         for worker in (*self._workers.values(), *self._parked):
-            self._kill_group(worker.process.pid)
+            system.kill_group(worker.process.pid, signal.SIGKILL)
         while self._parked:
             self._reap(self._parked.pop(), False)
         for rank in list(self._workers):
             self._end(rank)
         if spare is not None and spare_end is not None:
-            self._kill_group(spare.process.pid)
+            system.kill_group(spare.process.pid, signal.SIGKILL)
             spare_end.close()
             spare.process.wait()
 
@@ -317,10 +317,6 @@ class Workers:
         if is_idle and worker.ready:
             worker.ended.wait(self._end_s)
         self._selector.unregister(worker.ended)
-        self._kill_group(worker.process.pid)
+        system.kill_group(worker.process.pid, signal.SIGKILL)
         worker.ended.close()
         return worker.process.wait()
-
-    def _kill_group(self, pid: int) -> None:
-        with suppress(ProcessLookupError):
-            os.killpg(pid, signal.SIGKILL)

@@ -7,9 +7,10 @@ the child stays open as long as any of the child's own subprocesses has it.
 
 from __future__ import annotations
 
-import os
-from contextlib import suppress
 from threading import Thread
+
+from ...client.connection.wakeup import Wakeup
+from ...peers.system import system
 
 
 class ChildEnd:
@@ -19,12 +20,12 @@ class ChildEnd:
     """
 
     def __init__(self, pid: int) -> None:
-        self._event = os.eventfd(0)
+        self._event = Wakeup()
         self._thread = Thread(target=self._wait, args=(pid,), name=f"end of {pid}", daemon=True)
         self._thread.start()
 
     def fileno(self) -> int:
-        return self._event
+        return self._event.fd
 
     def wait(self, timeout_s: float) -> bool:
         """Wait up to `timeout_s` for the child to exit, and return whether it has exited."""
@@ -34,9 +35,8 @@ class ChildEnd:
     def close(self) -> None:
         """Release the file descriptor. Call this only after the child has exited or has been killed."""
         self._thread.join()  # Otherwise the thread could write to another file that reuses the descriptor number.
-        os.close(self._event)
+        self._event.close()
 
     def _wait(self, pid: int) -> None:
-        with suppress(ChildProcessError):  # Another thread has already reaped the child.
-            os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT)
-        os.eventfd_write(self._event, 1)
+        system.wait_for_exit(pid)
+        self._event.set()

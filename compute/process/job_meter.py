@@ -1,4 +1,4 @@
-"""Measures the CPU time and the peak memory of the jobs that this process runs. It reads /proc, so it needs Linux.
+"""Measures the CPU time and the peak memory of the jobs that this process runs.
 
 The kernel tracks the peak memory of a process, and the meter resets that peak between jobs. The kernel knows no peak
 for a process together with its children, so a thread samples them while a job runs. Nothing is measured for a job that
@@ -11,11 +11,12 @@ import os
 import threading
 import time
 from collections.abc import Callable
-from contextlib import suppress
-from resource import RUSAGE_CHILDREN, getrusage
 from typing import Final, NamedTuple
 
-from .usage import cpu_and_pages, resident_bytes, with_descendants
+from ...peers.system import system
+
+if os.name != "nt":  # `penstock.testing` imports this module on Windows, but never enables the meter.
+    from resource import RUSAGE_CHILDREN, getrusage
 
 MEASURED_S: Final = 0.005
 SAMPLE_S: Final = 0.1
@@ -115,9 +116,9 @@ class JobMeter:
         if self._runner:
             # A new process starts with the peak of its parent, so only a larger value can be the command's.
             reported = self._command.memory_bytes or 0
-            return max(self._sampled, reported if reported > _peak_of(self._runner) + (1 << 20) else 0) or None
-        own, reaped = _peak_of("self"), 1024 * getrusage(RUSAGE_CHILDREN).ru_maxrss
-        own = own if own > self._old_peak else resident_bytes(os.getpid())
+            return max(self._sampled, reported if reported > system.peak_bytes(self._runner) + (1 << 20) else 0) or None
+        own, reaped = system.peak_bytes(), system.MAXRSS_BYTES * getrusage(RUSAGE_CHILDREN).ru_maxrss
+        own = own if own > self._old_peak else system.resident_bytes(os.getpid())
         return max(own, self._sampled, reaped if reaped > self._reaped_bytes else 0) or None
 
     def _cpu_us(self, children: dict[int, int]) -> int:
@@ -148,17 +149,17 @@ class JobMeter:
     def _sample(self, since_s: float, known: dict[int, int]) -> dict[int, int]:
         """Take a sample, and return the live descendants. `known` is the result of the previous call."""
         children, runner = _children(), self._runner
-        pids = [*with_descendants([runner])][1:] if runner else [*children]
-        sizes = [_peak_of(pid) for pid in pids if pid not in self._children_us]
+        pids = [*system.with_descendants([runner])][1:] if runner else [*children]
+        sizes = [system.peak_bytes(pid) for pid in pids if pid not in self._children_us]
         if runner:  # Until the command has started, its process shows the peak of the runner.
-            sizes = [size for size in sizes if size != _peak_of(runner)]
+            sizes = [size for size in sizes if size != system.peak_bytes(runner)]
         # A brand-new child may still use its parent's address space, which would then be counted twice.
         together = [pid for pid in pids if pid in known] + ([] if runner else [os.getpid()])
         if len(together) > 1:
-            sizes.append(sum([_kibibytes(pid, "smaps_rollup", b"\nPss:") for pid in together]))
+            sizes.append(sum([system.proportional_bytes(pid) for pid in together]))
         if not runner:
-            peak = _peak_of("self")
-            sizes.append(peak if peak > self._old_peak else resident_bytes(os.getpid()))
+            peak = system.peak_bytes()
+            sizes.append(peak if peak > self._old_peak else system.resident_bytes(os.getpid()))
         cpu_us = self._cpu_us(children)
         with self._lock:
             if (self._since_s, self._runner) == (since_s, runner):
@@ -184,34 +185,16 @@ def total_cpu_us() -> int:
 def _counters() -> tuple[int, int, int]:
     """Return the CPU time of this process, and the CPU time and peak memory of the children that it has waited for."""
     reaped = getrusage(RUSAGE_CHILDREN)
-    return time.process_time_ns() // 1000, int(1e6 * (reaped[0] + reaped[1])), 1024 * reaped.ru_maxrss
+    return time.process_time_ns() // 1000, int(1e6 * (reaped[0] + reaped[1])), system.MAXRSS_BYTES * reaped.ru_maxrss
 
 
 def _children() -> dict[int, int]:
     """Return the CPU time in microseconds of each live descendant of this process, by pid."""
-    try:
-        os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)  # This reaps no child.
-    except ChildProcessError:
+    if not system.has_children():
         return {}
-    return {pid: cpu_and_pages(pid)[0] // 1000 for pid in [*with_descendants([os.getpid()])][1:]}
+    return {pid: system.cpu_and_memory(pid)[0] // 1000 for pid in [*system.with_descendants([os.getpid()])][1:]}
 
 
 def _reset_peak() -> int:
     """Reset the peak memory of this process and return 0, or return the peak if it cannot be reset."""
-    try:
-        with open("/proc/self/clear_refs", "wb", buffering=0) as file:
-            file.write(b"5")
-    except OSError:
-        return _peak_of("self")
-    return 0
-
-
-def _peak_of(pid: int | str) -> int:
-    return _kibibytes(pid, "status", b"\nVmHWM:")
-
-
-def _kibibytes(pid: int | str, name: str, key: bytes) -> int:
-    """Return, in bytes, a value that a file of /proc gives in KiB. Return 0 if the process has exited."""
-    with suppress(OSError, IndexError), open(f"/proc/{pid}/{name}", "rb", buffering=0) as file:
-        return 1024 * int(file.read().partition(key)[2].split(maxsplit=1)[0])
-    return 0
+    return 0 if system.reset_peak() else system.peak_bytes()

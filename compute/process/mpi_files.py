@@ -21,7 +21,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from .process_table import GONE, all_pids
+from ...peers.system import system
+from .process_table import GONE
 
 _MPICH = r"/dev/shm/mpich_shm_[^/ ]+|/tmp/hydra_hwloc_xmlfile_[^/ ]+"
 _OF_MPICH = re.compile(_MPICH)
@@ -44,15 +45,7 @@ def unlink_names(mpi: Any, launcher: int) -> None:
 
 def files_of(pids: Iterable[int]) -> set[str]:
     """Return the paths of the MPI files and directories that these processes have open or mapped, unless unlinked."""
-    opened: set[str] = set()
-    for pid in pids:
-        with suppress(*GONE):
-            lines = Path(f"/proc/{pid}/maps").read_text(errors="replace").splitlines()
-            opened.update(line.split(maxsplit=5)[-1] for line in lines)
-        with suppress(*GONE):
-            for entry in Path(f"/proc/{pid}/fd").iterdir():
-                with suppress(*GONE):
-                    opened.add(os.readlink(entry))
+    opened = {path for pid in pids for path in system.open_paths(pid)}
     return {found[1] for found in map(_OF_MPI.fullmatch, opened) if found is not None}
 
 
@@ -69,7 +62,7 @@ def remove(paths: Iterable[str]) -> None:
 def remove_unused(paths: Iterable[str]) -> bool:
     """Remove the MPI files that a dead pool left behind. If any is still in use, remove nothing and return False."""
     paths = set(paths)
-    if paths and paths & files_of(all_pids()):
+    if paths and paths & files_of(system.pids()):
         return False
     remove(path for path in paths if _OF_MPI.fullmatch(path))
     return True

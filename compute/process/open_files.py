@@ -10,6 +10,7 @@ from contextlib import suppress
 from math import ceil
 
 from ...peers.errors import LimitReached
+from ...peers.system import system
 from ...peers.transport.open_files import RAISE
 
 OWN_FILES = 100  # The number of file descriptors that the supervisor or the launcher needs regardless of the ranks.
@@ -25,10 +26,10 @@ def close_foreign_pipes() -> None:
     """
     if OF_MPICH not in os.environ:  # Other launchers pass pipes that the rank needs.
         return
-    for name in os.listdir("/proc/self/fd"):
-        with suppress(OSError):  # The descriptor that `listdir` used is already closed.
-            if int(name) > 2 and os.readlink(f"/proc/self/fd/{name}").startswith("pipe:"):
-                os.close(int(name))
+    for descriptor in system.descriptors():
+        with suppress(OSError):  # The descriptor that was used to list them is already closed.
+            if descriptor > 2 and system.is_pipe(descriptor):
+                os.close(descriptor)
 
 
 def socket_that_closes_first() -> socket.socket:
@@ -38,7 +39,7 @@ def socket_that_closes_first() -> socket.socket:
     descriptor.
     """
     with socket.socket(socket.AF_UNIX) as anywhere:
-        highest = max(map(int, os.listdir("/proc/self/fd")))
+        highest = max(system.descriptors())
         return socket.socket(fileno=fcntl.fcntl(anywhere, fcntl.F_DUPFD_CLOEXEC, highest + 1))
 
 
@@ -49,7 +50,7 @@ def check_ranks(ranks: int, hosts: int, has_mpi: bool, pid: int = 0) -> None:
     """
     each = max(OF_RANK / hosts, 1) if has_mpi else OF_WORKER
     needed = OWN_FILES + ceil(each * ranks)
-    _, most = resource.prlimit(pid, resource.RLIMIT_NOFILE)
+    most = system.file_limit(pid)
     if most != resource.RLIM_INFINITY and needed > most:
         raise LimitReached(
             f"{ranks} ranks need {needed} open files, but the limit per process is {most}",

@@ -1,17 +1,16 @@
-"""Finds running processes and their descendants, and describes exit codes. It reads /proc, so it needs Linux."""
+"""Finds running processes and their descendants, and describes exit codes."""
 
 from __future__ import annotations
 
 import hashlib
 import os
-import platform
 import signal
-from collections.abc import Iterator
 from contextlib import suppress
 from functools import cache
-from pathlib import Path
 
-# The errors that /proc gives for a process that has exited or belongs to another user.
+from ...peers.system import system
+
+# The errors for a process or a file that is gone or belongs to another user.
 GONE = (FileNotFoundError, ProcessLookupError, PermissionError)
 
 
@@ -21,32 +20,23 @@ def pid_space() -> str:
 
     A pid is meaningful only together with this id, because other hosts and containers use the same pids.
     """
-    try:
-        boot, namespace = Path("/proc/sys/kernel/random/boot_id").read_text(), os.readlink("/proc/self/ns/pid")
-    except OSError:  # This is not Linux.
-        boot, namespace = platform.node(), ""
-    return hashlib.sha256(f"{boot} {namespace}".encode()).hexdigest()[:12]
+    return hashlib.sha256(system.pid_space().encode()).hexdigest()[:12]
 
 
 def started_ticks(pid: int) -> int | None:
-    """Return the start time of a process in clock ticks since boot, or None if it has exited.
+    """Return the start time of a process in clock ticks, or None if it has exited.
 
     Pids are reused, so only the pid and the start time together identify a process.
     """
-    try:
-        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    except (FileNotFoundError, ProcessLookupError):
-        return None
-    return None if fields[0] in "ZX" else int(fields[19])
+    return system.started(pid)
 
 
 def family(root: int) -> dict[int, int]:
     """Return {pid: start time} for a process and all its descendants."""
     children: dict[int, list[int]] = {}
-    for pid in all_pids():
-        with suppress(*GONE):
-            parent = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[1]
-            children.setdefault(int(parent), []).append(pid)
+    for pid in system.pids():
+        if (parent := system.parent_of(pid)) is not None:
+            children.setdefault(parent, []).append(pid)
     found: dict[int, int] = {}
     waiting = [root]
     while waiting:
@@ -70,11 +60,6 @@ def freeze(root: int) -> dict[int, int]:
                 os.kill(pid, signal.SIGSTOP)
         frozen.update(new)
     return frozen
-
-
-def all_pids() -> Iterator[int]:
-    proc = Path("/proc")
-    return (int(entry.name) for entry in proc.iterdir() if entry.name.isdecimal()) if proc.is_dir() else iter(())
 
 
 def how_it_ended(returncode: int) -> str:

@@ -18,6 +18,7 @@ The supervisor uses this script to start the MPI launcher on several hosts. With
 which Slurm sends to all processes, because the supervisor decides when MPI stops.
 
 The script is started by its path and imports only a few standard modules, so that it starts quickly and stays small.
+It therefore has its own branches for macOS. There it cannot adopt orphans, and kills only the command's process group.
 """
 
 from __future__ import annotations
@@ -39,6 +40,8 @@ from time import monotonic, sleep
 TERM_S = 2.0  # How long the command's processes get to exit after SIGTERM.
 CANNOT_START = 126  # The exit code for a command that cannot be executed, as in shells.
 _KILL_S = 0.002  # The delay before checking again for processes that still have to be killed.
+_HAS_PRCTL = sys.platform == "linux"
+_PARENT_S = 0.1  # Without prctl, the interval between checks of whether the parent has exited.
 _PR_SET_PDEATHSIG, _PR_SET_DUMPABLE, _PR_SET_CHILD_SUBREAPER = 1, 4, 36
 KILL = signal.SIGHUP  # Kills the command immediately. The kernel also sends it when the parent exits.
 ASK = signal.SIGUSR1
@@ -68,7 +71,7 @@ class _Events:
             signal.signal(number, lambda *_: None)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, _SIGNALS)
         adopt_orphans()
-        ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, KILL, 0, 0, 0)
+        _prctl(_PR_SET_PDEATHSIG, KILL)
         self._watched = [self._signals] if orders is None else [self._signals, orders.fileno()]
 
     @property
@@ -77,6 +80,10 @@ class _Events:
 
     def wait(self, timeout_s: float | None) -> tuple[list[int], bool]:
         """Return the signals that have arrived, and whether there is an order to read."""
+        if not _HAS_PRCTL:
+            if self.is_orphan:
+                return [KILL], False
+            timeout_s = _PARENT_S if timeout_s is None else min(timeout_s, _PARENT_S)
         readable = select.select(self._watched, [], [], timeout_s)[0]
         numbers = [*os.read(self._signals, 4096)] if self._signals in readable else []
         if self._orders is not None and not self.is_orphan:
@@ -135,7 +142,7 @@ def _run_order(data: bytearray, outputs: Sequence[int], events: _Events) -> byte
         for each in outputs:
             os.set_inheritable(each, False)
         os.umask(umask)
-        if cores:
+        if sys.platform == "linux" and cores:
             os.sched_setaffinity(0, cores)
         os.chdir(cwd)
         started = _spawn(program, words, environment, outputs)
@@ -167,14 +174,26 @@ def _finish(started: int, events: _Events, patient: bool) -> tuple[int, int]:
     """Wait for the command, kill what it leaves behind, and return its exit code and its largest `ru_maxrss`."""
     ended: Ended = {}
     _wait(started, events, ended, patient)
-    kill_descendants(ended)
+    if _HAS_PRCTL:
+        kill_descendants(ended)
+    else:
+        _kill_group(started, signal.SIGKILL)
+        if started not in ended:
+            os.kill(started, signal.SIGKILL)  # It may have left its process group.
+            _, status, usage = os.wait4(started, 0)
+            ended[started] = status, usage.ru_maxrss
     status = ended[started][0] if started in ended else signal.SIGKILL
     return os.waitstatus_to_exitcode(status), max((peak for _, peak in ended.values()), default=0)
 
 
 def adopt_orphans() -> None:
     """Become the parent of every descendant whose own parent exits."""
-    ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+    _prctl(_PR_SET_CHILD_SUBREAPER, 1)
+
+
+def _prctl(option: int, value: int) -> None:
+    if _HAS_PRCTL:
+        ctypes.CDLL(None).prctl(option, value, 0, 0, 0)
 
 
 def kill_descendants(ended: Ended) -> None:
@@ -193,10 +212,14 @@ def _wait(program: int, events: _Events, ended: Ended, patient: bool) -> None:
         if not patient and (signal.SIGTERM in numbers or ASK in numbers):
             if signal.SIGTERM in numbers:
                 deadline_s = deadline_s or monotonic() + TERM_S
-            with suppress(ProcessLookupError):
-                os.killpg(program, signal.SIGTERM)
+            _kill_group(program, signal.SIGTERM)
         if not _collect(ended) or (program in ended and deadline_s is None):
             return
+
+
+def _kill_group(program: int, number: int) -> None:
+    with suppress(ProcessLookupError, PermissionError):  # On macOS, a group of zombies gives EPERM.
+        os.killpg(program, number)
 
 
 def _collect(ended: Ended) -> bool:
@@ -231,7 +254,8 @@ def _children() -> Iterator[int]:
 
 def _end_by(number: int) -> None:
     """Kill this process with the given signal, without a core dump, because the command has written its own."""
-    ctypes.CDLL(None).prctl(_PR_SET_DUMPABLE, 0, 0, 0, 0)
+    _prctl(_PR_SET_DUMPABLE, 0)
+    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     with suppress(OSError):  # The handler of SIGKILL cannot be set.
         signal.signal(number, signal.SIG_DFL)
     signal.pthread_sigmask(signal.SIG_UNBLOCK, {number})

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from ...peers.job_needs import Room
+from ...peers.system import system
 
 GPU_VARIABLES = ("CUDA_VISIBLE_DEVICES", "ROCR_VISIBLE_DEVICES")  # Batch systems set the second variable for AMD GPUs.
 NO_GPUS = ("", "-1", "NoDevFiles")  # The values of a GPU variable that mean "no GPUs".
@@ -113,7 +114,7 @@ def cores_of(root: Path = ROOT) -> int:
 
     CPU quotas are taken into account, because a container that is limited to half a core may still see all cores.
     """
-    found = [float(len(os.sched_getaffinity(0)))]
+    found = [float(system.cores())]
     for folder in _cgroups("cpu", root):
         with suppress(OSError, ValueError):  # In cgroups version 2, the file contains "50000 100000" or "max 100000".
             quota, period = (folder / "cpu.max").read_text().split()

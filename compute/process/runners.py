@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import marshal
 import os
+import select
 import socket
 import subprocess
 import sys
@@ -11,9 +12,12 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from typing import Final
 
-from . import program_runner
+from ...peers.system import system
 from .job_meter import meter
-from .program_runner import ORDER, REPORT
+
+if os.name != "nt":  # `penstock.testing` imports this module on Windows too.
+    from . import program_runner
+    from .program_runner import ORDER, REPORT
 
 
 class Runner:
@@ -34,6 +38,13 @@ class Runner:
     def is_alive(self) -> bool:
         return self._process.poll() is None
 
+    @property
+    def has_finished(self) -> bool:
+        """Whether the command has exited, so that `finish` would not wait."""
+        poll = select.poll()
+        poll.register(self._socket, select.POLLIN)
+        return bool(poll.poll(0))
+
     def start(
         self, program: str, words: list[str], cwd: str, environment: Mapping[str, str], umask: int | None
     ) -> tuple[int, int]:
@@ -42,7 +53,7 @@ class Runner:
             os.umask(umask := os.umask(0o077))
         encoded = {os.fsencode(name): os.fsencode(value) for name, value in environment.items()}
         data = marshal.dumps((
-            os.fsencode(program), [*map(os.fsencode, words)], encoded, os.fsencode(cwd), umask, os.sched_getaffinity(0)
+            os.fsencode(program), [*map(os.fsencode, words)], encoded, os.fsencode(cwd), umask, system.affinity()
         ))  # fmt: skip
         (stdout, its_stdout), (stderr, its_stderr) = os.pipe(), os.pipe()
         meter.runs_command(self._process.pid, self._cpu_us)
@@ -70,7 +81,7 @@ class Runner:
         if len(report) < REPORT.size:
             return self._process.wait() or program_runner.CANNOT_START, 0
         code, error_number, cpu_us, peak = REPORT.unpack(report)
-        meter.command_ended(cpu_us - self._cpu_us, 1024 * peak)
+        meter.command_ended(cpu_us - self._cpu_us, system.MAXRSS_BYTES * peak)
         self._cpu_us = cpu_us
         return code, error_number
 

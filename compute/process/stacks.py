@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from .startup import STACK_SIGNAL
+from ...peers.system import system
 
 WAIT_S = 1.0  # How long to wait for a stack dump. It takes a millisecond unless the machine is overloaded.
 _STACK = re.compile(r"(?:Current thread|Stack) .*\n((?:  .*\n?)+)")
@@ -33,7 +33,7 @@ def ask_for_stacks(processes: Mapping[int, tuple[int, Path]]) -> dict[int, str]:
     sizes = {file: _size(file) for _, file in processes.values()}
     for pid, _ in processes.values():
         with suppress(ProcessLookupError):
-            os.kill(pid, STACK_SIGNAL)
+            os.kill(pid, system.STACK_SIGNAL)
     deadline_s = time.monotonic() + WAIT_S
     while time.monotonic() < deadline_s and any(_size(file) == size for file, size in sizes.items()):
         time.sleep(0.001)

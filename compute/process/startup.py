@@ -10,17 +10,14 @@ from collections.abc import Mapping
 from pathlib import Path
 from types import FrameType
 
+from ...peers.system import system
 from .printing import print_whole_lines
 from .resources import cores_of
 from .threads import NUMBA_VARIABLE, THREAD_VARIABLES
 
-_PR_SET_PDEATHSIG = 1
-# Looked up in advance, because nothing may be loaded between fork and exec.
-_prctl = ctypes.CDLL(None, use_errno=True).prctl
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3  # Constants from glibc's malloc.h.
 # The signals with which Slurm or PBS warns that the time of the batch job is nearly up.
 NOTICES = frozenset({signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2})
-STACK_SIGNAL = signal.SIGRTMIN + 3  # A pool process that receives this signal dumps its Python stack to a file.
 
 
 def prepare_process(stack_file: Path, parent: int | None = None) -> None:
@@ -32,10 +29,10 @@ def prepare_process(stack_file: Path, parent: int | None = None) -> None:
     If the process crashes with a signal such as SIGSEGV, or receives STACK_SIGNAL, it dumps its Python stack to
     `stack_file`.
     """
-    die_with_parent(parent)
+    system.die_with_parent(parent)
     file = stack_file.open("wb", buffering=0)  # The file stays open, because a crashing process cannot open files.
     faulthandler.enable(file)
-    faulthandler.register(STACK_SIGNAL, file, all_threads=False)
+    faulthandler.register(system.STACK_SIGNAL, file, all_threads=False)
     print_whole_lines()
     keep_freed_memory()
     signal.signal(signal.SIGINT, signal.SIG_IGN)
@@ -67,18 +64,6 @@ def _ignore_notices() -> None:
 
 def ignore(_number: int, _frame: FrameType | None) -> None:
     """Ignore a signal that is meant for the supervisor."""
-
-
-def die_with_parent(parent: int | None = None) -> None:
-    """Ask the kernel to kill this process when its parent exits, or more exactly, when the parent's thread exits.
-
-    `parent` is the expected pid of the parent. If the parent has already exited, the kernel would send no signal, so
-    this process exits immediately.
-    """
-    if _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0) != 0:
-        raise OSError(ctypes.get_errno(), "prctl(PR_SET_PDEATHSIG) failed")
-    if os.getppid() == 1 if parent is None else os.getppid() != parent:
-        os._exit(1)
 
 
 def without_threads_of_pbs(env: Mapping[str, str], ranks: int) -> dict[str, str]:

@@ -18,6 +18,7 @@ from typing import NamedTuple, Self
 
 import zmq
 
+from ...client.connection.wakeup import Wakeup
 from ...peers.texts.endpoints import ANY_HOSTS, parse
 from ...peers.transport.curve import KeyPair
 from ...peers.transport.listening import as_asked, bind
@@ -115,21 +116,20 @@ class Link:
             self._context.destroy(0)
             raise
         # ZeroMQ's descriptor signals only once for new messages, and a `send` can swallow that signal. `send` then
-        # writes to this eventfd to wake the event loop.
-        self._more = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
-        self._fds = (int(self._socket.get(zmq.FD)), self._more)
+        # sets `_more` to wake the event loop.
+        self._more = Wakeup()
+        self._fds = (int(self._socket.get(zmq.FD)), self._more.fd)
         for each in self._fds:
             selector.register(each, EVENT_READ, self.receive)
 
     def send(self, *parts: bytes) -> None:
         self._socket.send_multipart(parts, zmq.NOBLOCK)
         if self._socket.poll(0):
-            os.eventfd_write(self._more, 1)
+            self._more.set()
 
     def receive(self) -> None:
         """Handle all messages that have arrived."""
-        with suppress(BlockingIOError):
-            os.eventfd_read(self._more)
+        self._more.clear()
         with suppress(zmq.Again):
             while not self._socket.closed:
                 self._handle(self._socket.recv_multipart(zmq.NOBLOCK))
@@ -143,6 +143,6 @@ class Link:
         """Close the socket, waiting briefly until all messages are sent."""
         for each in self._fds:
             self._selector.unregister(each)
-        os.close(self._more)
+        self._more.close()
         self._socket.close()
         self._context.term()

@@ -33,13 +33,13 @@ from typing import TYPE_CHECKING, Any, NoReturn
 from ...client.jobs import idle
 from ...client.trace_choice import tracing_of_pool
 from ...peers.headers import BUNDLED, TARGET
+from ...peers.system import system
 from ...peers.units import size_text
 from ..process.job_meter import meter
 from ..process.printing import flush_output
 from ..process.process_state import ProcessState
 from ..process.runners import runners
 from ..process.startup import prepare_process
-from ..process.usage import resident_bytes
 from ..protocol.cancel_flags import CancelFlags
 from ..protocol.frames import Frame, Jobs, Kind, read, write
 from ..protocol.pool_settings import PoolSettings
@@ -135,7 +135,7 @@ class WorkerProcess(TaskCaller):
             limit is not None
             and self._has_run
             and self._jobs_left > 0
-            and (size := resident_bytes(os.getpid())) > limit
+            and (size := system.resident_bytes(os.getpid())) > limit
         ):
             with unlogged():
                 log.info("a worker process has grown to %s, so it is replaced", size_text(size))

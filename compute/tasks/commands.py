@@ -34,7 +34,7 @@ from ...client.jobs.printed import NOTE
 from ...client.types.job_errors import shortened
 from ...peers.errors import CommandFailed, Interrupted, InvalidArgument
 from ...peers.headers import COMMAND, EXECUTABLE
-from ..process import program_runner
+from ...peers.system import system
 from ..process.process_table import how_it_ended
 from ..process.runners import Runner, runners
 from ..process.threads import NUMBA_VARIABLE
@@ -42,6 +42,9 @@ from .current_job import CurrentJob, current_job
 from .functions import FinalError
 from .progress import LINE_MAX
 from .task import Task
+
+if os.name != "nt":  # `penstock.testing` imports this module on Windows too.
+    from ..process import program_runner
 
 KEPT_BYTES = 30_000  # The bytes of a command's stdout or stderr that are kept from the start, and again from the end.
 LAST_LINES, LAST_LINES_BYTES = 5, 1_000  # how much of stderr (or stdout) the error message quotes
@@ -52,7 +55,7 @@ POLL_S = 0.1  # the seconds between checks for cancellation and the time limit
 # After a command dies from SIGTERM, wait this long. Slurm may have signalled all processes, and the supervisor must see
 # its own signal first so that it does not blame the job.
 SIGNALS_S = 0.2
-SAVED = os.EX_TEMPFAIL  # the exit code of a command that has saved its state and wants to run again
+SAVED = 75  # EX_TEMPFAIL, the exit code of a command that has saved its state and wants to run again
 
 # MPI launchers identify a rank through these variables, so a command that inherited them would act as a rank of the
 # pool. Similar variables that users set are kept, such as OMPI_MCA_btl, HYDRA_LAUNCHER and PMIX_MCA_gds.
@@ -105,6 +108,8 @@ def run_command(
 
     `inherited` is the submitter's whole environment. Unlike `env`, it does not override the pool's own variables.
     """
+    if os.name == "nt":
+        raise InvalidArgument("the jobs of commands cannot run on Windows", "run them in WSL 2 or on a Linux host")
     job = current_job()
     environment = _environment(job, inherited or {}, {"PWD": cwd or os.getcwd(), **(env or {})})
     program = _find(command[0], cwd or os.getcwd(), environment)
@@ -195,12 +200,18 @@ def _read(runner: Runner, outputs: tuple[int, int], job: CurrentJob) -> tuple[Ou
         poll.register(each, select.POLLIN)
     try:
         while unread:
-            for each, _ in poll.poll(1000 * POLL_S):
+            # Without prctl, a process that has left the command's process group survives, and keeps the pipes open.
+            is_last = not system.HAS_PRCTL and runner.has_finished
+            for each, _ in poll.poll(0 if is_last else 1000 * POLL_S):
                 data = os.read(each, READ_BYTES)
                 unread[each].add(data)
                 if not data:
                     poll.unregister(each)
                     del unread[each]
+            if is_last:
+                stdout.add(b"")
+                stderr.add(b"")
+                break
             if not cancelled and job.cancelled:
                 cancelled = True
                 runner.send_signal(signal.SIGTERM)

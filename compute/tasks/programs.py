@@ -5,7 +5,6 @@ This is the program's code bundle, its global variables, and its large argument 
 
 from __future__ import annotations
 
-import fcntl
 import mmap
 import os
 import socket
@@ -173,6 +172,8 @@ def _read(origin: JobOrigin, reference: Reference, digest: str, write: Callable[
 
 
 def _cached(origin: JobOrigin, reference: Reference, digest: str, directory: Path) -> Any:
+    import fcntl  # Windows lacks this module, and `penstock.testing` does not call this function.
+
     path = directory / digest
     try:
         file = path.open("rb")

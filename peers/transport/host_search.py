@@ -9,6 +9,7 @@ from __future__ import annotations
 import errno
 import os
 import socket
+import sys
 import threading
 import time
 from collections.abc import Sequence
@@ -118,7 +119,7 @@ def first_to_answer(places: Sequence[Place]) -> Place:
                 code = attempt.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
                 if not code:
                     return answered
-                error = OSError(code, os.strerror(code))
+                error = _error(code)
                 selector.unregister(attempt)
     raise error
 
@@ -129,7 +130,16 @@ def _begin(place: Place) -> socket.socket:
     attempt = socket.socket(family)
     attempt.setblocking(False)
     code = attempt.connect_ex((host, port))
-    if code not in (0, errno.EINPROGRESS):
+    if code not in (0, errno.EINPROGRESS, errno.EWOULDBLOCK):  # Windows returns EWOULDBLOCK.
         attempt.close()
-        raise OSError(code, os.strerror(code))
+        raise _error(code)
     return attempt
+
+
+def _error(code: int) -> OSError:
+    """Return the exception for a socket's error code. On Windows, `os.strerror` does not know these codes."""
+    if sys.platform == "win32":
+        import ctypes
+
+        return OSError(code, ctypes.FormatError(code).rstrip("."))
+    return OSError(code, os.strerror(code))

@@ -2,7 +2,7 @@
 
 libzmq can neither close one connection of a ROUTER socket nor tell how much of its data has been delivered. But it
 exposes each connection's file descriptor. libzmq may close that descriptor at any moment, and the kernel then reuses
-its number. So this module works on a duplicate, and first checks by the inode that it is still the same socket.
+its number. So this module works on a duplicate, and first checks that it is still the same socket.
 
 A duplicate needs a free descriptor, and clients may have used them all. So one descriptor is kept in reserve. Otherwise
 a live connection would look closed.
@@ -12,27 +12,21 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import fcntl
 import os
 import socket
-import struct
-import termios
 import threading
 from collections.abc import Iterator
 from functools import cache
 from typing import NamedTuple
 
-TCP_INFO = getattr(socket, "TCP_INFO", 0)  # Available only on Linux.
-TCP_INFO_SIZE = 136
-# The byte offsets of tcpi_bytes_acked and tcpi_bytes_received (64 bits each) in Linux's `struct tcp_info`.
-ACKED_AT, RECEIVED_AT = 120, 128
+from ..system import system
 
 
 class KernelSocket(NamedTuple):
     """One connection as the kernel sees it. `address` is a readable description of the remote side."""
 
     fd: int
-    inode: int
+    identity: int
     address: str
 
     @staticmethod
@@ -40,7 +34,7 @@ class KernelSocket(NamedTuple):
         """Return the socket that currently has this file descriptor, or None if there is none."""
         try:
             with _duplicate(fd) as duplicate:
-                return KernelSocket(fd, os.fstat(duplicate.fileno()).st_ino, _address(duplicate))
+                return KernelSocket(fd, system.socket_identity(duplicate), _address(duplicate))
         except OSError:
             return None
 
@@ -48,7 +42,7 @@ class KernelSocket(NamedTuple):
     def _open(self) -> Iterator[socket.socket]:
         """Yield a duplicate of the socket. Raises OSError if the connection has been closed."""
         with _duplicate(self.fd) as duplicate:
-            if os.fstat(duplicate.fileno()).st_ino != self.inode:
+            if system.socket_identity(duplicate) != self.identity:
                 raise OSError(f"file descriptor {self.fd} belongs to another file now")
             yield duplicate
 
@@ -61,24 +55,19 @@ class KernelSocket(NamedTuple):
         """Return how many bytes the remote side has sent, or 0 if unknown. Only TCP on Linux provides this count."""
         try:
             with self._open() as duplicate:
-                return _tcp_counter(duplicate, RECEIVED_AT) or 0
+                return (system.tcp_counters(duplicate) or (0, 0))[1]
         except OSError:
             return 0
 
     def sending(self) -> tuple[int | None, int]:
         """Return the bytes that the remote side has acknowledged (None if unknown), and the bytes queued in the kernel.
 
-        While libzmq has data to send, it keeps the kernel's queue full. On a Unix socket, even one byte occupies a
-        page, so its queue is reported as empty as long as it has space for more.
+        While libzmq has data to send, it keeps the kernel's queue full.
         """
         try:
             with self._open() as duplicate:
-                (queued,) = struct.unpack("i", fcntl.ioctl(duplicate, termios.TIOCOUTQ, bytes(4)))
-                # Linux considers the socket writable until a quarter of the buffer is used.
-                if duplicate.family == socket.AF_UNIX:
-                    room = duplicate.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF) // 4
-                    return None, queued if queued > room else 0
-                return _tcp_counter(duplicate, ACKED_AT), queued
+                queued, counters = system.queued_bytes(duplicate), system.tcp_counters(duplicate)
+                return None if counters is None else counters[0], queued
         except OSError:
             return None, 0  # The connection is closed, or the system does not provide the counts.
 
@@ -124,22 +113,8 @@ def _duplicate(fd: int) -> Iterator[socket.socket]:
         yield duplicate
 
 
-def _tcp_counter(connection: socket.socket, at: int) -> int | None:
-    if connection.family == socket.AF_UNIX or not TCP_INFO:
-        return None
-    info = connection.getsockopt(socket.IPPROTO_TCP, TCP_INFO, TCP_INFO_SIZE)
-    if len(info) < TCP_INFO_SIZE:
-        return None  # The kernel is older than Linux 4.1.
-    counter: int = struct.unpack_from("Q", info, at)[0]
-    return counter
-
-
 def _address(connection: socket.socket) -> str:
-    if connection.family == socket.AF_UNIX:
-        credentials = getattr(socket, "SO_PEERCRED", None)
-        if credentials is None:
-            return "ipc"
-        (process,) = struct.unpack_from("i", connection.getsockopt(socket.SOL_SOCKET, credentials, 12))
-        return f"process {process}"
+    if connection.family not in (socket.AF_INET, socket.AF_INET6):
+        return "ipc" if (pid := system.peer_pid(connection)) is None else f"process {pid}"
     host, port, *_ = connection.getpeername()
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

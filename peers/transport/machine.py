@@ -3,11 +3,8 @@
 from __future__ import annotations
 
 import hashlib
-import os
-from pathlib import Path
 
-BOOT = Path("/proc/sys/kernel/random/boot_id")
-NETWORK = "/proc/self/ns/net"
+from ..system import system
 
 
 def network_id() -> str:
@@ -15,8 +12,5 @@ def network_id() -> str:
 
     Processes that can reach each other through 127.0.0.1 get the same id. It changes with each reboot.
     """
-    try:
-        place = f"{BOOT.read_text().strip()} {os.stat(NETWORK).st_ino}"
-    except OSError:
-        return ""
-    return hashlib.sha256(place.encode()).hexdigest()[:16]
+    boot, namespace = system.namespace("net")
+    return hashlib.sha256(f"{boot} {namespace}".encode()).hexdigest()[:16] if boot else ""

@@ -6,6 +6,7 @@ import errno
 import os
 
 from ..errors import LimitReached
+from ..system import system
 
 try:
     import resource
@@ -23,8 +24,8 @@ def raise_file_limit() -> None:
     if resource is None:
         return
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if soft != hard:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+    if soft < (most := system.file_limit()):
+        resource.setrlimit(resource.RLIMIT_NOFILE, (most, hard))
 
 
 def check_free_files(count: int) -> None:
@@ -42,8 +43,8 @@ def check_free_files(count: int) -> None:
             ) from None
         if error.errno != errno.EMFILE:
             raise
-        soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-        remedy = f"start this program after `ulimit -n {hard}`" if soft != hard else RAISE
+        soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)[0], system.file_limit()
+        remedy = f"start this program after `ulimit -n {hard}`" if soft < hard else RAISE
         raise LimitReached(
             f"this process has no file descriptor left for a connection: it may have {soft}",
             f"share one client within a process, or {remedy}",

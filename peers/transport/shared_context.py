@@ -19,7 +19,8 @@ class _Shared:
 
     def __init__(self) -> None:
         self.context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
-        self.context.set(zmq.MAX_SOCKETS, SOCKETS_MAX)
+        # libzmq refuses a value above its own limit, which is 16,383 on Windows.
+        self.context.set(zmq.MAX_SOCKETS, min(SOCKETS_MAX, int(self.context.get(zmq.SOCKET_LIMIT))))
         self.users = 0
 
 

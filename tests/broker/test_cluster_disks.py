@@ -19,12 +19,13 @@ from penstock.broker.daemon import bus_error
 from penstock.broker.node.checkpoint import Writes
 from penstock.broker.offline.backup import back_up
 from penstock.broker.offline.stored_data import StoredData
-from penstock.broker.storage import file_system, owning_host, space_ahead
+from penstock.broker.storage import owning_host
 from penstock.broker.storage.data_folder import FolderLock, StartError
 from penstock.broker.storage.owning_host import HOST
 from penstock.broker.storage.store import Store
 from penstock.peers import commands
 from penstock.peers.entry import Entry
+from penstock.peers.system import linux
 
 MIB = 1 << 20
 
@@ -33,7 +34,7 @@ def test_a_quota_limits_the_room_until_it_is_raised(tmp_path: Path, monkeypatch:
     # The stand-in follows quotactl(2) and write(2): beyond the limit, allocations fail with EDQUOT. For a user's quota,
     # statvfs still reports the whole disk.
     quota = 40 * MIB
-    monkeypatch.setattr(space_ahead, "_allocate", lambda _, start, size: errno.EDQUOT * (start + size > quota))
+    monkeypatch.setattr(linux, "preallocate", lambda _, start, size: errno.EDQUOT * (start + size > quota))
     store = Store(tmp_path / "data", 1024 * MIB)
     for index in range(1, 50):
         if store.room_bytes(MIB) < MIB:
@@ -97,10 +98,10 @@ def left_by_login1(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, mount: str) 
     data = tmp_path / "my home" / "data"
     point = str(data.parent.resolve()).replace(" ", r"\040")
     (tmp_path / "mounts").write_text(f"a / ext4 rw 0 0\nb {point} autofs rw 0 0\nc {point} {mount} 0 0\n")
-    monkeypatch.setattr(file_system, "MOUNTS", tmp_path / "mounts")
+    monkeypatch.setattr(linux, "_MOUNTS", tmp_path / "mounts")
     with monkeypatch.context() as there:
         there.setattr(owning_host.socket, "gethostname", lambda: "login1")
-        there.setattr(owning_host, "_kernel", lambda: ("another", 1))
+        there.setattr(linux, "namespace", lambda _: ("another", 1))
         there.setattr(owning_host.HostRecord, "remove", lambda _: None)
         Store(data, 64 * MIB).close()
     return data

@@ -38,7 +38,7 @@ def test_all_processes_are_killed_before_the_pool_waits_for_the_end_of_one(
         done.append("kill")
         os.kill(pid, number)
 
-    monkeypatch.setattr("penstock.compute.pool.workers.os.killpg", kill_group)
+    monkeypatch.setattr(os, "killpg", kill_group)
     slots = RunningSlots.create(tmp_path / "slots", RANKS)
     with DefaultSelector() as selector:
         workers = Workers(

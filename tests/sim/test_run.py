@@ -4,6 +4,7 @@ import subprocess
 import time
 from pathlib import Path
 
+from sim.features import FEATURES
 from sim.run import choose_first_seed
 
 
@@ -33,3 +34,8 @@ def test_outside_a_checkout_it_begins_at_the_time_and_says_so(tmp_path: Path, mo
 def test_without_git_it_begins_at_the_time_and_says_so(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
     assert choose_first_seed()[1] == "the time: there is no git to ask for the commit"
+
+
+def test_no_two_features_create_the_same_queue() -> None:
+    names = [args["name"] for feature in FEATURES for op, args in feature.founds if op == "create"]
+    assert sorted(names) == sorted(set(names))

@@ -10,7 +10,7 @@ from ..ledger import Ledger, none_lost, one_at_a_time
 from ..spans import in_hand, leases
 from .feature import Feature, queue
 
-SHARES, LEASED_MAX = "shares", 2
+SHARES, LEASED_MAX = "fair", 2
 
 
 class Customer(Sender):

@@ -1,0 +1,31 @@
+"""The operating system calls that clients and `penstock.testing` make on Windows. `linux.py` documents each name."""
+
+from __future__ import annotations
+
+import os
+from typing import Final
+
+from ..errors import InvalidArgument
+
+HAS_PRCTL: Final = False
+SOCKET_PATH_MAX: Final = 107
+
+
+def require_linux(what: str) -> None:
+    raise InvalidArgument(f"{what} needs Linux", "run it in WSL 2 or on a Linux host, and connect with --endpoint")
+
+
+def sync(descriptor: int) -> None:
+    os.fsync(descriptor)
+
+
+def cores() -> int:
+    return os.cpu_count() or 1
+
+
+def namespace(kind: str) -> tuple[str, int]:
+    return "", 0
+
+
+def initial_environment() -> dict[str, str]:
+    return {}
