@@ -227,6 +227,8 @@ class SimulatedConnection(InWorld, Connection):
             self.hurry(request.deadline_ms)
         self.listen()
 
+    _ask = ask  # There is no background thread that `ask` would have to wake.
+
     def listen(self) -> None:
         if not self._io_loop.is_running:
             self.turn()

@@ -233,7 +233,7 @@ def test_json_takes_arrays_bytes_and_what_is_no_finite_number() -> None:
     import numpy as np
 
     value = {"a": np.arange(3), "b": np.float64(0.5), "c": b"text", "d": b"\xff", "e": float("nan"), "f": (1, None)}
-    assert output.jsonable(value) == {"a": [0, 1, 2], "b": 0.5, "c": "text", "d": "/w==", "e": None, "f": [1, None]}
+    assert output.jsonable(value) == {"a": [0, 1, 2], "b": 0.5, "c": "text", "d": "/w==", "e": "nan", "f": [1, None]}
 
 
 def test_a_field_of_a_line_never_breaks_the_line() -> None:

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 from fastapi import FastAPI
+from opentelemetry import trace
 from starlette.testclient import TestClient
 from starlette.types import Receive, Scope, Send
 
@@ -87,6 +88,8 @@ def outcome(web: TestClient, prefix: str, routed: list[str]) -> tuple[list[Any],
 def test_both_paths_give_the_same_responses_and_store_the_same_messages(
     web: TestClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    # Another test may have turned tracing on, and traced requests always go through the router.
+    monkeypatch.setattr(trace, "get_tracer_provider", trace.ProxyTracerProvider)
     app: Any = web.app
     router, routed = app.router.middleware_stack, []
 
