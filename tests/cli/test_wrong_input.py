@@ -16,7 +16,8 @@ from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.cli.main import run
 
 BENCH_CASES = (
-    "publish_batches|plain_jobs|fair_jobs|batch_jobs|millisecond_jobs|long_jobs|wide_jobs|mixed_jobs|late_pool|mpi_batches"
+    "publish_batches|plain_jobs|fair_jobs|batch_jobs|millisecond_jobs|long_jobs|wide_jobs|mixed_jobs|late_pool|"
+    "mpi_batches"
 )
 NO_OPTION = re.compile(rf"\b(?!drop_oldest|{BENCH_CASES})[a-z]+_[a-z]\w*|\bnil\b")
 FAILED, USAGE, NOT_FOUND, DENIED, TIMED_OUT, REFUSED = 1, 2, 3, 4, 6, 7
