@@ -69,12 +69,14 @@ def _check_fairness(state: State, options: Options, new_fair_by: str | None) -> 
     if new_fair_by == BY_USER and not state.access.realm:
         raise InvalidArgument(
             "fair_by is user, but this broker has no users",
-            "give the jobs a tenant and set fair_by to tenant, or set up users with `penstock init`",
+            "give the jobs a tenant and set fair_by to tenant, or turn users on with `auth = true` under [security]",
         )
     if options.fair_by is not None and options.ordered_by:
         raise InvalidArgument("a queue that is ordered by key cannot be fair", "use another queue without ordered_by")
     if options.fair_by is None and options.max_leased_per_tenant is not None:
-        raise InvalidArgument("max_leased_per_tenant needs fair_by", "set both options, or remove both")
+        raise InvalidArgument(
+            "max_leased_per_tenant needs fair_by", "set fair_by, or set max_leased_per_tenant to none as well"
+        )
 
 
 def _check_result_queue(state: State, name: str, options: Options) -> None:

@@ -46,7 +46,7 @@ def describe_job(state: State, queue: Queue, offset: int, now_ms: int, payloads:
         "submitted_ms": 0, "submitter": "", "user": None, "leased_ms": 0, "started_ms": 0, "ended_ms": 0, "owner": "",
         "due_ms": None, "progress": None, "text": "", "lines": [], "dropped": 0, "saved": [], "error": None,
         "parents": [], "key": None, "task": None, "time_limit_ms": None, "needs": None, "own_id": None, "priority": 0,
-        "headers": {}, "size": None, "body": None, "code": "",
+        "headers": {}, "size": None, "body": None, "code": "", "tenant": None,
     }  # fmt: skip
     jobs = Jobs(state, queue, now_ms)
     info |= jobs.describe(offset)
@@ -193,7 +193,7 @@ def _message(message: Message) -> dict[str, Any]:
         "parents": client_header(header, AFTER) or [], "key": client_header(header, KEY),
         "task": client_header(header, TASK), "time_limit_ms": client_header(header, TIME_LIMIT),
         "needs": client_header(header, NEEDS),
-        "priority": properties.get("priority", 0),
+        "priority": properties.get("priority", 0), "tenant": properties.get("tenant"),
         "headers": {name: value for name, value in header.items() if not str(name).startswith(RESERVED)},
         "size": len(body), "body": body if len(body) <= BODY_MAX else None,
     }  # fmt: skip

@@ -147,9 +147,7 @@ def _turn(
     key, most = shares.key_at(offset), queue.options.max_leased_per_tenant
     before, (ahead, all_seen) = shares.before(key, now_ms), shares.ahead(offset)
     if is_limited := most is not None and shares.tenants[key].leased >= most:
-        yield _reason(
-            "max_leased", f"its {who} has {shares.tenants[key].leased} jobs leased, and max_leased_per_tenant is {most}"
-        )
+        yield _reason("max_leased", f"its {who} has reached max_leased_per_tenant, which is {most}")
     if before:
         names = _some_of(repr(name_of(state, each)) if each else f"jobs without a {who}" for each in before)
         whose = f"it is the turn of {names}" if may_read else f"it is the turn of another {who}"

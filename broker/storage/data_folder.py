@@ -132,6 +132,7 @@ class FolderLock:
                 sync_folder(folder)  # btrfs frees a deleted file's space only with its next commit.
                 self._sign(file)
             if is_new and folder.name == DEFAULT_NAME:  # This directory is usually inside the user's project.
+                (folder / ".gitignore").touch(0o600)
                 (folder / ".gitignore").write_text("*\n", encoding="utf-8")
         except BlockingIOError as error:
             self.close()

@@ -108,8 +108,8 @@ class JobDetails:
     """Everything that the broker knows about a job. `Job.describe` returns it.
 
     Times are in milliseconds since 1970. A field is `None` or empty if it does not apply or is unknown. `key`,
-    `headers`, `trace_id`, `needs`, `priority`, `own_id` and `arguments` come from the job's message, which is kept
-    after the job has finished only if it is dead, or within the queue's `max_kept_arguments`.
+    `headers`, `trace_id`, `needs`, `priority`, `tenant`, `own_id` and `arguments` come from the job's message, which
+    is kept after the job has finished only if it is dead, or within the queue's `max_kept_arguments`.
 
     Attributes:
         id: The job's id, `QUEUE/OFFSET`.
@@ -139,6 +139,7 @@ class JobDetails:
         task: The name of the task.
         time_limit_ms: The job's time limit, in milliseconds.
         needs: The `ranks` that the job asks for, and the `cores`, `gpus` and `memory_bytes` for each rank.
+        tenant: The customer or group that the job belongs to.
         own_id: The deduplication id that the submitter gave. Dead letters do not keep it.
         priority: The priority, from 0 to 9.
         headers: The submitter's headers.
@@ -186,6 +187,7 @@ class JobDetails:
     code: str | None = None
     runs: tuple[JobRun, ...] = ()
     dependents: tuple[str, ...] = ()
+    tenant: str | None = None
 
     @classmethod
     def from_body(cls, queue: str, body: Mapping[str, Any]) -> JobDetails:
@@ -216,6 +218,7 @@ class JobDetails:
             needs=Needs(*(body.get("needs") or ())).named(),  # older brokers do not send this field
             own_id=body["own_id"],
             priority=body["priority"],
+            tenant=body.get("tenant"),  # older brokers do not send this field
             headers=of_users(body["headers"]),
             code=body.get("code") or None,
             trace_id=trace_id(body["headers"]),

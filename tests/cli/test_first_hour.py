@@ -88,6 +88,7 @@ def test_git_ignores_only_the_default_data_directory(tmp_path: Path) -> None:
     for name in ("penstock-data", "other"):
         FolderLock(tmp_path / name).close()
     assert [*tmp_path.glob("*/.gitignore")] == [tmp_path / "penstock-data/.gitignore"]
+    assert not (tmp_path / "penstock-data/.gitignore").stat().st_mode & 0o077  # The next start would warn of it.
 
 
 def test_a_tilde_is_the_home_directory_unless_it_holds_data(

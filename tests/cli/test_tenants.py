@@ -65,6 +65,7 @@ def test_a_job_keeps_its_tenant_when_it_is_retried_or_moved(client: penstock.Cli
         consumer.receive(10).reject("no")
     again = job.retry()
     assert waiting(client) == {"acme": 1}
+    assert again.describe().tenant == "acme"
     again.cancel()
     client.job_array(again.id).retry(status="cancelled")
     client.create_queue("other", fair_by="tenant")
