@@ -37,6 +37,10 @@ from .jobs.functions import FUNCTIONS_QUEUE, TaskLike
 from .jobs.futures import Begun, FutureReader, JobFuture, StoredResult, as_future, broken_pool, withdraw
 from .jobs.submit import PackedJob, pack_job, unpacker_of, with_queue
 from .reuse.options import ExecutorReuse, check_version, keeping, reuse_ms_of
+
+# The reading thread would otherwise import these on first use, perhaps while the program exits after Ctrl-C. Defining a
+# named tuple then makes CPython forget the interrupt, and exit with 1 instead of by the signal.
+from .types import job_search, queues  # noqa: F401
 from .types.checks import several
 from .types.headers import with_headers
 from .types.message_options import JobOptions

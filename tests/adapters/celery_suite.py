@@ -32,6 +32,7 @@ ALIAS = "redislike"
 EXCLUDED = {
     "test_task_redis_result_backend": "It inspects the subscriptions and keys of the Redis backend.",
     "test_redis_subscribed_channels_leak": "It inspects the subscriptions of the Redis backend.",
+    "test_replaced_task_nesting_level_0": "It resets its flag after `delay`, when the worker may already have set it.",
     "test_chord_on_error": "It reads the keys in which the Redis backend stores a chord.",
     "test_error_propagates_from_chord": "Celery expects it to fail with Redis too: a group ignores its failed parent.",
 }
@@ -57,6 +58,7 @@ def run(arguments: Sequence[str], redis_port: int = 0, **options: Any) -> subpro
         url = daemon.endpoint.replace("tcp", "penstock")
         variables = {"TEST_BROKER": url, "TEST_BACKEND": f"{ALIAS}+{url}", "PYTHONPATH": str(Path(__file__).parent)}
         variables |= {"REDIS_HOST": "127.0.0.1", "REDIS_PORT": str(redis_port)}
+        variables["WORKER_LOGLEVEL"] = "INFO"  # Some tests read the worker's log.
         command = [sys.executable, "-m", "pytest", "-p", "celery_suite", "-p", "no:cacheprovider", "--tb=short"]
         command += ["-o", "faulthandler_timeout=300", "-o", "faulthandler_exit_on_timeout=true", *arguments]
         return subprocess.run(command, cwd=SOURCE, env=os.environ | variables, check=False, **options)

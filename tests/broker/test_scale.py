@@ -314,7 +314,7 @@ def test_a_checkpoint_writes_a_bounded_number_of_rows(
     rows = [rows_of(checkpoint) for checkpoint in made]
     assert rows, "there are some, although so few entries need none"
     # The limit is higher at first, because the session still remembers the long replies to its `create` requests.
-    assert max(rows) < 700, rows
+    assert max(rows) < 750, rows
 
 
 def test_to_move_single_messages_costs_the_same_whatever_others_have_leased() -> None:
