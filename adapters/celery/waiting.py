@@ -140,7 +140,10 @@ class Waiting:
         return result
 
     def wait_for_pending(self: Any, result: Any, callback: Any = None, propagate: bool = True, **options: Any) -> Any:
-        result._maybe_set_cache(self.wait_for(result.id, **options))
+        result._maybe_set_cache(meta := self.wait_for(result.id, **options))
+        # As with Redis, let `get` raise the exception of a failed parent instead of the ChordError that it has caused.
+        if meta["status"] in states.PROPAGATE_STATES and (on_interval := options.get("on_interval")) is not None:
+            on_interval()
         return result.maybe_throw(propagate=propagate, callback=callback)
 
     def wait_for(self: Any, task_id: str, *args: Any, **options: Any) -> Any:

@@ -23,6 +23,7 @@ SELECTION = [
     "test_canvas.py::test_group::test_nested_group",
     "test_canvas.py::test_chord::test_group_chain",
     "test_canvas.py::test_chord::test_error_propagates_from_chord2",
+    "test_canvas.py::test_chord::test_error_propagates_to_chord_from_chain",
 ]
 
 
