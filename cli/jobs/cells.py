@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import types
 import typing
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from datetime import date, datetime
 from decimal import Decimal
 from enum import Enum
@@ -15,7 +15,7 @@ from uuid import UUID
 
 from ...peers.errors import InvalidArgument, shown
 from ...peers.texts.numerals import is_number, plain_number
-from ...peers.texts.table_file import TableFile
+from ...peers.texts.table_file import Line, TableFile
 from ..common.json_text import parse_json
 
 KINDS: Final = ("str", "int", "float", "bool", "date", "datetime", "json")
@@ -104,6 +104,15 @@ class Cells:
                 "or name the header with --header-line",
             )
         return "number" if numbers and not words else "str"
+
+    def rows(self) -> Iterator[Line]:
+        """Yield the table's rows. A string in quotation marks keeps the spaces at its ends."""
+        padded = {at: cell for at, cell in self._table.padded.items() if self._kinds.get(at[1]) == "str"}
+        numbers = {number for number, _ in padded}
+        for line in self._table.lines:
+            if line.number in numbers:
+                line = Line(line.number, [padded.get((line.number, at), cell) for at, cell in enumerate(line.cells)])
+            yield line
 
     def value(self, line: int, place: int, text: str) -> Any:
         """Return the value of a cell that is not empty."""

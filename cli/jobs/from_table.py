@@ -118,7 +118,7 @@ class Source(NamedTuple):
                 declared[name] = "str"
         cells = Cells(table, places, declared | self._types(names), self.decimal)
         self._note_commas(table, cells.mark)
-        for line, texts in table.lines:
+        for line, texts in cells.rows():
             found = {
                 name: cells.value(line, at, texts[at]) for at, name in zip(places, names, strict=True) if texts[at]
             }
@@ -137,7 +137,7 @@ class Source(NamedTuple):
         names = [table.header.cells[place] for place in places]
         cells = Cells(table, places, self._types(names), self.decimal, for_commands=True)
         self._note_commas(table, cells.mark)
-        for line, texts in table.lines:
+        for line, texts in cells.rows():
             row = [(name, at, texts[at]) for name, at in zip(names, places, strict=True)]
             labels = {name: cells.value(line, at, text) for name, at, text in row if text}
             yield Row(line, {name: cells.word(line, at, text) for name, at, text in row}, labels)
@@ -187,6 +187,11 @@ class Source(NamedTuple):
                 raise InvalidArgument(f"{where} could be a title or the header", "name the header with --header-line")
             if table.titles:
                 self._note(f"the header is line {header.number} of {name}, and the lines above it are skipped")
+        if table.repeats:
+            numbers = ", ".join(map(str, table.repeats[:10])) + " and more" * (len(table.repeats) > 10)
+            self._note(f"{name} repeats its header in line {numbers}, which gives no job")
+        elif len(places) == 1 and (same := [line for line in table.lines if line.cells == header.cells]):
+            self._note(f"line {same[0].number} of {name} equals the header, and gives a job like any other row")
         first = header.cells[places[0]]
         if table.has_summary() and _sums_up(table) and f"{first}=str" not in self.types:
             self._note(

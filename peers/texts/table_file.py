@@ -1,7 +1,7 @@
 """Reads a table from a CSV, TSV or Excel file that was written by hand, by a spreadsheet or by pandas.
 
-The reader finds the delimiter and the header. It skips titles and comments above the header, empty rows, empty columns
-and repeated headers. It returns every cell as a string, and leaves its meaning to the caller.
+The reader finds the delimiter and the header. It skips titles and comments above the header, empty rows and empty
+columns. It returns every cell as a string, and leaves its meaning to the caller.
 """
 
 from __future__ import annotations
@@ -45,7 +45,9 @@ class TableFile(NamedTuple):
     """The header and rows of a file. All rows have as many cells as the header.
 
     `delimiter` is empty for a workbook. `titles` has the rows above the header, and `texts` has the line number and
-    column index of each cell that a workbook stores as text.
+    column index of each cell that a workbook stores as text. `repeats` has the numbers of the lines that were skipped
+    because they repeat the header. Cells have no spaces around them. If such spaces were inside quotation marks,
+    `padded` has the whole string, by line number and column index.
     """
 
     name: str
@@ -54,6 +56,8 @@ class TableFile(NamedTuple):
     delimiter: str
     titles: list[Line]
     texts: frozenset[tuple[int, int]]
+    repeats: list[int]
+    padded: dict[tuple[int, int], str]
 
     def column(self, place: int) -> list[str]:
         return [line.cells[place] for line in self.lines]
@@ -123,7 +127,7 @@ def table_of(
 
     `hint` is appended to the hints of errors that the right delimiter or header would fix.
     """
-    data, texts = file.read(BYTES_MAX + 1), set[tuple[int, int]]()
+    data, texts, padded = file.read(BYTES_MAX + 1), set[tuple[int, int]](), dict[tuple[int, int], str]()
     if len(data) > BYTES_MAX:
         raise InvalidArgument(f"{name} is larger than {BYTES_MAX >> 20} MiB", "split it into several files")
     if data.startswith(OLD_EXCEL):
@@ -139,14 +143,16 @@ def table_of(
         text = text_of(data, name)
         said = SAYS.match(text)
         delimiter = delimiter or (_delimiter(text) if said is None else said[1])
-        lines = _lines(name, text, delimiter)[0 if said is None else 1 :]
+        lines, padded = _lines(name, text, delimiter)
+        lines = lines[0 if said is None else 1 :]
     lines = [line for line in lines if any(line.cells)]
     at = _header(lines) if header_line is None else sum(line.number < header_line for line in lines)
     if at == len(lines) or header_line not in (None, lines[at].number):
         raise InvalidArgument(
             f"{name}, line {header_line or 1}: there is no header", "the first line names the columns"
         )
-    titles, header, lines = lines[:at], lines[at], [line for line in lines[at + 1 :] if line.cells != lines[at].cells]
+    titles, header = lines[:at], lines[at]
+    lines, repeats = _without_repeats(header, lines[at + 1 :])
     used = sorted({place for line in (header, *lines) for place, cell in enumerate(line.cells) if cell})
     names = [*header.cells]
     if names[0].startswith("#") and names[0][1:].strip().isidentifier():  # numpy.savetxt writes such a header.
@@ -165,7 +171,23 @@ def table_of(
         delimiter,
         titles,
         frozenset((number, used.index(place)) for number, place in texts if number > header.number and place in used),
+        repeats,
+        {(number, used.index(place)): cell for (number, place), cell in padded.items() if place in used},
     )
+
+
+def _without_repeats(header: Line, lines: list[Line]) -> tuple[list[Line], list[int]]:
+    """Remove the rows that repeat the header, as in joined files. Return the other rows, and the removed line numbers.
+
+    In a single column of words, nothing is removed, because the column's name can be one of the words.
+    """
+    others = [line for line in lines if line.cells != header.cells]
+    if len(others) == len(lines):
+        return lines, []
+    cells = [cell for line in others for cell in line.cells if cell]
+    if sum(map(bool, header.cells)) == 1 and not (cells and all(map(is_number, cells))):
+        return lines, []
+    return others, [line.number for line in lines if line.cells == header.cells]
 
 
 def _delimiter(text: str) -> str:
@@ -187,12 +209,19 @@ def _delimiter(text: str) -> str:
     return best
 
 
-def _lines(name: str, text: str, delimiter: str) -> list[Line]:
-    rows = csv.reader(io.StringIO(text, newline=""), delimiter=delimiter, skipinitialspace=delimiter != " ")
-    lines, start = [], 1
+def _lines(name: str, text: str, delimiter: str) -> tuple[list[Line], dict[tuple[int, int], str]]:
+    """Return the rows of a CSV file, and the strings for `TableFile.padded`."""
+    written = io.StringIO(text, newline="").readlines()
+    rows = csv.reader(written, delimiter=delimiter, skipinitialspace=delimiter != " ")
+    lines, padded, start = [], {}, 1
     try:
         for row in rows:
-            lines.append(Line(start, [cell.strip() for cell in row]))
+            lines.append(line := Line(start, [cell.strip() for cell in row]))
+            if line.cells != row:  # The reader does not say which cells were quoted.
+                raw = "".join(written[start - 1 : rows.line_num])
+                for place, cell in enumerate(row):
+                    if cell != line.cells[place] and '"{}"'.format(cell.replace('"', '""')) in raw:
+                        padded[start, place] = cell
             start = rows.line_num + 1
     except csv.Error as error:
         raise InvalidArgument(
@@ -200,7 +229,7 @@ def _lines(name: str, text: str, delimiter: str) -> list[Line]:
         ) from error
     if '"' in text and any("\n" in cell for line in lines for cell in line.cells):
         _check_quotes(name, text, delimiter)
-    return lines
+    return lines, padded
 
 
 def _check_quotes(name: str, text: str, delimiter: str) -> None:

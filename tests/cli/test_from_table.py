@@ -217,3 +217,22 @@ def test_what_a_spreadsheet_shows_or_rounds_is_not_misread(read):
     book.active["A2"].number_format = "000"
     assert read(book, name="p.xlsx") == [{"id": "007"}]
     assert len(read("s,x\nmean,10\nmax,10\ntotal,10\n")) == len(read(FILES["total"], types=["sample=str"])) == 3
+
+
+@pytest.mark.parametrize(
+    ("text", "values", "note"),
+    [
+        ("word\napple\nword\npear\n", ["apple", "word", "pear"], "line 3 of "),
+        ("word\nword\n", ["word"], "line 2 of "),
+        ("word\n1\nword\n2\n", [1, 2], "repeats its header in line 3,"),
+        ("word,n\napple,1\nword,n\npear,2\n", ["apple", "pear"], "repeats its header in line 3,"),
+    ],
+)
+def test_a_row_that_equals_the_header_is_never_dropped_silently(read, capsys, text, values, note):
+    assert [row["word"] for row in read(text)] == values
+    assert note in capsys.readouterr().err
+
+
+def test_a_quoted_string_keeps_its_spaces(read):
+    rows = read('glue,n,name\n", "," 1 ",a \n" ",2,"say ""b"" "\n"x\ny ",3, c\n')
+    assert [[*row.values()] for row in rows] == [[", ", 1, "a"], [" ", 2, 'say "b" '], ["x\ny ", 3, "c"]]
