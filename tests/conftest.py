@@ -1,4 +1,4 @@
-"""All tests share: the examples of hypothesis, a directory for logins, Ctrl-C, and that CI skips no test unnoticed."""
+"""Settings for all tests: tiers, the examples of hypothesis, a directory for logins, Ctrl-C, and skipped tests."""
 
 import gc
 import os
@@ -12,6 +12,8 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, settings
 from kit.random_steps import SEARCH
+
+gc.set_threshold(10_000)  # With Python's default, collections take a twentieth of the time of the tests.
 
 # The same examples in each run, so that a release cannot turn red by itself; `make drill-properties` tries new ones.
 settings.register_profile(
@@ -93,7 +95,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Who runs the tests may be logged in to a cluster of their own: no test finds that, or writes to their files."""
+    """Choose the tier, and keep the tests away from the logins and settings of the person who runs them."""
     if tier := config.getoption("tier"):
         config.option.markexpr = TIERS[tier]
     folder = os.environ["XDG_CONFIG_HOME"] = tempfile.mkdtemp(prefix="penstock-config-")
@@ -104,7 +106,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_collection_finish() -> None:
-    """Modules and tests stay until the end. Visiting them in each collection of garbage took a tenth of the time."""
+    """Keep the garbage collector from visiting modules and tests, which stay until the end."""
     gc.freeze()
 
 

@@ -26,10 +26,11 @@ PACKAGE_FILE: Final = "__init__.py"
 _NEVER_OWN: Final = frozenset({"__main__", "__mp_main__", "sitecustomize", "usercustomize", __name__.partition(".")[0]})
 # Matches import statements. This is a hundred times faster than parsing, and a false match does no harm.
 _IMPORTS: Final = re.compile(
-    r"(?:^|[;:])[ \t]*(?:from[ \t]+(\w+)[\w.]*[ \t]+import\b|import[ \t]+((?:[\w., \t]|\\\n)+))"
-    r"|(?:import_module|__import__)\(\s*f?['\"](\w+)",
-    re.MULTILINE,
+    r"(?:^|[;:])[ \t]*(?:from[ \t]+(\w+)[\w.]*[ \t]+import\b|import[ \t]+((?:[\w., \t]|\\\n)+))", re.MULTILINE
 )
+# The next two patterns start with a fixed word, which a search finds much faster than the start of a statement.
+_IMPORT_TO_END: Final = re.compile(r"import(?:.*\\\n)*.*")
+_IMPORT_CALLS: Final = re.compile(r"import(?:_module|__)\(\s*f?['\"](\w+)")
 _IMPORTED_S: Final = time.time()
 # A module's file is compared with the loaded module only if it was written after Penstock was imported, or at most this
 # many seconds before.
@@ -144,10 +145,12 @@ def reachable(sources: Sources, names: Iterable[str] = (), known: Sources | None
 @lru_cache(maxsize=10_000)
 def imports_in(text: bytes) -> frozenset[str]:
     """Return the top-level names that a source file may import, including imports inside functions."""
-    words = []
-    for after_from, listed, literal in _IMPORTS.findall(re.sub("\r\n?", "\n", text.decode("utf-8-sig", "replace"))):
+    code = text.decode("utf-8-sig", "replace").replace("\r\n", "\n").replace("\r", "\n")
+    lines = (code[code.rfind("\n", 0, each.start()) + 1 : each.end()] for each in _IMPORT_TO_END.finditer(code))
+    words = _IMPORT_CALLS.findall(code)
+    for after_from, listed in _IMPORTS.findall("\n".join(lines)):
         parts = (part.replace("\\", " ").split() for part in listed.split(","))
-        words += [after_from, literal, *(part[0].partition(".")[0] for part in parts if part)]
+        words += [after_from, *(part[0].partition(".")[0] for part in parts if part)]
     return frozenset(filter(None, words))
 
 

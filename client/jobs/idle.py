@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, TypeVar
 
@@ -16,6 +16,7 @@ from ..connection.steps import Deadline, Steps, Wait, within
 from ..session.request import Request
 from ..types.info import Reason
 from ..types.job_ids import Span, parse_id
+from . import lending
 from .commands import COMMANDS_QUEUE
 from .functions import FUNCTIONS_QUEUE
 
@@ -35,10 +36,6 @@ ANSWER_S = 1.0  # after a timeout, spend at most this many seconds asking the br
 log = logging.getLogger("penstock.idle")  # the command line disables this logger and prints its own warning
 
 T = TypeVar("T")
-
-# Worker processes set this callback. A running job that waits for other jobs may occupy the rank (worker slot) that
-# they need. The callback takes the queue of the other jobs, and returns whether this process has lent its rank to them.
-lend_rank: Callable[[str], bool] | None = None
 
 
 def with_idle_warning(connection: BaseConnection, queue: str, offset: int, steps: Steps[T]) -> Steps[T]:
@@ -148,6 +145,7 @@ def why_late(queue: str, offset: int) -> Steps[str]:
 def why_not_taken(queue: str, offset: int) -> Steps[str]:
     """Return why no pool will take this job and what to do, or "" if nothing is wrong."""
     reasons = yield from explain(queue, offset)
+    lend_rank = lending.lend_rank
     if lend_rank is not None and {reason.code for reason in reasons} <= FOR_A_RANK and lend_rank(queue):
         return ""
     return (yield from _not_taken(queue, offset, reasons))

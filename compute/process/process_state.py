@@ -30,7 +30,11 @@ class ProcessState:
     def __init__(self) -> None:
         self._folder = -1
         self.keep()
-        sys.addaudithook(self._note)
+
+    def watch(self) -> None:
+        """Start noticing changes. Call this once in a process, because an audit hook cannot be removed."""
+        events, note = EVENTS, self._note  # The hook also runs while Python exits and clears this module's globals.
+        sys.addaudithook(lambda event, about: note(event, about) if event in events else None)
 
     def keep(self) -> None:
         """Save the current process state, such as the working directory and the environment, for `restore`."""
@@ -45,8 +49,6 @@ class ProcessState:
         self.is_touched = False
 
     def _note(self, event: str, about: tuple[Any, ...]) -> None:
-        if event not in EVENTS:
-            return
         self.is_touched = True
         # Keep environment variables that a module sets on import, because the module will not set them again.
         if event != "os.chdir" and _is_importing():

@@ -67,6 +67,7 @@ def _serve(mpi: Any, settings: PoolSettings, link: SupervisorLink) -> None:
     collective = CollectiveMember(tasks, untraced, tracing, communicators, link)
     batches = BatchMember(tasks, calling, communicators, link)
     state = ProcessState()
+    state.watch()
     meter.enable()
     world = pack((mpi.COMM_WORLD.Get_size(), mpi.Get_library_version()))
     link.send(Frame(Kind.READY, rank=rank, size=os.getpid(), payload=world))

@@ -30,7 +30,7 @@ from functools import cached_property, partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from ...client.jobs import idle
+from ...client.jobs import lending
 from ...client.trace_choice import tracing_of_pool
 from ...peers.headers import BUNDLED, TARGET
 from ...peers.system import system
@@ -97,11 +97,15 @@ class WorkerProcess(TaskCaller):
 
         return ConcurrentRunner(self, self._tasks, self._stream, self.send_soon, self._count)
 
+    def own_process(self) -> None:
+        """Start watching and measuring the whole process, which cannot be undone."""
+        self._state.watch()
+        runners.keeps_one = True
+        meter.enable(lambda used: self._slots.publish(self._rank, used))
+
     def serve(self) -> int:
         """Run jobs until the supervisor closes the socket or this process must be replaced. Return the exit code."""
         threading.Thread(target=self._send_late, name="penstock results", daemon=True).start()
-        runners.keeps_one = True
-        meter.enable(lambda used: self._slots.publish(self._rank, used))
         write(self._stream, Frame(Kind.READY, size=os.getpid()))
         while (frame := read(self._stream)) is not None:
             if frame.kind is Kind.PARK:
@@ -238,9 +242,10 @@ def main(stream: int, parent: int, is_for_bundle: bool) -> None:
     programs.is_pool = True
     calling = start_calling(settings, settings.origin(tracing_of_pool()))
     lender = Lender(settings)
-    idle.lend_rank = lender.lend
+    lending.lend_rank = lender.lend
     with socket.socket(fileno=stream) as connection:
         worker = WorkerProcess(slots, cancel_flags, tasks, calling, connection, lender.take_back, settings, bundles)
+        worker.own_process()
         exit_worker(calling, worker.serve())
 
 

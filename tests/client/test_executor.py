@@ -65,6 +65,13 @@ class Pool:
             self._broker.run_tasks("squares", square)
 
 
+@pytest.fixture(autouse=True)
+def small_program(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make this file the whole program. Otherwise each executor would read and send all files of the tests."""
+    monkeypatch.setattr("penstock.client.code.program.loaded_modules", lambda: {__name__: sys.modules[__name__]})
+    monkeypatch.setattr("penstock.client.code.program.reachable", lambda sources, *_: sources)
+
+
 @pytest.fixture
 def client(broker: Broker) -> Iterator[penstock.Client]:
     with penstock.connect(broker.endpoints) as connected:

@@ -5,23 +5,11 @@ from __future__ import annotations
 import logging
 
 import pytest
+import reused_tasks
+from reused_tasks import price, versioned
 
 import penstock
 from penstock import task
-
-FACTOR = 2
-
-
-@task(queue="reused", reuse="30d", max_failures=1)
-def price(sigma, seed=0):
-    if sigma == "bad":
-        raise ValueError(sigma)
-    return [sigma] * FACTOR
-
-
-@task(queue="reused-by-version", reuse=True, version="1")
-def versioned(x):
-    return x * FACTOR
 
 
 def calls(*sigmas):
@@ -60,9 +48,9 @@ def test_a_global_counts_unless_the_task_has_a_version(broker, client, monkeypat
     monkeypatch.setenv("PENSTOCK_EXPLAIN_REUSE", "1")
     before = price.submit(client, 1), versioned.submit(client, 1)
     broker.run_tasks("reused", [price]), broker.run_tasks(versioned.queue, [versioned])
-    monkeypatch.setitem(globals(), "FACTOR", 3)
+    monkeypatch.setattr(reused_tasks, "FACTOR", 3)
     assert (price.submit(client, 1).id, versioned.submit(client, 1).id) == ("reused/1", before[1].id)
-    assert caplog.messages[-1].endswith(f"changed since the last run: the value of FACTOR in {__name__}")
+    assert caplog.messages[-1].endswith("changed since the last run: the value of FACTOR in reused_tasks")
 
 
 def test_a_result_of_a_plain_consumer_is_not_reused(client):
