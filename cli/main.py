@@ -34,6 +34,7 @@ from .lazy_commands import LazyCommands
 TERMINATED: Final = SIGNALLED + signal.SIGTERM
 BROKEN_PIPE: Final = SIGNALLED + getattr(signal, "SIGPIPE", 13)  # Windows has no SIGPIPE.
 NOT_ON_WINDOWS: Final = ("fcntl", "pwd", "resource", "termios")  # Standard modules that Windows lacks.
+IMPORTED_OBJECTS: Final = 35_000  # About as many objects as the imports of a broker, a pool or a client create.
 # click 8.1 has no such exception and prints the help itself.
 NO_ARGUMENTS: Final = getattr(click.exceptions, "NoArgsIsHelpError", ())
 # For each section of `penstock --help`, maps a command's name to the module that defines the command.
@@ -202,6 +203,7 @@ def main(arguments: Sequence[str] | None = None) -> NoReturn:
     signal.signal(signal.SIGTERM, end)
     # Skip the garbage collection at exit, which would take a quarter of a short command's run time.
     atexit.register(gc.freeze)
+    _skip_first_collections()
     output.prepare()
     try:
         code = run(arguments)
@@ -214,6 +216,20 @@ def main(arguments: Sequence[str] | None = None) -> NoReturn:
             sys.exit(TERMINATED)
         raise
     sys.exit(TERMINATED if ended else code)
+
+
+def _skip_first_collections() -> None:
+    """Keep the garbage collector away from the first objects, which are the modules that the command imports."""
+    usual = gc.get_threshold()
+
+    def resume(phase: str, details: dict[str, int]) -> None:
+        gc.callbacks.remove(resume)
+        gc.freeze()
+        if gc.get_threshold()[0] == IMPORTED_OBJECTS:  # Otherwise the user's code has set a threshold.
+            gc.set_threshold(*usual)
+
+    gc.callbacks.append(resume)
+    gc.set_threshold(IMPORTED_OBJECTS)
 
 
 def _drop_output(*streams: TextIO) -> None:

@@ -4,8 +4,6 @@ The broker sends only what has changed since the last refresh, so a refresh is c
 Sorting, filtering and summing happen in the client.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Mapping
 from fnmatch import translate

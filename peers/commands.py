@@ -8,8 +8,6 @@ existing command needs a new protocol version, which all nodes must support firs
 docs/internals/decisions/0039-upgrades.md.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple, TypeAlias
 
 from .limits import OFFSET_MAX
@@ -388,15 +386,6 @@ class SetProtocol(NamedTuple):
     """Switch to this protocol version (see `peers/version.py`), which all nodes support."""
 
     protocol: int
-
-
-class Address(NamedTuple):
-    """A node's endpoints for clients and for other nodes. `key` is its public key, or empty without encryption."""
-
-    client: str
-    listen: str
-    publish: str
-    key: str = ""
 
 
 class SetMembers(NamedTuple):

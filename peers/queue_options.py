@@ -11,8 +11,6 @@ Everything else is derived: validation, packing, command-line flags, the tests' 
 docs/internals/protocol.md (a test prints the new table).
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from functools import partial

@@ -1,7 +1,5 @@
 """The version of this release, and the protocol versions that nodes use with each other."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 VERSION = "0.4.0"  # Reported by the package metadata, the broker and the command line.

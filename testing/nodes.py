@@ -18,7 +18,7 @@ from ..broker.node.node import Node, Turn
 from ..broker.node.outbox import Message
 from ..broker.node.turn_context import Limits, Surroundings
 from ..broker.storage.recovery import load_state_machine, recover
-from ..peers.commands import Address
+from ..peers.node_address import Address
 from ..peers.raft.core import Timing
 from ..peers.raft.messages import Members, RaftMessage, TimeoutNow
 from ..peers.version import VERSION

@@ -17,7 +17,6 @@ from types import ModuleType
 from typing import Any, NamedTuple, Self
 
 from ..client import Client, Message
-from ..client.jobs.printed import NOTE
 from ..compute.dispatch.job_source import JobSpec
 from ..compute.dispatch.putting_back import PutBack, PuttingBack
 from ..compute.dispatch.settlement import UNKNOWN_TASK, reason_of_final
@@ -36,6 +35,7 @@ from ..compute.tasks.task import Task, known_tasks
 from ..compute.tasks.task_module import built_in_tasks, choose_tasks, default_task, load_tasks, only_task, unknown_task
 from ..peers.errors import InvalidArgument, LeaseLost
 from ..peers.headers import BUNDLED, ONLY_TASK, pool_option
+from ..peers.log_lines import NOTE
 from .hooks import hooks_for, namespace_of
 from .lone_comm import LoneComm
 

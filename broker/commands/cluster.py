@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterator
 
 from ...peers import commands as cmd
 from ...peers.entry import Entry
+from ...peers.node_address import Address
 from ...peers.queue_options import QUEUE
 from ...peers.version import PROTOCOLS, STEPS_PROTOCOL
 from ..queues.queue import Queue
@@ -61,7 +62,7 @@ def set_members(state: State, entry: Entry, command: cmd.SetMembers) -> Body:
     its configuration file. The file may name nodes that have not joined yet, which would otherwise look like removed
     nodes.
     """
-    state.addresses = {node: cmd.Address(*address) for node, *address in command.addresses}
+    state.addresses = {node: Address(*address) for node, *address in command.addresses}
     state.disks = dict(command.disks)
     state.emit("member.changed", voters=command.voters, learners=command.learners)
     return {}

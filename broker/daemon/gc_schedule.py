@@ -37,10 +37,10 @@ class GcSchedule:
         self._collect = collect
         self._return_memory = return_memory
         self._received_ms = self._full_ms = self._returned_ms = now_ms
-        self._before = gc.get_threshold()
 
     def __enter__(self) -> Self:
         self._collect()
+        self._before = gc.get_threshold()
         gc.freeze()  # The objects that exist at startup live until exit, so collections need not visit them.
         young, middle, _ = self._before
         gc.set_threshold(young, middle, NEVER)

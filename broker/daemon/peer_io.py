@@ -18,8 +18,8 @@ import logging
 import zlib
 from collections.abc import Collection, Iterable, Mapping
 
-from ...peers.commands import Address
 from ...peers.errors import InvalidArgument
+from ...peers.node_address import Address
 from ...peers.raft.messages import RaftMessage
 from ...peers.transport.codec import PeerMessage
 from ...peers.transport.messages import (

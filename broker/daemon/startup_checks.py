@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 
-from ...peers.commands import Address
+from ...peers.node_address import Address
 from ..config import Config
 from ..storage.data_folder import StartError, join_anew
 

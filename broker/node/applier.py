@@ -25,12 +25,13 @@ from typing import NamedTuple, Protocol
 
 from ...peers import commands as cmd
 from ...peers.entry import Entry
+from ...peers.node_address import Address
 from ...peers.raft.core import APPLY_BYTES, Raft
 from ..commands.state_machine import StateMachine, title_of
 from . import checkpoint
 from .internal_errors import InternalErrors, StateLost
 
-Addresses = dict[int, cmd.Address]
+Addresses = dict[int, Address]
 # The interval at which a replica retries a log entry that it could not apply. By then the primary may have skipped the
 # entry, or memory may be free again.
 RETRY_MS = 10_000

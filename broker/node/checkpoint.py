@@ -5,16 +5,14 @@ everything else. At startup, `restore` fills an empty state from these rows, and
 are then applied. Fields are stored by position, so their order, here and in `queue_row.py`, is part of the disk format.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections import deque
 from typing import Any, NamedTuple
 
 import msgpack
 
-from ...peers.commands import Address
 from ...peers.entry import Entry, HardState
+from ...peers.node_address import Address
 from ...peers.raft.messages import Members
 from ...peers.version import PROTOCOLS
 from ..commands.state_machine import StateMachine

@@ -29,6 +29,7 @@ from ...peers import commands as cmd
 from ...peers import wire
 from ...peers.access import NODE
 from ...peers.errors import InternalError
+from ...peers.node_address import Address
 from ...peers.raft.core import APPLY_BYTES, Raft
 from ...peers.raft.messages import AppendEntries, RaftMessage
 from ...peers.users.audit import FIRST_USER, Act
@@ -152,7 +153,7 @@ class Node:
             self.context, connections, self.blocking, schedule_runner, self.about_node, self._readers, access
         )
 
-    def _with_configured(self, logged: dict[int, cmd.Address], applied: int) -> dict[int, cmd.Address]:
+    def _with_configured(self, logged: dict[int, Address], applied: int) -> dict[int, Address]:
         """Merge the node addresses from the log with the addresses from the configuration.
 
         Configured addresses apply until the first membership change. Configured keys apply as long as the log has no

@@ -13,9 +13,9 @@ from typing import Any, Protocol
 
 from ...peers import commands as cmd
 from ...peers import wire
-from ...peers.commands import Address
 from ...peers.entry import Entry
 from ...peers.errors import PenstockError, StorageFull
+from ...peers.node_address import Address
 from ...peers.raft.core import Raft
 from ...peers.users.audit import Act
 from .. import config

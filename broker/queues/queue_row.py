@@ -1,7 +1,5 @@
 """A queue's row in a checkpoint, which holds everything about the queue that is not stored in separate rows."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 

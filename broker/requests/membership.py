@@ -10,6 +10,7 @@ from typing import Any
 
 from ...peers import commands as cmd
 from ...peers.errors import InvalidArgument, NotFound
+from ...peers.node_address import Address
 from ...peers.raft.core import Raft
 from ...peers.raft.messages import Members
 from ...peers.texts.endpoints import to_connect
@@ -17,7 +18,7 @@ from ..config_values import PUBLIC_KEY
 from ..state.state import State
 from .proposals import Args, Proposal
 
-NO_ADDRESS = cmd.Address("", "", "")  # Used for a member whose address is in neither the configuration nor the log.
+NO_ADDRESS = Address("", "", "")  # Used for a member whose address is in neither the configuration nor the log.
 PROMOTE_LAG = 200  # A new, non-voting member (a learner) gets its vote once it is at most this many log entries behind.
 Disks = Mapping[int, int]  # Maps a node id to the identity of the data directory that the node last had.
 
@@ -80,7 +81,7 @@ def add(raft: Raft, state: State, disks: Disks, args: Args, now_ms: int) -> Prop
     node = args["node"]
     key = _key(args, any(address.key for address in state.addresses.values()))
     client, listen, publish = (to_connect(args[name], name) for name in ("client", "listen", "publish"))
-    address = cmd.Address(client, listen, publish, key)
+    address = Address(client, listen, publish, key)
     if node in raft.members.everyone:
         raise InvalidArgument(f"node {node} belongs to the cluster already", _other_id(raft, state))
     others = [other.key for member, other in state.addresses.items() if member in raft.members.everyone]
@@ -177,9 +178,7 @@ def _key(args: Args, encrypted: bool) -> str:
     return key
 
 
-def _change(
-    raft: Raft, state: State, disks: Disks, members: Members, new: dict[int, cmd.Address], now_ms: int
-) -> Proposal:
+def _change(raft: Raft, state: State, disks: Disks, members: Members, new: dict[int, Address], now_ms: int) -> Proposal:
     why = raft.member_change_error(members)
     if why:
         raise InvalidArgument(f"the members cannot be changed now: {why}", "try again in a moment")
@@ -193,7 +192,7 @@ def _change(
     return Proposal(_set(state, disks, members, new), b"")
 
 
-def _set(state: State, disks: Disks, members: Members, new: dict[int, cmd.Address]) -> cmd.SetMembers:
+def _set(state: State, disks: Disks, members: Members, new: dict[int, Address]) -> cmd.SetMembers:
     # Record each member's data directory id in the membership entry, so that every node that counts votes knows them.
     met = {**disks, **state.disks}
     addresses = tuple((node, *address) for node, address in sorted({**state.addresses, **new}.items()))

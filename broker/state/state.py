@@ -18,9 +18,10 @@ from collections import deque
 from itertools import islice, takewhile
 from typing import Any, NamedTuple
 
-from ...peers.commands import Address, JobKinds, Runs
+from ...peers.commands import JobKinds, Runs
 from ...peers.errors import InvalidArgument, NotFound
 from ...peers.job_status import JobStatus
+from ...peers.node_address import Address
 from ...peers.queue_options import QUEUE, Options
 from ...peers.version import STEPS_PROTOCOL, TASKS_PROTOCOL
 from ..queues.consumer_group import Group

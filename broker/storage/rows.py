@@ -1,7 +1,5 @@
 """The LMDB tables and their row format. Each row has a checksum, because LMDB has none."""
 
-from __future__ import annotations
-
 import secrets
 import struct
 import zlib

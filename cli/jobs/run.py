@@ -207,7 +207,7 @@ def _other_executable(client: Client, jobs: JobArray, name: str, meant: str, has
     `meant` is the file that the user's shell would run. Before the job has run, only pools on this host can be checked.
     """
     from ...client.connection.operations import pool_offers  # Imported late to keep startup fast.
-    from ...client.jobs.printed import NOTE
+    from ...peers.log_lines import NOTE
 
     for offer in client._run(pool_offers(jobs.queue)):
         is_known = offer.path and offer.info.host == socket.gethostname()

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import contextlib
-import importlib.resources
 import os
 import re
 from collections.abc import Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from ...peers.commands import Address
+from ...peers.node_address import Address
 from ...peers.system import system
 from ..common import output
 
@@ -72,7 +71,9 @@ def peer_tables(peers: Iterable[tuple[int, Address]]) -> list[str]:
 
 def _replaced(*changes: tuple[str, str]) -> str:
     """Return the example daemon.toml with `changes` applied. Each pattern must match exactly once."""
-    text = importlib.resources.files("penstock").joinpath(EXAMPLE).read_text(encoding="utf-8")
+    from importlib.resources import files  # Imported late to keep startup fast.
+
+    text = files("penstock").joinpath(EXAMPLE).read_text(encoding="utf-8")
     for pattern, value in changes:
         text, count = re.subn(pattern, lambda _, value=value: value, text)  # type: ignore[misc]  # value is as it is
         assert count == 1, pattern

@@ -9,8 +9,8 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING, NamedTuple
 
-from ...peers.commands import Address
 from ...peers.errors import InvalidArgument, PenstockError
+from ...peers.node_address import Address
 from ..common.options import Options
 
 if TYPE_CHECKING:

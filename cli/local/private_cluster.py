@@ -12,7 +12,7 @@ from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from ...peers import commands as cmd
+from ...peers import node_address
 from ...peers.errors import AlreadyExists, PenstockError, Timeout
 from .node_folder import KEY_FILE, node_token, peer_tables
 from .ports import ReservedPorts
@@ -175,7 +175,7 @@ def configuration(node: int, peers: dict[int, Address], join: bool = False, keys
     _, listen, publish = peers[node]
     lines = ["[node]", f"id = {node}", "[cluster]", f'listen = "{listen}"', f'publish = "{publish}"']
     lines += ["join = true"] if join else []
-    lines += peer_tables((peer, cmd.Address(*address, keys.get(peer, ""))) for peer, address in peers.items())
+    lines += peer_tables((peer, node_address.Address(*address, keys.get(peer, ""))) for peer, address in peers.items())
     lines += ["[security]", "curve = true"] if keys else []
     return "\n".join([*lines, ""])
 

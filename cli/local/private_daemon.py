@@ -7,6 +7,7 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -112,30 +113,34 @@ class PrivateDaemon(Started):
             shutil.rmtree(self.folder, ignore_errors=True)
 
 
-def wait_endpoint(
+def wait_listening(
     file: Path, process: subprocess.Popen[bytes], log: Path | None = None, patience_s: float = START_S
 ) -> str:
-    """Wait until the broker `process` has written its endpoint to `file` and answers there. Returns the endpoint."""
-    from ...client import connect  # Imported late to keep startup fast.
-
+    """Wait until the broker `process` has written its endpoint to `file`, which must be new. Returns the endpoint."""
     deadline = time.monotonic() + patience_s
     while time.monotonic() < deadline:
         if process.poll() is not None:
             raise DaemonEnded(process.returncode, _last_lines(log))
-        lines = file.read_text(encoding="utf-8").split() if file.exists() else []
-        if lines:
-            try:
-                # Connect with read_only, so that a node that is not the primary also counts as answering.
-                with connect(lines[0], read_only=True, retry_for=CONNECT_S):
-                    return lines[0]
-            except Unauthenticated:  # A broker that refuses our login is still answering.
-                return lines[0]
-            except Timeout:
-                if process.poll() is None:
-                    raise
-                continue  # The process has exited, so loop again to report its exit code instead of the timeout.
+        if lines := file.read_text(encoding="utf-8").split() if file.exists() else []:
+            return lines[0]
         time.sleep(POLL_S)
     raise Timeout(f"the broker did not listen within {patience_s:g} s", _last_lines(log))
+
+
+def wait_endpoint(file: Path, process: subprocess.Popen[bytes], log: Path | None = None) -> str:
+    """Wait until the broker `process` has written its endpoint to `file` and answers there. Returns the endpoint."""
+    from ...client import connect  # Imported late to keep startup fast.
+
+    endpoint = wait_listening(file, process, log)
+    try:
+        # Connect with read_only, so that a node that is not the primary also counts as answering.
+        with suppress(Unauthenticated), connect(endpoint, read_only=True, retry_for=CONNECT_S):
+            pass  # A broker that refuses our login is still answering.
+    except Timeout:
+        if process.poll() is None:
+            raise
+        raise DaemonEnded(process.returncode, _last_lines(log)) from None
+    return endpoint
 
 
 def _last_lines(log: Path | None) -> str:

@@ -38,7 +38,7 @@ from ..common.exit_codes import SIGNALLED, Refused
 from ..common.options import DEFAULT_ENDPOINT
 from .confinement import Confinement
 from .node_folder import ENDPOINT_FILE, has_daemon, node_token
-from .private_daemon import wait_endpoint
+from .private_daemon import wait_listening
 from .processes import PENSTOCK, STOP_S, spawn, stop
 
 log = logging.getLogger("penstock")
@@ -142,7 +142,7 @@ def supervise(
     pool_processes: list[_PoolProcess] = []
     try:
         # Wait without a timeout, because the broker can take minutes to read a long log at startup.
-        endpoint = wait_endpoint(file, daemon, patience_s=math.inf)
+        endpoint = wait_listening(file, daemon, patience_s=math.inf)
         # Handle signals only from here on. While the broker is starting, a signal kills this process and the broker at
         # once.
         for number in (signal.SIGTERM, signal.SIGINT):

@@ -9,6 +9,7 @@ from contextlib import suppress
 from typing import Final
 
 from ...peers.job_status import JobStatus
+from ...peers.log_lines import NOTE, STDERR
 from ..connection.operations import search_jobs
 from ..connection.steps import AllOf, Steps
 from ..session.request import Request
@@ -16,9 +17,6 @@ from ..types.job_ids import parse_id
 
 log = logging.getLogger("penstock")
 
-# Prefixes that a line in a job's log can have.
-STDERR: Final = "stderr: "  # marks a line that the call wrote to stderr
-NOTE: Final = "penstock: "  # marks a warning from the pool
 AT_ONCE: Final = 100  # the number of job logs that are requested concurrently
 
 

@@ -13,12 +13,12 @@ from ...client import Client, Job
 from ...client.connection.operations import pool_offers
 from ...client.connection.steps import Steps
 from ...client.jobs.functions import EVERYTHING, PYTHON, VERSIONED_CALL, appendix_of, other_python
-from ...client.jobs.printed import STDERR
 from ...client.session.request import Request
 from ...peers import values, wire
 from ...peers.bundles import reference_in
 from ...peers.errors import NotFound, PermissionDenied
 from ...peers.headers import BUNDLED, CALL, COMMAND, FIRST_JOB, FUNCTION, PICKLED, REUSE, TARGET, TASK, pool_option
+from ...peers.log_lines import STDERR
 from ..rank.calling import Calling, arguments_of, checked_arguments
 from ..tasks.bundles import bundled_task, fetch_bundle
 from ..tasks.commands import command_tasks

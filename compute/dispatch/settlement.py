@@ -11,9 +11,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from ...client.jobs.printed import NOTE
 from ...client.types.job_errors import reason_of
 from ...peers.errors import InvalidArgument
+from ...peers.log_lines import NOTE
 from ..protocol.frames import Fault, unpack
 from ..tasks.failure_log import FailureLog
 from ..tasks.job_metadata import JobMetadata

@@ -18,11 +18,11 @@ from typing import Final
 
 from ...client import Client, Message
 from ...client.connection import operations
-from ...client.jobs.printed import NOTE
 from ...client.types.info import PoolOffer
 from ...peers.errors import NotFound, ProtocolError
 from ...peers.headers import ONLY_TASK, TASK, client_header, pool_option
 from ...peers.job_status import JobStatus
+from ...peers.log_lines import NOTE
 
 log = logging.getLogger("penstock")
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from ...client.jobs.printed import NOTE
 from ...peers.bundles import Reference
 from ...peers.errors import InvalidArgument, PermissionDenied
 from ...peers.headers import BUNDLED, FUNCTION, PICKLED, TARGET
+from ...peers.log_lines import NOTE
 from ..process.read_files import ReadFiles
 from ..protocol.pool_settings import PoolSettings
 from ..tasks.bundles import bundled_task, enter, fetch_bundle

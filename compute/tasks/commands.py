@@ -30,10 +30,10 @@ from functools import lru_cache
 from typing import Any, NoReturn
 
 from ...client.jobs.commands import CommandResult, check_command, other_executable
-from ...client.jobs.printed import NOTE
 from ...client.types.job_errors import shortened
 from ...peers.errors import CommandFailed, Interrupted, InvalidArgument
 from ...peers.headers import COMMAND, EXECUTABLE
+from ...peers.log_lines import NOTE
 from ...peers.system import system
 from ..process.process_table import how_it_ended
 from ..process.runners import Runner, runners

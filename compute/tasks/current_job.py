@@ -19,12 +19,12 @@ from inspect import iscoroutinefunction
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
-from ...client.jobs.printed import STDERR
 from ...client.types.job_ids import array_id
 from ...peers.errors import InvalidArgument, JobCancelled
 from ...peers.headers import AFTER, BUNDLED, KEY, NEEDS, TASK, client_header, of_users, pool_option
 from ...peers.job_needs import Needs
 from ...peers.limits import REASON_KEPT_MAX
+from ...peers.log_lines import STDERR
 from ...peers.units import Duration
 from ...peers.values import unpack
 from ..process.threads import computing_with

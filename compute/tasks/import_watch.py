@@ -14,7 +14,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from types import CodeType, FrameType
 
-from ...client.connection.base_connection import has_connections
 from .import_faults import MAIN, root_of
 
 log = logging.getLogger("penstock")
@@ -65,6 +64,10 @@ def _waits_at(frame: FrameType | None, caller: CodeType) -> tuple[str, int] | No
         if root in ("importlib", "_frozen_importlib", "_frozen_importlib_external"):
             return None  # The innermost module is still loading, and none of its lines is calling a client.
         if root in _FUTURES:
+            from ...client.connection.base_connection import (
+                has_connections,  # It imports zmq, which workers do not need.
+            )
+
             in_client = in_client or has_connections()  # Without a client, the program waits for something else.
         elif root == _OWN:
             in_client = in_client or str(frame.f_globals["__name__"]).startswith(_CLIENT)

@@ -19,11 +19,11 @@ from ...client.code import modules, rows, unpickling
 from ...client.code.bundle import Bundle, digest_of
 from ...client.code.surroundings import library_versions
 from ...client.code.unpickling import Namespace
-from ...client.jobs.printed import NOTE
 from ...peers import values
 from ...peers.bundles import Reference, reference_in
 from ...peers.errors import InvalidArgument, PermissionDenied
 from ...peers.headers import BUNDLE
+from ...peers.log_lines import NOTE
 from .bundles import fetch_bundle, may_import_script, place_of_script
 from .current_job import Running, running_call
 from .saved_values import JobOrigin

@@ -6,11 +6,11 @@ from collections.abc import Callable
 from typing import Any
 
 from ...client.connection import operations
-from ...client.jobs.printed import NOTE
 from ...client.reuse.code import Fingerprint, Scope, loaded_sources
 from ...client.reuse.tasks import check_of, fingerprint_of
 from ...client.reuse.values import Doubt
 from ...peers.headers import REUSE
+from ...peers.log_lines import NOTE
 from ...peers.reuse import OTHER_CODE
 from ...peers.values import pack
 from .current_job import running_call

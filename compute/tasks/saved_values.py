@@ -14,7 +14,6 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
-from ...client.connection import operations
 from ...peers.errors import InvalidArgument, StorageFull, shown
 from ...peers.headers import FIRST_JOB
 from ...peers.limits import SAVED_BYTES, SAVED_NAME_MAX
@@ -114,7 +113,9 @@ class SavedValues:
             return None
         if (here := self._origin.saved_here) is not None and name in here:
             return here[name]
-        steps = operations.saved_value(self._job.queue, self._job.offset, name)
+        from ...client.connection.operations import saved_value  # Imported late to keep startup fast.
+
+        steps = saved_value(self._job.queue, self._job.offset, name)
         found: bytes | None = self._on_first_rank(lambda: self._origin.client._run(steps))
         return found
 
@@ -138,10 +139,12 @@ class SavedValues:
         if self._origin.saved_here is not None:
             self._origin.saved_here[name] = data
             return data
+        from ...client.connection.operations import save_value  # Imported late to keep startup fast.
+
         job = self._job
         while True:
             try:
-                self._origin.client._run(operations.save_value(job.queue, job.offset, job.lease, name, data))
+                self._origin.client._run(save_value(job.queue, job.offset, job.lease, name, data))
                 return data
             # The broker's disk is full. Keep trying, because failing would make the job repeat finished work.
             except StorageFull:

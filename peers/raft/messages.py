@@ -1,7 +1,5 @@
 """The Raft messages from the thesis, plus FetchEntries, StaleTerm and NodeProtocol. `peers/transport/` sends them."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from ..entry import Entry

@@ -15,8 +15,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from random import Random
 
-from ..commands import Address, SetMembers
+from ..commands import SetMembers
 from ..entry import Entry, HardState
+from ..node_address import Address
 from .log import RaftLog
 from .messages import Members, RaftMessage
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 import os
-import tomllib
 from pathlib import Path
 from typing import Any, Final
 
@@ -17,6 +16,8 @@ DEPTH_MAX: Final = 32  # No setting is nested nearly this deeply.
 
 def parse_toml(text: str) -> dict[str, Any]:
     """Parse TOML. Raises ValueError if it is invalid, or nested too deeply to be shown in an error message."""
+    import tomllib  # Imported late, because most commands find no settings file.
+
     too_deep = ValueError("its values are nested too deeply")
     try:
         tables = tomllib.loads(text)

@@ -1,7 +1,5 @@
 """The non-Raft messages between nodes: identities, member lists, snapshots, and copies of damaged entries."""
 
-from __future__ import annotations
-
 import struct
 import zlib
 from collections.abc import Mapping
@@ -9,8 +7,8 @@ from typing import NamedTuple
 
 import msgpack
 
-from ..commands import Address
 from ..limits import NESTING_MAX
+from ..node_address import Address
 from ..received import unpack
 
 # The values of IdentityMessage.standing: whether the sender counts the receiver as a member.

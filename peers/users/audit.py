@@ -4,8 +4,6 @@ Each record is a line of JSON that contains the SHA-256 hash of the previous lin
 moved no longer matches the next line. `Verifier` finds these breaks, in a node's data or in a file of exported lines.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Iterable, Mapping

@@ -26,6 +26,7 @@ from penstock.peers import wire
 from penstock.peers.access import RIGHTS, ROLES, Grant, rights_on
 from penstock.peers.errors import InvalidArgument
 from penstock.peers.kinds import Name, QueueName
+from penstock.peers.node_address import Address
 from penstock.peers.operations import OPERATIONS, Operation
 
 REALM = "0f" * 16
@@ -349,7 +350,7 @@ def test_nobody_takes_the_key_of_a_node(office: Office) -> None:
     """It is in the address, which everybody may know."""
     office.node.around.node_keys.add(key("node"))
     removed = z85.encode(key("removed")).decode()
-    office.node.context.state.addresses = {7: cmd.Address("tcp://a:1", "tcp://a:2", "tcp://a:3", removed)}
+    office.node.context.state.addresses = {7: Address("tcp://a:1", "tcp://a:2", "tcp://a:3", removed)}
     for name in ("node", "removed"):
         for who in (office["olga"], office.admin):
             args = {"public": key(name), "kind": "token", "name": "mine", "expires_ms": 1}

@@ -8,8 +8,8 @@ from sim.machine import Config, Machine, address_of
 
 from penstock.broker.daemon.peer_io import stand_ins
 from penstock.broker.storage.data_folder import StartError
-from penstock.peers.commands import Address
 from penstock.peers.entry import HardState
+from penstock.peers.node_address import Address
 from penstock.peers.raft.core import Timing
 from penstock.peers.raft.messages import RequestVote, RequestVoteResponse
 from penstock.peers.transport.messages import IdentityMessage

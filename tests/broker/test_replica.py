@@ -17,9 +17,10 @@ from penstock.broker.requests.membership import cluster_info
 from penstock.broker.requests.proposals import Proposal
 from penstock.broker.state.events import TYPES
 from penstock.peers import wire
-from penstock.peers.commands import Address, Create, Noop, Pause, Secure, SetMembers
+from penstock.peers.commands import Create, Noop, Pause, Secure, SetMembers
 from penstock.peers.entry import Entry, HardState
 from penstock.peers.errors import InvalidArgument
+from penstock.peers.node_address import Address
 from penstock.peers.raft.core import APPLY_BYTES, Raft, Timing
 from penstock.peers.raft.log import RaftLog
 from penstock.peers.raft.messages import AppendEntries, AppendEntriesResponse, Members, RequestVoteResponse

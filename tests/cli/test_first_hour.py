@@ -71,7 +71,7 @@ def test_the_overview_names_the_pools() -> None:
 
 
 def test_a_wait_without_a_client_is_no_missing_guard(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(import_watch, "has_connections", lambda: False)
+    monkeypatch.setattr("penstock.client.connection.base_connection.has_connections", lambda: False)
     caller, places = test_the_overview_names_the_pools.__code__, []
 
     async def load_data() -> None:

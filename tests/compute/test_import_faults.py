@@ -107,7 +107,7 @@ def test_an_import_that_waits_for_a_job_says_where(
             job.set_result(9)
 
     monkeypatch.setattr(import_watch, "LOOK_S", 0.01)
-    monkeypatch.setattr(import_watch, "has_connections", lambda: True)
+    monkeypatch.setattr("penstock.client.connection.base_connection.has_connections", lambda: True)
     handler = EndOfTheJob()
     import_watch.log.addHandler(handler)
     try:

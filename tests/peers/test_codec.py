@@ -9,8 +9,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 from kit.peers import report
 
-from penstock.peers.commands import CODES, Address, AppendMessages, Command, Create, ExpireLease, Noop, SetMembers
+from penstock.peers.commands import CODES, AppendMessages, Command, Create, ExpireLease, Noop, SetMembers
 from penstock.peers.entry import CorruptEntry, Entry, decode, encode
+from penstock.peers.node_address import Address
 from penstock.peers.raft.messages import (
     AppendEntries,
     AppendEntriesResponse,

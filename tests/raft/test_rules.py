@@ -5,8 +5,9 @@ from random import Random
 import pytest
 from kit.peers import report
 
-from penstock.peers.commands import Address, Noop, SetMembers
+from penstock.peers.commands import Noop, SetMembers
 from penstock.peers.entry import Entry, HardState
+from penstock.peers.node_address import Address
 from penstock.peers.raft.core import TERM_STEP, Raft, Timing
 from penstock.peers.raft.log import RaftLog, SafetyViolation
 from penstock.peers.raft.messages import (

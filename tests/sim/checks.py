@@ -7,8 +7,9 @@ from typing import Any
 from penstock.broker.node import checkpoint
 from penstock.broker.node.node import Turn
 from penstock.client.session.session import State
-from penstock.peers.commands import Address, EndLeases, EndSession, ExpireLease, Extend, SetMembers
+from penstock.peers.commands import EndLeases, EndSession, ExpireLease, Extend, SetMembers
 from penstock.peers.entry import Entry, decode
+from penstock.peers.node_address import Address
 from penstock.peers.raft import quorum
 from penstock.peers.raft.messages import (
     AppendEntries,
