@@ -22,6 +22,7 @@ from typing import Any
 from ...peers import commands as cmd
 from ...peers.access import ANYONE, EVERYTHING, SEE, Rule
 from ...peers.errors import InternalError, InvalidArgument, LimitReached
+from ...peers.queue_options import QUEUE
 from ..queues.kind_index import Wanted
 from ..requests import reads
 from ..requests.job_explain import Consumers
@@ -41,6 +42,7 @@ from ..state.events import (
     types_of,
 )
 from ..state.sessions import Session
+from .gathering import Gathering
 from .leasing import Leasing, Source, bounds_of
 from .limit_checks import check_waiting
 from .turn_context import REPLY_BYTES_MAX, Delivery, TurnContext
@@ -49,6 +51,7 @@ from .wait_queues import Key, Waiter, WaitQueues
 # The key under which all requests that watch for events wait. It cannot clash with a queue, because no queue has an
 # empty name.
 WATCH = ("",)
+FOR_RESULTS = ("job_result", "outcomes", "call")  # The requests that wait for jobs to finish.
 SOURCE_WORK = 8  # The estimated cost of each additional queue that a pull names, in the units of `State.work`.
 WATCH_WORK = 2  # The estimated cost of checking one watch request for new events, in the units of `State.work`.
 # The estimated cost of matching one wildcard pattern against all event types, in the units of `State.work`.
@@ -88,6 +91,7 @@ class BlockingRequests:
         # The position of the last event that the waiting watch requests have been checked against.
         self._watched = event_buffer.last
         self._leasing = Leasing(context, paused)
+        self._gathering = Gathering()
         # The sources of each session's latest pull. They show which jobs a pool takes while it is too busy to pull.
         self._latest: dict[int, tuple[Source, ...]] = {}
 
@@ -139,12 +143,28 @@ class BlockingRequests:
 
         Raises NotFound if one of the queues or groups has been deleted.
         """
+        if self._gathering.until_ms and self._lets_jobs_gather(waiter):
+            return False
         for source in waiter.keys:
             first = self.waiting.first(source)
             is_next = first is None or first is waiter or first.route in self.paused
             if is_next and self._leasing.grant(waiter, source):
                 return True
         return False
+
+    def note_job(self, name: str) -> None:
+        """Record that a single job was submitted to this queue; see `gathering.py`."""
+        state = self.context.state
+        if state.pools.open and self.waiting.first((name,)) is None and (queue := state.queue(name)).kind == QUEUE:
+            self._gathering.note_job(state, queue, self.context.now_ms)
+
+    def _lets_jobs_gather(self, waiter: Waiter) -> bool:
+        """Return whether this is a pool's pull, and jobs are gathering in each of its queues that has any."""
+        until_ms, now_ms = self._gathering.until_ms, self.context.now_ms
+        others = [source for source in waiter.keys if until_ms.get(source.queue, 0) <= now_ms]
+        if len(others) == len(waiter.keys) or waiter.session not in self.context.state.pools.open:
+            return False
+        return not any(map(self._leasing.has_more, others))
 
     def consumers(self, name: str, pools: Mapping[int, frozenset[str | None]]) -> Consumers:
         """Return the consumers of a queue that this node knows: those with waiting pulls or leases, and pools.
@@ -318,6 +338,8 @@ class BlockingRequests:
             left_ms = max(0, caller.expires_ms - self.context.wall_ms)
             waiter.deadline_ms = min(waiter.deadline_ms, self.context.now_ms + left_ms)
         self.waiting.add(waiter)
+        if waiter.op in FOR_RESULTS:
+            self._gathering.note_reader(self.context.state, waiter.args["queue"], self.context.now_ms)
 
     def end_turn(self) -> None:
         """Answer the waiting requests that have become answerable in this loop iteration, or have timed out."""

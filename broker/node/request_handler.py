@@ -261,6 +261,8 @@ class RequestHandler:
         if type(command) is cmd.AppendMessages:
             context.counters.appended += command.count
             context.state.work += command.count >> 3
+            if command.count == 1 and "jobs" in args:
+                self.blocking.note_job(command.queue)
         elif type(command) is cmd.Call or type(command) is cmd.Replace:
             context.counters.appended += 1
         elif type(command) is cmd.Rerun:
