@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import re
 from functools import lru_cache
+from operator import call
 from typing import Any
 
 from .errors import InvalidArgument, shown
@@ -299,13 +300,11 @@ class Row(Kind):
 
     def __init__(self, **places: Kind) -> None:
         self.places, self.words = places, f"[{', '.join(places).replace('_', ' ')}]"
+        self._checks = [kind.fits for kind in places.values()]
 
     def fits(self, value: Any) -> bool:
-        kinds = self.places.values()
-        return (
-            type(value) is tuple and len(value) == len(kinds)
-            and all(kind.fits(part) for kind, part in zip(kinds, value, strict=True))
-        )  # fmt: skip
+        checks = self._checks
+        return type(value) is tuple and len(value) == len(checks) and all(map(call, checks, value))
 
 
 class Ranges(ListOf):

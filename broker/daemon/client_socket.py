@@ -71,6 +71,7 @@ class ClientSocket:
         # This socket needs its own ZeroMQ context, because a context can have only one authentication (ZAP) handler.
         self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
         self._socket = self._context.socket(zmq.ROUTER)
+        self._send = super(zmq.Socket, self._socket).send  # This skips a wrapper that is written in Python.
         for option, value in (
             (zmq.LINGER, 1000), (zmq.SNDHWM, 0), (zmq.RCVHWM, RECEIVED_MAX), (zmq.MAXMSGSIZE, frame_max),
             (zmq.HANDSHAKE_IVL, HANDSHAKE_MS), (zmq.HEARTBEAT_IVL, HEARTBEAT_MS),
@@ -294,7 +295,7 @@ class ClientSocket:
     def send(self, messages: Sequence[Message]) -> list[bytes]:
         """Send replies, and return the names of the connections that turned out to be closed."""
         lost: list[bytes] = []
-        send, names = self._socket.send, self._names
+        send, names = self._send, self._names
         for name, frames in messages:
             if name not in names:
                 self._counters.dropped_replies += 1

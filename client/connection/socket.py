@@ -9,6 +9,7 @@ from __future__ import annotations
 import errno
 import itertools
 import os
+from typing import Any
 
 import zmq
 
@@ -86,6 +87,7 @@ class NodeSocket:
         self.refusal: Unauthenticated | LimitReached | None = None  # why the node refuses this client
         self._credentials = credentials
         self._socket = context.socket(zmq.DEALER)
+        self._send: Any = super(zmq.Socket, self._socket).send  # This skips a wrapper that is written in Python.
         self._monitor = context.socket(zmq.PAIR)
         # a host name lookup or an ssh login, which yields the address that libzmq connects to
         self._search: HostSearch | SshLink | None = None
@@ -123,7 +125,7 @@ class NodeSocket:
 
     def send(self, frames: list[bytes]) -> None:
         """Send one message. Raises zmq.Again if the connection is lost."""
-        send = self._socket.send
+        send = self._send
         *front, last = frames
         for frame in front:
             send(frame, SEND_MORE)

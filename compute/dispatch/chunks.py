@@ -204,8 +204,21 @@ class ChunkScheduler:
 
         `collective` is whether the MPI ranks are available for collective jobs.
         """
-        assigned = []
         self._held = _NONE_HELD
+        assigned = self._assign_wide(now_ms, collective) if self._waiting.wide else []
+        while self._waiting.narrow:
+            jobs = self._waiting.narrow[0]
+            held_ranks = self._held_against(jobs.kind, jobs.limit_s, now_ms)
+            concurrent = jobs.kind in self.concurrency
+            rank, size = self._next_share(held_ranks) if concurrent else (self._next_rank(held_ranks), 0)
+            if rank is None:
+                break
+            assigned.append(self._start(jobs, size or self._chunk_size(), (rank,), now_ms))
+        return assigned
+
+    def _assign_wide(self, now_ms: int, collective: bool) -> list[Assignment]:
+        """Start the jobs that need their ranks to themselves, and reserve ranks for the first job that cannot start."""
+        assigned = []
         one_collective = self._has_collective_suspects()
         # Jobs that need the most ranks go first, because gathering that many free ranks leaves some of them idle each
         # time.
@@ -222,14 +235,6 @@ class ChunkScheduler:
                         self._hold(jobs, now_ms)
                     break
                 assigned.append(self._start(jobs, self._batch_size(jobs) if jobs.shape.is_batch else 1, ranks, now_ms))
-        while self._waiting.narrow:
-            jobs = self._waiting.narrow[0]
-            held_ranks = self._held_against(jobs.kind, jobs.limit_s, now_ms)
-            concurrent = jobs.kind in self.concurrency
-            rank, size = self._next_share(held_ranks) if concurrent else (self._next_rank(held_ranks), 0)
-            if rank is None:
-                break
-            assigned.append(self._start(jobs, size or self._chunk_size(), (rank,), now_ms))
         return assigned
 
     def _behind(self, jobs: Waiting) -> tuple[int, ...]:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Mapping, Sequence
-from functools import cache
+from functools import cache, lru_cache
 from importlib.util import find_spec
 from itertools import groupby
 from typing import Any
@@ -44,6 +44,7 @@ class Intake:
         self._save_s = ending.save_s
         self._left: set[tuple[str, str]] = set()  # The (queue, task name) pairs whose jobs take too long for this pool.
         self._has_postponed = False
+        self._shape_of = lru_cache(maxsize=1_000)(self._find_shape)
         self.lease_for(jobs.scheduler.ranks)
 
     @property
@@ -57,8 +58,11 @@ class Intake:
         self._jobs.source.take_only(self._resources.room(ranks), self._save_s)
 
     def shape_of(self, group: Group) -> Shape:
-        task = self._tasks[group.queue][group.task]
-        shape = shape_of(task.ranks, group.needs, self._jobs.scheduler.ranks, self._resources)
+        return self._shape_of(group.queue, group.task, group.needs, self._jobs.scheduler.ranks)
+
+    def _find_shape(self, queue: str, name: str, needs: Needs, ranks: int) -> Shape:
+        task = self._tasks[queue][name]
+        shape = shape_of(task.ranks, needs, ranks, self._resources)
         return shape._replace(is_batch=True) if task.batch and task.collective else shape
 
     def sort(self, messages: Sequence[Any]) -> list[Group]:

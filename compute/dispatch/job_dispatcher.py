@@ -38,7 +38,7 @@ from .concurrent_jobs import ConcurrentJobs
 from .in_flight import Call, Group
 from .intake import Intake
 from .job_source import JobSource, Prefetcher
-from .leasing import AHEAD_S, QueueShares
+from .leasing import AHEAD_S, BRIEF_S, QueueShares
 from .mpi_batches import MpiBatches
 from .mpi_calls import MpiCalls
 from .placement import OWN_CODE
@@ -91,6 +91,7 @@ class JobDispatcher:
         self._has_switched = False
         # The value of `Settlement.settled` when jobs were last returned to the queue because no rank could start them.
         self._full_at = -1
+        self._lease_s = 0.0  # While brief jobs are running, no further jobs are leased before this time.
         self.mpi = MpiCalls()
         self._mpi_strategies = (MpiBatches(jobs, self.mpi), CollectiveJobs(jobs, self.mpi))
         self._strategies: tuple[DispatchStrategy, ...] = (
@@ -133,6 +134,7 @@ class JobDispatcher:
             for group in self._intake.sort(messages):
                 self._add(group, bytes_each * len(group.messages), now_ms)
             self._scheduler.put_ahead(self._was_returned)
+            self._lease_s = time.monotonic() + BRIEF_S if ahead.are_brief(self._in_flight.count) else 0.0
 
     def _was_returned(self, span: Span) -> bool:
         """Return whether one of these jobs has been leased before without a failure."""
@@ -172,12 +174,18 @@ class JobDispatcher:
         if not self._settlement.cancelled:
             self._jobs.cancel_flags.clear()
         if not self._may_start:
+            self._lease_s = 0.0
             self._prefetcher.allow(0)
             return
         self._start_waiting()
         self._gpus.take_back(self._jobs.workers)
         if self._scheduler.waiting:
             self._jobs.look_again(LONG_S)
+        if self._lease_s:
+            if self._in_flight.count and time.monotonic() < self._lease_s:
+                self._prefetcher.allow(0)
+                return
+            self._lease_s = 0.0
         if len(self._tasks) > 1:
             self._source.prefer(self._jobs.shares.order(self._in_flight.by_queue))
         target, step = self._target()
@@ -217,6 +225,8 @@ class JobDispatcher:
         """Return the number of seconds until the dispatcher's next timer is due."""
         now_s = time.monotonic()
         grace_s, look_s = self._settlement.cancelled.wait_s(now_s), self._jobs.look_s - now_s
+        if self._lease_s:
+            look_s = min(look_s, self._lease_s - now_s)
         return look_s if grace_s is None else min(look_s, grace_s)
 
     def count_confirmed(self, timeout_s: float = 0.0) -> None:

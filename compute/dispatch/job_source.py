@@ -126,6 +126,6 @@ class Prefetcher(Protocol):
     def take_batches(self) -> list[Sequence[Any]]:
         """Return the batches of jobs that were leased since the last call.
 
-        An empty batch means that the queue has been empty for a while. The prefetcher then pauses until the next
-        `allow`.
+        An empty batch means that the queue has been empty for a while. After a batch of at most FEW_JOBS jobs, the
+        prefetcher pauses until the next `allow`.
         """

@@ -13,6 +13,9 @@ TAKE_MAX = 4096
 AHEAD_S = 0.2  # The seconds of work to lease in advance. This is several times as long as a lease request takes.
 IN_HAND_MAX = 4 * TAKE_MAX  # The maximum number of jobs that a pool holds.
 IN_HAND_BYTES_MAX = 64 << 20  # Limits the memory for held jobs. Above it, the pool holds only one job per rank.
+# After a lease of so few jobs that are expected to take no time, the pool asks for more only when they have finished or
+# after BRIEF_S. An earlier request would delay their results, in the pool and in the broker.
+FEW_JOBS, BRIEF_S = 2, 0.003
 HALF_LIFE_S = 600.0
 FIRST_S = 1.0  # The assumed run time of a job until the first job from its queue has finished.
 MARGIN = 1.2  # A job is assumed to take up to this multiple of its task's longest run so far.
@@ -43,6 +46,10 @@ class LeaseAhead:
         if self.seconds_each is None:
             return 0
         return int(min(self.most, AHEAD_S * ranks / max(self.seconds_each, 1e-9)))
+
+    def are_brief(self, jobs: int) -> bool:
+        """Return whether these are at most FEW_JOBS jobs, which will probably finish well within BRIEF_S."""
+        return jobs <= FEW_JOBS and self.seconds_each is not None and self.seconds_each < BRIEF_S / 4
 
     def ended(self, seconds_each: float) -> None:
         """Update the average run time of a job, after jobs have finished in `seconds_each` seconds each."""

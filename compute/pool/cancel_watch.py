@@ -1,66 +1,50 @@
-"""A thread that watches a consumer's queues for cancelled jobs.
+"""Watches a consumer's queues for cancelled jobs.
 
-The consumer would also learn of a cancellation when it renews the lease, but that may take 20 seconds. This thread
-reads the broker's events instead, so that a running job sees its cancellation within milliseconds.
+The consumer would also learn of a cancellation when it renews the lease, but that may take 20 seconds. The watch reads
+the broker's events instead, so that a running job sees its cancellation within milliseconds. It has no thread of its
+own, because that thread would receive every lease and have to pass it on.
 """
 
 from __future__ import annotations
 
 import logging
-import threading
-from typing import Any
 
 from ...client import Client, Consumer
-from ...peers.errors import PenstockError
+from ...client.connection.background import Background
+from ...client.connection.steps import Steps, Wait
+from ...client.connection.streams import PARK_MS
+from ...client.messages.events import EventStream
+from ...client.session.session import State
+from ...peers.errors import Closed, PenstockError
 
 log = logging.getLogger("penstock")
 
 RETRY_S = 1.0
 
 
-class CancelWatch:
-    """Notifies `consumer` of cancelled jobs, until `stop` is called or the client is closed."""
+def watch_cancels(client: Client, consumer: Consumer) -> Background:
+    """Notify `consumer` of cancelled jobs, until the result is cancelled or the client is closed."""
+    return Background(client._connection, _watch(client, consumer))
 
-    def __init__(self, client: Client, consumer: Consumer) -> None:
-        self._client = client
-        self._consumer = consumer
-        self._stopping = threading.Event()
-        self._watch: Any = None
-        threading.Thread(target=self._run, name="penstock-cancels", daemon=True).start()
 
-    def stop(self) -> None:
-        """Stop watching, without blocking.
-
-        If the broker does not answer, the thread exits when its client is closed.
-        """
-        self._stopping.set()
-        if self._watch is not None:
-            self._watch.stop()
-
-    def _run(self) -> None:
-        while not self._stopping.is_set():
-            try:
-                self._read_events()
-            except PenstockError as error:
-                if self._stopping.is_set():
-                    return
-                log.warning(
-                    "cannot watch queue %r for cancelled jobs (%s: %s): jobs that run here see a cancellation only when"
-                    " their lease is renewed",
-                    self._consumer.queue,
-                    error.code,
-                    error,
-                )
-                if not error.retryable:
-                    return
-                self._stopping.wait(RETRY_S)
-
-    def _read_events(self) -> None:
-        watch = self._watch = self._client.watch("job.cancelled")
-        # Check `_stopping` only after storing `_watch`. `stop` sets `_stopping` before it reads `_watch`, so at least
-        # one of the two threads sees the other's change.
-        if self._stopping.is_set():
-            return
-        for event in watch:
-            if event.queue in self._consumer.queues and event.count:
-                self._consumer.note_cancelled(event.first, event.count, event.queue)
+def _watch(client: Client, consumer: Consumer) -> Steps[None]:
+    stream = EventStream("job.cancelled", "now", None)
+    while True:
+        try:
+            yield from stream.begin()
+            for event in (yield from stream.more(PARK_MS)):
+                if event.queue in consumer.queues and event.count:
+                    consumer.note_cancelled(event.first, event.count, event.queue)
+        except PenstockError as error:
+            if isinstance(error, Closed) and client._connection.session.state is State.CLOSED:
+                return
+            log.warning(
+                "cannot watch queue %r for cancelled jobs (%s: %s): jobs that run here see a cancellation only when"
+                " their lease is renewed",
+                consumer.queue,
+                error.code,
+                error,
+            )
+            if not error.retryable:
+                return
+            yield Wait(lambda: False, RETRY_S)

@@ -13,7 +13,7 @@ from typing import Any
 
 from ...peers.errors import Closed, PenstockError
 from ..dispatch.job_source import JobSource
-from ..dispatch.leasing import TAKE_MAX
+from ..dispatch.leasing import FEW_JOBS, TAKE_MAX
 
 log = logging.getLogger("penstock")
 
@@ -51,7 +51,8 @@ class JobPrefetcher:
     def allow(self, limit: int, step: int = 1) -> None:
         with self._changed:
             self._limit, self._step = limit, step
-            self._changed.notify()
+            if limit - self._taken >= step:
+                self._changed.notify()
 
     def take_batches(self) -> list[Sequence[Any]]:
         with suppress(BlockingIOError):
@@ -90,10 +91,11 @@ class JobPrefetcher:
                     self._taken += len(batch)
                     wait_s = WAIT_S[0]
                 else:
-                    with self._changed:
-                        self._limit = 0
                     wait_s = min(2 * wait_s, WAIT_S[1])
-                self._batches.append(batch)
+                with self._changed:
+                    self._batches.append(batch)
+                    if len(batch) <= FEW_JOBS:
+                        self._limit = 0
                 self._wakeup_out.send(b"!")
         except PenstockError as error:
             self.error = error

@@ -17,6 +17,7 @@ from types import MappingProxyType
 from typing import Any
 
 from ...client import AckReceipt, Client, Consumer, Message
+from ...client.connection.background import Background
 from ...client.messages.message import places_of, runs_of
 from ...peers.errors import LeaseLost, PenstockError, TooLarge
 from ...peers.headers import CHECKED, FOR_POOLS, ONLY_TASK, TARGET, TASK, TIME_LIMIT, client_header
@@ -28,7 +29,7 @@ from ..protocol.frames import unpack
 from ..tasks.functions import bundle_to_enter
 from ..tasks.job_metadata import BatchMetadata, needs_of
 from ..tasks.progress import JobReport
-from .cancel_watch import CancelWatch
+from .cancel_watch import watch_cancels
 from .progress_sender import ProgressSender
 from .stand_ins import StandIns
 
@@ -59,13 +60,14 @@ class QueueSource:
         self._lease = lease
         self._room, self._until_s = Room(), inf
         self._opened: Consumer | None = None
+        self._wanted: object = None  # The queues, tasks and resources that the consumer was last given.
         self._completions: deque[AckReceipt] = deque()
         self._confirmed = 0
         self._reports = ProgressSender()
         self._cancelled: deque[Message] = deque()
         self._any_cancelled = False
         self._wake: Callable[[], None] | None = None
-        self._watch: CancelWatch | None = None
+        self._watch: Background | None = None
         # The (queue, headers) of the most recent job, and the `JobSpec` that was parsed from them.
         self._latest: tuple[object, JobSpec] | None = None
 
@@ -88,10 +90,12 @@ class QueueSource:
             consumer.on_cancelled = self._add_cancelled
             self._opened = consumer
             if self._wake is not None:
-                self._watch = CancelWatch(self._client, consumer)
-        self._opened.take_from(queues, tasks)
+                self._watch = watch_cancels(self._client, consumer)
         left_ms = None if self._until_s == inf else max(0, int(1000 * (self._until_s - time.monotonic())))
-        self._opened.room = self._room._replace(time_ms=left_ms)
+        if (wanted := (queues, tasks, self._room, left_ms)) != self._wanted:
+            self._wanted = wanted
+            self._opened.take_from(queues, tasks)
+            self._opened.room = self._room._replace(time_ms=left_ms)
         found = self._opened.receive_many(ceil(count / len(queues)), timeout=timeout_s)
         # Move the queue that delivered these jobs to the end of the preference order, until the dispatcher sets a new
         # order.
@@ -213,7 +217,7 @@ class QueueSource:
 
     def close(self) -> None:
         if self._watch is not None:
-            self._watch.stop()
+            self._watch.cancel()
         if self._opened is not None:
             with suppress(LeaseLost):  # If the lease was lost, the jobs already belong to another consumer.
                 self._opened.close()

@@ -10,6 +10,7 @@ import locale
 import os
 import signal
 import sys
+from _signal import getsignal  # type: ignore[import-not-found]  # The public function is slow: it converts to an enum.
 from contextlib import suppress
 from typing import Any, Final
 
@@ -44,7 +45,7 @@ class ProcessState:
         self._umask = os.umask(0o077)
         os.umask(self._umask)
         self._locale = locale.setlocale(locale.LC_ALL)
-        self._handlers = {number: signal.getsignal(number) for number in SIGNALS}
+        self._handlers = [*map(getsignal, SIGNALS)]
         self._variables = dict(os.environ)
         self.is_touched = False
 
@@ -59,9 +60,10 @@ class ProcessState:
     def restore(self) -> None:
         os.umask(self._umask)
         signal.setitimer(signal.ITIMER_REAL, 0)
-        for number, handler in self._handlers.items():
-            if signal.getsignal(number) is not handler:
-                signal.signal(number, handler)
+        if [*map(getsignal, SIGNALS)] != self._handlers:
+            for number, handler in zip(SIGNALS, self._handlers, strict=True):
+                if getsignal(number) != handler:
+                    signal.signal(number, handler)
         if locale.setlocale(locale.LC_ALL) != self._locale:
             locale.setlocale(locale.LC_ALL, self._locale)
         if self.is_touched:

@@ -59,7 +59,7 @@ class TaskCaller(ABC):
     def hold(self, results: HeldResults) -> None:
         """Schedule `results.send_old` to run after RESULTS_S, so that a slow next job does not delay these results.
 
-        This method is called whenever `results` goes from empty to holding a result.
+        This method is called whenever `results` gets its first result and further jobs follow.
         """
 
     def reporter(self, batch: int) -> Reporter | None:
@@ -221,7 +221,8 @@ class HeldResults:
         with self._lock:
             now_s = time.perf_counter()
             if now_s - self._lap_s < RESULTS_S:
-                if not self._outcomes:
+                # The results of the frame's last jobs are about to be sent, and need no timer.
+                if not self._outcomes and self._first + len(outcomes) < self._frame.first + self._frame.size:
                     self._caller.hold(self)
                 self._outcomes += outcomes
                 self._began_s = now_s

@@ -13,7 +13,7 @@ from dispatcher_stage import ERROR, JOBS, Stage, needing
 from penstock.compute.dispatch.intake import POSTPONED_S
 from penstock.compute.dispatch.job_dispatcher import LONG_S
 from penstock.compute.dispatch.job_times import FIRST_CHUNK
-from penstock.compute.dispatch.leasing import IN_HAND_MAX
+from penstock.compute.dispatch.leasing import BRIEF_S, IN_HAND_MAX
 from penstock.compute.dispatch.plain_jobs import COMMAND_S
 from penstock.compute.dispatch.processes import Death
 from penstock.compute.protocol.frames import Fault, Frame, Kind, pack_reports, pack_results
@@ -127,6 +127,23 @@ def test_a_pool_that_was_idle_leases_only_what_it_can_begin(stage: Stage) -> Non
     stage.prefetcher.give([])
     stage.turn()
     assert stage.prefetcher.limit == JOBS + 1
+
+
+@pytest.mark.parametrize("finishes", [True, False])
+def test_no_jobs_are_leased_until_a_brief_job_finishes_or_turns_out_longer(stage, monkeypatch, finishes) -> None:
+    stage.finish()
+    now_s = time.monotonic()
+    monkeypatch.setattr(time, "monotonic", lambda: now_s)
+    stage.dispatcher._jobs.ahead.seconds_each = BRIEF_S / 10
+    stage.prefetcher.give([JOBS])
+    stage.turn()
+    assert (stage.prefetcher.limit, stage.dispatcher.wait_s()) == (0, pytest.approx(BRIEF_S, abs=1e-6))
+    if finishes:
+        stage.end(0, 1, seconds=BRIEF_S / 10)
+    else:
+        now_s += BRIEF_S
+    stage.turn()
+    assert stage.prefetcher.limit > JOBS + 1
 
 
 def test_a_process_that_was_faster_says_which_jobs_it_left_out(stage: Stage) -> None:

@@ -22,7 +22,7 @@ class FakeSource:
 
 
 def test_after_a_request_without_jobs_it_waits_to_be_told_how_many_are_needed_now() -> None:
-    source = FakeSource([1, 2])
+    source = FakeSource([1, 2, 3])
     prefetcher = JobPrefetcher(source)  # type: ignore[arg-type]
     found: list[Sequence[Any]] = []
 
@@ -33,11 +33,24 @@ def test_after_a_request_without_jobs_it_waits_to_be_told_how_many_are_needed_no
 
     prefetcher.allow(100)
     await_empty()
-    assert found == [[1, 2], []]
+    assert found == [[1, 2, 3], []]
     found.clear()
     prefetcher.allow(4)
     await_empty()
     prefetcher.stop()
     prefetcher.join()
     prefetcher.close()
-    assert source.asked == [(100, WAIT_S[0]), (98, WAIT_S[0]), (2, 2 * WAIT_S[0])]
+    assert source.asked == [(100, WAIT_S[0]), (97, WAIT_S[0]), (1, 2 * WAIT_S[0])]
+
+
+def test_after_a_lease_of_a_single_job_it_waits_to_be_told_as_well() -> None:
+    source = FakeSource([1], [2])
+    prefetcher = JobPrefetcher(source)  # type: ignore[arg-type]
+    for limit, batch in ((100, [1]), (5, [2])):
+        prefetcher.allow(limit)
+        select.select([prefetcher.wakeup_socket], [], [], 30)
+        assert prefetcher.take_batches() == [batch]
+    prefetcher.stop()
+    prefetcher.join()
+    prefetcher.close()
+    assert [count for count, _ in source.asked] == [100, 4]
