@@ -60,6 +60,8 @@ NEED_OPTIONS: Final = dict(zip(("ranks", "cores", "gpus", "memory"), NEEDS.place
 
 def pack_needs(options: Mapping[str, Any]) -> list[int] | None:
     """Pack the resource needs in these job options, or return None if there are none. Raises InvalidArgument."""
+    if NEED_OPTIONS.keys().isdisjoint(options):
+        return None
     given = [options.get(name) for name in NEED_OPTIONS]
     packed = [
         0 if value is None else kind.pack(value, name)

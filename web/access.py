@@ -189,6 +189,8 @@ def _unread(error: PenstockError) -> HTTPException:
 
 def _check_address(request: Request) -> None:
     """Raise Malformed if the request's URL is not valid UTF-8."""
+    if request.scope["query_string"].isascii():  # The server has already decoded the path.
+        return
     try:
         request.url  # noqa: B018  # all answers need it
     except ValueError as error:

@@ -31,6 +31,7 @@ GUESSED_MAX: Final = 10
 # A host's tokens are checked one at a time. If a check takes longer than this many seconds, the next one starts anyway,
 # since the broker may be down.
 TURN_S: Final = 0.5
+AT_ONCE: Final = 16  # How many requests of one caller may start in one iteration of the event loop.
 OPEN_MAX: Final = 2_000  # The most HTTP requests in progress for one token or login.
 HELD_MAX: Final = 256 << 20  # The most bytes of request bodies that may be in memory for one token or login.
 # The most blocking requests, such as long polls, for one token or login. By default, the broker allows 1,000 per
@@ -64,11 +65,21 @@ class Turns:
 
     def __init__(self) -> None:
         self._lock = asyncio.Lock()
+        self._started = 0  # How many requests have started without waiting in this iteration of the event loop.
 
     async def next(self) -> None:
         """Wait until the earlier requests of this caller have had a turn on the event loop."""
         async with self._lock:
             await asyncio.sleep(0)
+
+    async def start(self) -> None:
+        """Wait as `next` does, except that a few requests may start together, so that they share a flush."""
+        if self._started == AT_ONCE or self._lock.locked():
+            await self.next()
+            return
+        if not self._started:
+            asyncio.get_running_loop().call_soon(setattr, self, "_started", 0)
+        self._started += 1
 
 
 class Caller:
@@ -167,7 +178,7 @@ class Callers:
             caller.client = await asyncio.shield(caller.connecting)
             if self.cluster is not None:
                 self.cluster.learn(caller.client)
-            await caller.turns.next()
+            await caller.turns.start()
             yield caller
         finally:
             caller.open -= 1

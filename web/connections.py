@@ -27,6 +27,7 @@ class Connection(HttpToolsProtocol):
     _idle: ClassVar[dict[Connection, None]] = {}  # All idle connections of this process, longest idle first.
     _timer: asyncio.TimerHandle | None = None
     _unread: asyncio.TimerHandle | None = None
+    _has_begun = False  # Whether a request has begun in the data that is being parsed, and lacks some headers.
     _received = 0  # The bytes received so far for a request whose headers are not yet complete.
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
@@ -40,6 +41,10 @@ class Connection(HttpToolsProtocol):
 
     def data_received(self, data: bytes) -> None:
         super().data_received(data)
+        # Headers usually arrive in one piece, and then need no timer.
+        if self._has_begun:
+            self._has_begun = False
+            self._expect_headers()
         if self._timer is not None:
             self._received += len(data)
             if self._received > HEADERS_MAX:
@@ -47,7 +52,7 @@ class Connection(HttpToolsProtocol):
 
     def on_message_begin(self) -> None:
         super().on_message_begin()
-        self._expect_headers()
+        self._has_begun = True
 
     def on_headers_complete(self) -> None:
         self._forget()
@@ -95,7 +100,7 @@ class Connection(HttpToolsProtocol):
 
     def _forget(self) -> None:
         """Mark the connection as not idle, and cancel the header timeout."""
-        self._received = 0
+        self._received, self._has_begun = 0, False
         self._idle.pop(self, None)
         self._stop_timer()
 

@@ -15,6 +15,7 @@ from ..peers.limits import INTEGER_MAX
 T = TypeVar("T")
 
 APART_MIN: Final = 64 << 10  # Values of at least this many bytes are converted in a thread.
+_encode: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
 
 
 async def apart(size: int, make: Callable[[], T]) -> T:
@@ -32,7 +33,7 @@ def json_text(value: Any) -> str:
     JSON or JavaScript cannot represent, such as NaN and integers beyond 2^53, become strings.
     """
     try:
-        return json.dumps(_plain(value), ensure_ascii=False, separators=(",", ":"))
+        return _encode(_plain(value))
     # msgpack allows deeper nesting than Python's recursion limit, so fall back to an iterative encoder.
     except RecursionError:
         return "".join(_parts(value))

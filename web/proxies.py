@@ -20,6 +20,7 @@ ADVICE: Final = (
     "requests are arriving through a reverse proxy whose X-Forwarded-For header is not trusted: start with "
     "--behind-proxy, or all users' failed logins count against one host"
 )
+_FORWARDED = frozenset({b"x-forwarded-proto", b"x-forwarded-for"})
 
 
 class Proxies:
@@ -31,6 +32,8 @@ class Proxies:
 
     def look_behind(self, scope: Scope) -> None:
         """Replace the client address and scheme in `scope` with those that a trusted proxy reports."""
+        if _FORWARDED.isdisjoint(dict(scope["headers"])):
+            return
         address = _address_in((scope.get("client") or ("",))[0])
         is_local = address is not None and address.is_loopback
         headers, is_proxy = Headers(scope=scope), self._settings.behind_proxy

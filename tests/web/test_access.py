@@ -382,18 +382,19 @@ def test_bodies_that_wait_in_memory_are_limited(web: TestClient, monkeypatch: py
     assert (answer.status_code, answer.json()["code"]) == (429, "LimitReached")
 
 
-def test_what_many_requests_of_one_caller_do_leaves_room_for_others() -> None:
+@pytest.mark.parametrize(("method", "at_once"), [("next", 0), ("start", callers.AT_ONCE)])
+def test_what_many_requests_of_one_caller_do_leaves_room_for_others(method: str, at_once: int) -> None:
     async def work() -> None:
         turns, done = callers.Turns(), []
 
         async def go_on(number: int) -> None:
-            await turns.next()
+            await getattr(turns, method)()
             done.append(number)
 
         many = [asyncio.create_task(go_on(number)) for number in range(1000)]
         for _ in range(10):  # another caller, whose request takes so many steps
             await asyncio.sleep(0)
-        assert 0 < len(done) <= 10
+        assert at_once < len(done) <= at_once + 10
         await asyncio.gather(*many)
         assert done == [*range(1000)]
 

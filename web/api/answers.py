@@ -100,7 +100,7 @@ ERRORS: Final[dict[int | str, dict[str, Any]]] = {
 
 async def _check_names(request: Request) -> None:
     """Raise Malformed for an unknown query parameter, so that a typo in a name such as `delay_ms` is not ignored."""
-    if request.query_params:
+    if request.scope["query_string"]:
         known = request.scope["endpoint"].parameters
         for name in request.query_params:
             if name not in known:

@@ -202,7 +202,9 @@ class InAddress:
         ]
 
     async def __call__(self, request: Request) -> dict[str, Any]:
-        found = {}
+        found: dict[str, Any] = {}
+        if not request.scope["query_string"]:
+            return found
         for name, text in request.query_params.items():
             if name in self._fields:
                 try:

@@ -20,8 +20,8 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from ...peers.errors import PenstockError
 from . import jobs, messages
 
-# The parameters of these POST routes must be single values. Their dependencies must not read the body or change
-# anything, because FastAPI calls them again if a request is left to it.
+# The parameters of these POST routes must be single, immutable values. Their dependencies must not read the body or
+# change anything, because FastAPI calls them again if a request is left to it.
 ROUTES: Final = (jobs.submit, messages.publish, messages.publish_to_topic)
 
 
@@ -38,7 +38,7 @@ class _Call:
         self._request = dependant.request_param_name
         self._dependencies = [(each.name, _Call(each)) for each in dependant.dependencies]
         self._fields = [
-            (source, field, field.validation_alias or field.alias, field.field_info.is_required())
+            (source, field, field.validation_alias or field.alias, field.field_info.is_required(), field.default)
             for source, fields in (
                 ("path_params", dependant.path_params),
                 ("query_params", dependant.query_params),
@@ -58,7 +58,7 @@ class _Call:
             value = await dependency.function(**await dependency.arguments(request))
             if name is not None:
                 found[name] = value
-        for source, field, alias, is_required in self._fields:
+        for source, field, alias, is_required, default in self._fields:
             text = getattr(request, source).get(alias)
             if text is not None:
                 found[field.name], errors = field.validate(text)
@@ -67,7 +67,7 @@ class _Call:
             elif is_required:
                 raise _Unusual
             else:
-                found[field.name] = field.default
+                found[field.name] = default
         return found
 
 
