@@ -118,10 +118,10 @@ def parse_request(frames: Sequence[bytes]) -> Request:
     if header[HEADER_BYTES:] and len(header) > (most := header_max(payload)):
         raise ProtocolError(f"the header has {len(header)} bytes, but the limit is {most}", "send less at once")
     match unpack(header, "the header", False, NESTING_MAX):
-        # The `type` test excludes bool, which is a subclass of int.
-        case (str() as op, int() as sequence, dict() as args) if type(sequence) is int:
+        # These checks exclude bool, which is a subclass of int, and are faster than class patterns.
+        case (op, sequence, args) if type(op) is str and type(sequence) is int and type(args) is dict:
             if SEQUENCE_MIN <= sequence <= SEQUENCE_MAX:
-                return Request(op, sequence, args, payload)
+                return tuple.__new__(Request, (op, sequence, args, payload))
     raise ProtocolError("a request header must be msgpack [op: text, sequence: integer, args: map]")
 
 
@@ -145,9 +145,10 @@ def parse_reply(frames: Sequence[bytes]) -> Reply:
             pass
         case _:
             raise _malformed(frames)
+    # Class patterns such as `int()` would be slower than these checks.
     match unpack(header, "the header", False, LEVELS_MAX):
-        case (int() as sequence, str() as status, dict() as body) if type(sequence) is int:
-            return Reply(sequence, status, body, payload)
+        case (sequence, status, body) if type(sequence) is int and type(status) is str and type(body) is dict:
+            return tuple.__new__(Reply, (sequence, status, body, payload))
     raise ProtocolError("a reply header must be msgpack [sequence: integer, status: text, body: map]")
 
 

@@ -22,6 +22,7 @@ RATIOS = (
     ("executor calls, rate over `ProcessPoolExecutor`'s", "one_by_one", "executor", "processes"),
     ("short commands (`true`), rate over HyperQueue's", "commands", "penstock", "hyperqueue"),
     ("client CPU per `submit` in a loop, over redis-py's per `XADD`", "loop_cpu_us", "penstock", "xadd"),
+    ("the same request through a bare pyzmq socket", "loop_cpu_us", "socket", "xadd"),
     ("client CPU per `submit` every 30 ms, over redis-py's per `XADD`", "paced_cpu_us", "penstock", "xadd"),
 )
 

@@ -75,6 +75,7 @@ class System:
 # Systems that are compared with each other run close together, so that they meet the same background load.
 SYSTEMS = {
     "xadd": System("redis-py's `XADD`", "redis_xadd", imports=("redis",), program="redis-server"),
+    "socket": System("a bare pyzmq socket", "bare_socket"),
     "hyperqueue": System("HyperQueue", "hyperqueue_cluster", imports=("hyperqueue",), private_network=True),
     "penstock": System("Penstock, tasks and commands", "penstock_pool", "yes (fsync)"),
     "celery": System(

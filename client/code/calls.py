@@ -106,6 +106,7 @@ class CallMaker:
         self._values = SharedValues(connection, self._program, options.delay_s)
         self._lock = threading.RLock()
         self._offers: list[PoolOffer] = []
+        self._has_only_old_pools, self._may_take_code = False, True  # what the offers say about the pools
         self._runs: set[str] = {CALL, VERSIONED_CALL} if options.is_local else set()
         self._ask_s = self._variables_s = 0.0
         self._has_warned = False
@@ -187,10 +188,6 @@ class CallMaker:
         others = sorted(task.removeprefix(f"{CALL}.") for task in tasks if task.startswith(f"{CALL}."))
         return other_python(None, others) if others and VERSIONED_CALL not in tasks else None
 
-    @property
-    def _has_only_old_pools(self) -> bool:
-        return not self._wishes.is_isolated and bool(self._offers) and not any(offer.runs for offer in self._offers)
-
     def _look_around(self) -> None:
         now_s = time.monotonic()
         if now_s >= self._variables_s and not self._options.is_local:
@@ -200,6 +197,9 @@ class CallMaker:
             with suppress(PenstockError):  # calls can be submitted even while the broker is down
                 self._offers = self._connection.run(within(Deadline(ASK_S), pool_offers(self._queue)))
             self._runs = {task for offer in self._offers for queue, task in offer.runs if queue == self._queue}
+            are_old = bool(self._offers) and not any(offer.runs for offer in self._offers)
+            self._has_only_old_pools = are_old and not self._wishes.is_isolated
+            self._may_take_code = may_take_code(self._offers, self._queue)
             self._ask_s = time.monotonic() + ASK_S
         if self._options.initializer is not None and self._start is None:
             findings = self._findings()
@@ -281,6 +281,6 @@ class CallMaker:
                 "instead of the modules of this program: upgrade them",
                 self._queue,
             )
-        has_sources = options.is_pickled or may_take_code(self._offers, self._queue)
+        has_sources = options.is_pickled or self._may_take_code
         header = program.header(bundle, has_sources, options.delay_s)
         return self._connection.run(program.store(bundle, has_sources, options.delay_s)) if header is None else header

@@ -22,7 +22,7 @@ from time import monotonic_ns
 from typing import Any, TypeVar
 
 from ...peers.errors import Closed, PenstockError
-from ..session.request import OneWayRequest, Request
+from ..session.request import OneWayRequest, PatientRequest, Request
 from ..session.session import READY
 from .base_connection import NS_PER_MS, BaseConnection
 from .credentials import Credentials
@@ -38,6 +38,8 @@ LONG_LEAD_MS = 50
 # For this long after a request, the background thread leaves a connection alone that has nothing to wait for. The next
 # request would otherwise have to take the socket back, which costs more than the request itself.
 REST_MS = 200
+
+_AWAITED = (Request, PatientRequest)  # the usual steps, which `run` recognizes faster than `_take` does
 
 log = logging.getLogger("penstock")
 
@@ -115,7 +117,7 @@ class Connection(BaseConnection):
             step = next(steps)
             while True:
                 try:
-                    answer = self._take(step)
+                    answer = self.do(step) if type(step) in _AWAITED else self._take(step)  # type: ignore[arg-type]
                 except BaseException as error:
                     step = steps.throw(error)
                 else:

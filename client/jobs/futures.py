@@ -209,6 +209,7 @@ class FutureReader:
         self._is_patient = is_patient
         self._printed_s = 0.0
         self._producer = producer
+        self._shape = Shape({})  # the options of the latest job
         self._run = producer._run
         self._changed = threading.Condition()
         self._sent: list[JobFuture] = []  # futures of submitted jobs whose offsets are not known yet
@@ -230,7 +231,9 @@ class FutureReader:
         """
         # Hold the lock, or the reader thread could read the job's outcome before its future is in `_sent`.
         with self._changed:
-            receipt = self._producer._gather_at_once(job.body, job.header, Shape(job.args))
+            if self._shape.args is not job.args:
+                self._shape = Shape(job.args)
+            receipt = self._producer._gather_at_once(job.body, job.header, self._shape)
             future = self._add(JobFuture(self, receipt, pickled), job, unpack, begun)
         self._producer._wait_if_crowded()
         return future
@@ -348,19 +351,17 @@ class FutureReader:
         """
         with self._changed:
             sent = [*self._sent]  # copy the list, because `withdraw_all` must still find the futures in `_sent`
-        first = None
+        stored = []
         for future in sent:
             try:
-                offset = future._receipt.wait()
+                stored.append((future._receipt.wait(), future))
             except PenstockError as error:
                 future.fail(error)
-                continue
-            with self._changed:
-                future._twin, self._waiting[offset] = self._waiting.get(offset), future
-            first = min(first or future._receipt.log_index, future._receipt.log_index)
         with self._changed:
+            for offset, future in stored:
+                future._twin, self._waiting[offset] = self._waiting.get(offset), future
             del self._sent[: len(sent)]
-        return first
+        return min([future._receipt.log_index for _, future in stored], default=None)
 
     def _settle(self, stream: OutcomeStream) -> None:
         outcomes = self._run(stream.read(WAIT_MS))

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import lru_cache
 from itertools import chain, groupby, islice
 from types import MappingProxyType
 from typing import Any, NamedTuple, Protocol, TypeAlias, TypeVar
@@ -97,7 +98,8 @@ def pack_job(args: Any, task: str | None, options: Mapping[str, Any]) -> PackedJ
 
 def properties_of(options: Mapping[str, Any], count: int) -> dict[str, Any]:
     """Return the arguments of the `append` request for `count` jobs with these options. Raises InvalidArgument."""
-    properties = pack_batch({name: value for name, value in options.items() if name not in WORK}, count)
+    others = {name: value for name, value in options.items() if name not in WORK}
+    properties = pack_batch(others, count) if others else {}
     if options.get("priority") == 0:  # send an explicit 0, or the jobs would get their task's priority
         properties["priority"] = 0
     return properties
@@ -243,7 +245,7 @@ def with_queue(queue: str, create: Any, steps: Callable[[], Steps[T]], task: str
 
     `create` is a bool or a dictionary of queue options. A user who may not create the queue gets NotFound.
     """
-    if not isinstance(create, (bool, Mapping)):
+    if not isinstance(create, (bool, dict, Mapping)):
         raise InvalidArgument(f"create is {shown(create)}", 'give True, or options of a queue, as {"max_failures": 3}')
     try:
         return (yield from steps())
@@ -364,9 +366,9 @@ def _runs(options: Mapping[str, Any], count: int) -> Iterator[tuple[int, int, Ma
 
 def work_header(options: Mapping[str, Any], task: str | None) -> Header:
     """Return the headers for jobs with these options. Raises InvalidArgument."""
-    header = one_header(options.get("headers"), options.get("key")) or {}
+    header = (one_header(options.get("headers"), options.get("key")) or {}) if options else {}
     if task is not None:
-        header[TASK] = SET_BY_CLIENTS[TASK].pack(str(task) if isinstance(task, str) else task, "task")
+        header[TASK] = _task_header(str(task)) if isinstance(task, str) else SET_BY_CLIENTS[TASK].pack(task, "task")
         if isinstance(task, TaskName):
             header |= task.headers
     if (limit := options.get("time_limit")) is not None:
@@ -374,6 +376,11 @@ def work_header(options: Mapping[str, Any], task: str | None) -> Header:
     if options and (needs := pack_needs(options)) is not None:
         header[NEEDS] = needs
     return header or None
+
+
+@lru_cache(maxsize=1_000)
+def _task_header(task: str) -> Any:
+    return SET_BY_CLIENTS[TASK].pack(task, "task")
 
 
 def if_exists_of(options: Mapping[str, Any]) -> str:

@@ -20,6 +20,7 @@ ARRAY_INDEX = """; `job submit --array` adds `index`, unless "{index}" is in the
 
 _UNIONS = (typing.Union, types.UnionType)
 EXAMPLES = (3, "text", [0, 1, 2], ["text"], {"key": 3}, True)
+_NEVER_CONVERTED = frozenset({int, float, str, bytes, bool, type(None), list, dict, tuple})
 
 
 class Signature:
@@ -61,6 +62,8 @@ class Signature:
 
     def to_plain(self, arguments: Mapping[str, Any]) -> dict[str, Any] | None:
         """Return the arguments as plain values, or None if they need no conversion. Raises InvalidArgument."""
+        if not self.converts and _NEVER_CONVERTED.issuperset(map(type, arguments.values())):
+            return None
         if all(can_travel(value) for name, value in arguments.items() if self._is_suspect(name, value)):
             return None
         if self._typed:

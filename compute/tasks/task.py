@@ -205,11 +205,16 @@ class Task(Generic[P, R]):
     def queue_options(self) -> dict[str, Any]:
         """The options with which the task creates its queue if the queue is missing."""
         tasks: list[Task[Any, Any]] = [self, *_known.get(self.queue, {}).values()]
-        options: dict[str, Any] = keeping([each._reuse_ms for each in tasks])
         # The queue gets a limit only if all its tasks set one, so that no task inherits another task's limit.
-        if self._shares_limit and all("max_failures" in each.job_options for each in tasks):
+        has_limit, ages_ms, rate = self._shares_limit, [], None
+        for each in tasks:
+            has_limit = has_limit and "max_failures" in each.job_options
+            rate = rate or each.rate or None
+            if each._reuse_ms is not None:
+                ages_ms.append(each._reuse_ms)
+        options = keeping(ages_ms) if ages_ms else {}
+        if has_limit:
             options["max_failures"] = self.job_options["max_failures"]
-        rate = next((each.rate for each in tasks if each.rate), None)
         return options if rate is None else {**options, "rate": rate}
 
     def options(self, **options: Unpack[TaskOptions]) -> TaskSubmitter[P, R]:
