@@ -6,7 +6,6 @@ Invalid values and unknown keys are rejected, and so are settings that are valid
 from __future__ import annotations
 
 import dataclasses
-import difflib
 from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -175,7 +174,9 @@ def _section(defaults: Section, name: str, table: Mapping[str, Any]) -> Section:
 
 def _unknown(key: str, known: list[str], section: str) -> InvalidArgument:
     path = f"{section}.{key}" if section else f"[{key}]"
-    close = difflib.get_close_matches(key, known, 1)
+    from difflib import get_close_matches  # Imported late to keep startup fast.
+
+    close = get_close_matches(key, known, 1)
     right = f"did you mean {close[0]}?" if close else "the valid names are " + ", ".join(known)
     return InvalidArgument(f"{path}: unknown {'key' if section else 'section'}", right)
 

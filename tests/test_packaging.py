@@ -76,7 +76,8 @@ def test_type_checkers_see_the_names_that_are_imported_on_first_use(package) -> 
     ("code", "unwanted"),
     [
         ("from penstock import connect, task", {"asyncio", "zmq", "penstock.client.client"}),
-        ("import penstock.compute.rank.worker_process", {"asyncio", "penstock.client.client"}),
+        ("import penstock.compute.rank.worker_process", {"asyncio", "zmq", "penstock.client.client"}),
+        ("import penstock.cli.commands.daemon, penstock.compute.pool.config", {"zmq", "penstock.peers.commands"}),
         ("import penstock.broker.daemon.loop", {"asyncio", "penstock.client.client"}),
     ],
 )

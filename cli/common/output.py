@@ -107,6 +107,11 @@ def note(line: str) -> None:
     click.echo(visible(line), file=sys.stderr)  # A progress display replaces sys.stderr, to print lines above itself.
 
 
+def warn(text: str, as_json: bool) -> None:
+    """Print a warning on stderr, as a JSON object if `as_json` is true."""
+    note(json.dumps({"warning": text}) if as_json else f"warning: {text}")
+
+
 def rows(
     items: Iterable[Row], columns: Sequence[str], as_json: bool, title: str = "", shown: Sequence[str] | None = None
 ) -> None:

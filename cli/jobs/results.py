@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any
@@ -67,7 +66,7 @@ def note_retries(jobs: JobArray, options: Options) -> None:
 def note_mixed_code(jobs: JobArray, options: Options) -> None:
     """Warn if different versions of the code ran these jobs. With --json, the warning is a JSON object."""
     if warning := jobs._run(jobs._mixed_code()):
-        output.note(json.dumps({"warning": warning}) if options.json else f"warning: {warning}")
+        output.warn(warning, options.json)
 
 
 def wait_for(client: Client, arrays: Sequence[JobArray], name: str, options: Options) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import math
 import os
 import shlex
@@ -123,14 +122,17 @@ def run(
         with opened(each_line) as file:
             lists = [[*listed_in(file, "stdin" if each_line == "-" else each_line, null)]]
         if not lists[0]:
-            _warn("the list is empty, so no job is submitted", options)
+            output.warn("the list is empty, so no job is submitted", options.json)
             return OK
     if LIST in template and not any(os.path.basename(word) in PARALLEL for word in template):
-        _warn(f"{LIST} is passed to the command. For a job per file, write {{}} where the file belongs.", options)
+        output.warn(
+            f"{LIST} is passed to the command. For a job per file, write {{}} where the file belongs.", options.json
+        )
     whole, unsent = whole_environment() if env_all else ({}, [])
     if unsent:
-        _warn(
-            f"these variables are not sent, because they are not valid UTF-8: {', '.join(map(ascii, unsent))}", options
+        output.warn(
+            f"these variables are not sent, because they are not valid UTF-8: {', '.join(map(ascii, unsent))}",
+            options.json,
         )
     meant = None if env_all or "PATH" in dict(env) or os.name == "nt" else _executable(template[0])
     with PackedJobs() as packed:
@@ -156,7 +158,7 @@ def run(
             if wait:
                 wait_for_submitted(client, jobs, options)
             if meant is not None and (warning := _other_executable(client, jobs, command[0], meant, wait)):
-                _warn(warning, options)
+                output.warn(warning, options.json)
             if wait:
                 return _print_outputs(jobs, options)
     print_ids([jobs.id], options)
@@ -189,10 +191,6 @@ def _commands(
         yield from ((words, {}) for words in commands_for_lists(template, lists))
     else:
         yield template, {}
-
-
-def _warn(text: str, options: Options) -> None:
-    output.note(json.dumps({"warning": text}) if options.json else f"warning: {text}")
 
 
 def _executable(name: str) -> str | None:

@@ -6,11 +6,6 @@ import os
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 
-try:
-    from threadpoolctl import threadpool_limits
-except ImportError:  # Without threadpoolctl, libraries that are already loaded keep their thread count.
-    threadpool_limits = None
-
 # BLAS libraries usually fall back to OMP_NUM_THREADS, but not in all builds, so their own variables are set too.
 THREAD_VARIABLES = (
     "OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "BLIS_NUM_THREADS", "VECLIB_MAXIMUM_THREADS",
@@ -23,6 +18,10 @@ NUMBA_VARIABLE = "NUMBA_NUM_THREADS"
 @contextmanager
 def computing_with(threads: int) -> Iterator[None]:
     """Limit BLAS and OpenMP to `threads` threads within the block, in loaded libraries and in new subprocesses."""
+    try:
+        from threadpoolctl import threadpool_limits  # Imported late to keep startup fast.
+    except ImportError:  # Without threadpoolctl, libraries that are already loaded keep their thread count.
+        threadpool_limits = None
     before = {name: os.environ.get(name) for name in THREAD_VARIABLES}
     os.environ.update(dict.fromkeys(THREAD_VARIABLES, str(threads)))
     try:
