@@ -56,7 +56,8 @@ class CurrentJob:
         queue: The name of the job's queue.
         offset: The job's number in its queue.
         task: The name of the task.
-        attempt: The number of this attempt, starting at 1. It never falls, so it can serve as a fencing token.
+        attempt: The number of this attempt, starting at 1. It never falls, so it can serve as a fencing token. It
+            also rises when a busy pool returns the job without starting it, so the first run may have a higher number.
     """
 
     __slots__ = (

@@ -68,7 +68,7 @@ def test_a_method_has_the_parameters_and_the_docstring_of_its_twin(sync: Any, tw
     assert parameters(twin) == [(*each[:-1], renamed(each[-1])) for each in parameters(sync)]
     assert inspect.getdoc(twin) == inspect.getdoc(sync)
     if "return" in sync.__annotations__:
-        assert renamed(sync.__annotations__["return"]) == shown(twin.__annotations__["return"])
+        assert renamed(shown(sync.__annotations__["return"])) == shown(twin.__annotations__["return"])
 
 
 def parameters(function: Any) -> list[tuple[str, Any, Any, str]]:

@@ -63,29 +63,30 @@ def total() -> int:
 
 
 @task(queue=QUEUE, name="resumes", max_failures=2)
-def resumes() -> list[int]:
+def resumes() -> int:
+    """Exit after running a step. Return how many attempts ago the step ran, if its result was saved."""
     job = current_job()
     first = job.step("first", int, job.attempt)
-    if job.attempt == 1:
+    if first == job.attempt:
         os._exit(3)
-    return [first, job.attempt]
+    return int(job.attempt - first)
 
 
 @task(queue=QUEUE, name="resumes_together", ranks="all", max_failures=2)
 def resumes_together(comm: Any) -> list[Any]:
-    """Each rank offers another value, and that of the first one counts."""
+    """Each rank offers a different value for a step, and the value of the first rank is saved."""
     job = current_job()
-    step = job.step("first", list, (job.attempt, comm.rank))
+    first, rank = job.step("first", list, (job.attempt, comm.rank))
     try:
         job.step("first", list)
     except InvalidArgument:
         comm.Barrier()  # all ranks have to come here
     else:
         raise AssertionError("the step was done twice")
-    if job.attempt == 1:
+    if first == job.attempt:
         job.save(comm.rank)
         raise OSError("the next attempt goes on here")
-    return list(comm.allgather([step, job.saved]))
+    return list(comm.allgather([first < job.attempt, rank, job.saved]))
 
 
 @task(queue=QUEUE, name="fail")

@@ -7,9 +7,11 @@ import os
 import pytest
 from kit.waiting import wait_until
 
+from penstock.client.connection.operations import report_pool
 from penstock.compute.pool.config import PoolConfig, plan_of
 from penstock.compute.pool.pool import first_state
-from penstock.compute.pool.reporter import PoolReporter
+from penstock.compute.pool.reporter import PoolReporter, info_of
+from penstock.compute.process.usage import UsageMeter
 from penstock.testing import Broker
 
 
@@ -18,10 +20,12 @@ def test_a_pool_is_listed_again_after_a_fail_over() -> None:
     with Broker(3) as broker:
         client = broker.connect()
         state = first_state(plan_of(PoolConfig(endpoint="", queue="work", tasks="sample_tasks", mpi=False)))
+        # This pool reports only once, so it shows that the new primary has not inherited the list.
+        silent = info_of(state, UsageMeter())._replace(pid=os.getpid() + 1)
+        broker.connect()._run(report_pool(silent, client._connection.session.revision))
         reporter = PoolReporter(broker.connect(), state)
-        wait_until(client.pools, "the first report")
+        wait_until(lambda: len(client.pools()) == 2, "the first report")
         broker.crash()
-        assert client.pools() == []
         wait_until(client.pools, "the report to the new primary")
         (pool,) = client.pools()
         assert (pool.pid, pool.queues, pool.phase) == (os.getpid(), ("work",), "starting")

@@ -183,9 +183,11 @@ def test_a_plain_task_cannot_await_a_step() -> None:
 
 @pytest.mark.mpi
 @pytest.mark.slow
-def test_a_pool_goes_on_where_a_dead_process_has_stopped(client: Client, spawn: Callable[..., PoolProcess]) -> None:
+def test_a_job_continues_after_its_last_step_when_its_process_dies(client: Client, spawn: Callable[..., PoolProcess]) -> None:
     client.create_queue("work", max_failures=2, exist_ok=True)
     alone, together = resumes.submit(client), resumes_together.submit(client)
     spawn()
-    assert alone.result(timeout=WAIT_S) == [1, 2]
-    assert together.result(timeout=WAIT_S) == [[[1, 0], 0]] * 2
+    # The numbers of the attempts vary: the pool returns a job to the queue if the other job keeps its ranks busy.
+    assert alone.result(timeout=WAIT_S) >= 1
+    assert together.result(timeout=WAIT_S) == [[True, 0, 0]] * 2
+    assert (alone.describe().failures, together.describe().failures) == (1, 1)

@@ -179,8 +179,9 @@ def test_a_commit_that_fails_ends_the_daemon_and_loses_nothing_that_was_acknowle
                 make_many_queues(client)
         assert daemon.wait() == 1
         log = daemon.log.read_text()
-        assert re.search(r"^error: the broker stopped: .*No space left on device", log, re.MULTILINE), log
-        assert re.search(r"the disk of .* has \d+ bytes free", log), log
+        # LMDB reports a write that was cut short as "Input/output error", so its own message can be either error.
+        assert re.search(r"^error: the broker stopped: .*the disk of .* has \d+ bytes free", log, re.MULTILINE), log
+        assert "hint: keep the data directory: free some space" in log
         assert "Traceback" not in log
         (disk / "another-file").unlink()
         restarted(daemon)
