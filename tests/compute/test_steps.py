@@ -183,7 +183,7 @@ def test_a_plain_task_cannot_await_a_step() -> None:
 
 @pytest.mark.mpi
 @pytest.mark.slow
-def test_a_job_continues_after_its_last_step_when_its_process_dies(client: Client, spawn: Callable[..., PoolProcess]) -> None:
+def test_a_job_keeps_its_steps_when_its_process_dies(client: Client, spawn: Callable[..., PoolProcess]) -> None:
     client.create_queue("work", max_failures=2, exist_ok=True)
     alone, together = resumes.submit(client), resumes_together.submit(client)
     spawn()
