@@ -42,7 +42,7 @@ class NatsJetStream(Broker):
 
 
 class NatsDefault(NatsJetStream):
-    name = "NATS JetStream, as it comes"
+    name = "NATS JetStream, default settings"
     durability = "in memory, on disk within 2 minutes"
     sync_interval = "2m"
 
