@@ -47,8 +47,7 @@ def put(connection: BaseConnection, table: str, key: str, value: Any, kept_s: fl
 
     try:
         yield from write()
-    except NotFound as error:
-        error.__traceback__ = None  # its frames would keep the call's arguments alive
+    except NotFound:
         with suppress(AlreadyExists):
             yield Request("create", {"name": table, "kind": TABLE, "options": TABLE_OPTIONS})
         yield from write()

@@ -21,7 +21,7 @@ from ..session.session import READY
 from .base_connection import BaseConnection
 from .credentials import Credentials
 from .socket import NodeSocket
-from .steps import AllOf, Step, Steps, Wait
+from .steps import AllOf, Step, Steps, Wait, raise_in
 
 log = logging.getLogger("penstock")
 
@@ -96,7 +96,7 @@ class AsyncConnection(BaseConnection):
                     steps.close()
                     raise
                 except BaseException as error:
-                    step = steps.throw(error)
+                    step = raise_in(steps, error)
                 else:
                     step = steps.send(answer)
         except StopIteration as end:

@@ -28,7 +28,7 @@ from .base_connection import NS_PER_MS, BaseConnection
 from .credentials import Credentials
 from .polling import Poll, new_poll, new_wakeup, watch
 from .socket import NodeSocket
-from .steps import AllOf, Step, Steps, Wait
+from .steps import AllOf, Step, Steps, Wait, raise_in
 from .wakeup import Wakeup
 
 USED_MS = 5  # the background thread leaves the I/O to other threads if one used the connection within this time
@@ -119,7 +119,7 @@ class Connection(BaseConnection):
                 try:
                     answer = self.do(step) if type(step) in _AWAITED else self._take(step)  # type: ignore[arg-type]
                 except BaseException as error:
-                    step = steps.throw(error)
+                    step = raise_in(steps, error)
                 else:
                     step = steps.send(answer)
         except StopIteration as end:

@@ -16,7 +16,7 @@ import time
 from collections.abc import Callable, Generator, Sequence
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
-from ...peers.errors import InvalidArgument
+from ...peers.errors import InvalidArgument, PenstockError
 from ...peers.kinds import Text
 from ...peers.limits import ONCE_MAX
 from ...peers.units import Duration, duration_ms
@@ -78,6 +78,24 @@ class Deadline:
         """Return how long a request may wait at the broker: until the deadline, but at most `longest_ms`."""
         left_s = self.left_s
         return longest_ms if left_s is None else min(longest_ms, math.ceil(left_s * 1000))
+
+
+def raise_in(steps: Steps[T], error: BaseException) -> Step:
+    """Raise `error` inside the generator `steps`, and return the generator's next step.
+
+    If the generator handles a request's error, the error loses its traceback. The request refers to the error, and the
+    traceback's frames refer to the request. This cycle would keep the variables of all callers alive until the next
+    garbage collection, including arguments that may be large.
+    """
+    is_handled = True
+    try:
+        return steps.throw(error)
+    except BaseException as outcome:
+        is_handled = isinstance(outcome, StopIteration)
+        raise
+    finally:
+        if is_handled and isinstance(error, PenstockError):
+            error.__traceback__ = None
 
 
 def once_each(once: str | None, steps: Steps[T]) -> Steps[T]:

@@ -236,7 +236,7 @@ def with_starting_pool(
             # try once more after the start, since the pool may have created the queue just after the refusal
             if not (is_starting or was_starting) or any(deadline.over for deadline in deadlines):
                 raise
-            was_starting, error.__traceback__ = is_starting, None
+            was_starting = is_starting
         yield Wait(lambda: False, POOL_POLL_S)
 
 
@@ -258,8 +258,6 @@ def with_queue(queue: str, create: Any, steps: Callable[[], Steps[T]], task: str
             yield from create_queue(queue, pack_options({} if create is True else create), True, None)
         except PermissionDenied:
             raise error from None
-        # the traceback's frames would keep the caller's arguments alive until a garbage collection
-        error.__traceback__ = None
     return (yield from steps())
 
 

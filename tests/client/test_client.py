@@ -1,10 +1,12 @@
 """Queues, topics and jobs through the client, against a real broker."""
 
+import gc
 import os
 import socket
 import sys
 import threading
 import time
+import weakref
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
@@ -68,6 +70,22 @@ def test_a_name_can_be_taken_once(client: penstock.Client) -> None:
     assert client.create_queue("taken", exist_ok=True).name == "taken"
     with pytest.raises(penstock.AlreadyExists):
         client.create_topic("taken", exist_ok=True)
+
+
+def test_an_error_that_the_client_handles_does_not_keep_the_callers_variables_alive(client: penstock.Client) -> None:
+    def create(argument: object) -> None:
+        client.create_queue("twice", exist_ok=True)
+
+    create(None)
+    argument = numpy.zeros(1)
+    reference = weakref.ref(argument)
+    gc.disable()
+    try:
+        create(argument)
+        del argument
+        assert reference() is None
+    finally:
+        gc.enable()
 
 
 def test_queues_and_topics_are_listed_apart(client: penstock.Client) -> None:
