@@ -107,6 +107,7 @@ class CallMaker:
         self._lock = threading.RLock()
         self._offers: list[PoolOffer] = []
         self._has_only_old_pools, self._may_take_code = False, True  # what the offers say about the pools
+        self._are_pools_here = options.is_local  # whether all known pools run on this host
         self._runs: set[str] = {CALL, VERSIONED_CALL} if options.is_local else set()
         self._ask_s = self._variables_s = 0.0
         self._has_warned = False
@@ -200,6 +201,7 @@ class CallMaker:
             are_old = bool(self._offers) and not any(offer.runs for offer in self._offers)
             self._has_only_old_pools = are_old and not self._wishes.is_isolated
             self._may_take_code = may_take_code(self._offers, self._queue)
+            self._are_pools_here = {offer.info.host for offer in self._offers} == {socket.gethostname()}
             self._ask_s = time.monotonic() + ASK_S
         if self._options.initializer is not None and self._start is None:
             findings = self._findings()
@@ -208,9 +210,7 @@ class CallMaker:
             self._program.initializer, self._start = values.pack(packed), findings
 
     def _findings(self) -> Findings:
-        here = socket.gethostname()
-        is_here = self._options.is_local or (bool(self._offers) and all(it.info.host == here for it in self._offers))
-        findings: Findings = _pickling().Findings(not is_here, self._options.writes_mapped)
+        findings: Findings = _pickling().Findings(not self._are_pools_here, self._options.writes_mapped)
         return findings
 
     def _dump(self, value: Any, findings: Findings, arguments: Sequence[Any] | None) -> Pickled:

@@ -19,12 +19,14 @@ _MISSING: Final = object()
 def constants_of(function: object) -> list[object] | None:
     """Return the objects that determine the pickle of `function`: its code, its defaults and the globals that it uses.
 
-    Return None if one of these objects is mutable, or if the function is not defined in `__main__`. An earlier pickle
-    can be reused as long as the objects are the same and no module has been imported.
+    Return None if one of these objects is mutable. An imported function is pickled by name, so its code does not count.
+    An earlier pickle can be reused as long as the objects are the same and no module has been imported.
     """
-    main, found = vars(sys.modules["__main__"]), list[object]()
-    is_own = type(function) is FunctionType and function.__globals__ is main
-    return found if is_own and _add(function, main, found, set()) else None
+    if not isinstance(function, FunctionType | BuiltinFunctionType):
+        return None
+    main = vars(sys.modules["__main__"])
+    found: list[object] = [main.get(function.__qualname__)]
+    return found if _add(function, main, found, set()) else None
 
 
 def _add(value: Any, main: dict[str, Any], found: list[object], functions: set[object]) -> bool:

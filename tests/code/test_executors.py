@@ -202,6 +202,21 @@ def test_each_call_sees_the_globals_and_helpers_as_they_were_when_it_was_submitt
     assert done.stdout == "[1, 1, 2, 12, 3, 7] None\n"
 
 
+def test_an_imported_function_is_pickled_again_once_its_name_has_another_meaning(desk):
+    desk.write("rates.py", "def rate(): return 1\ndef other(): return 2")
+    done = desk.python("""
+        import penstock, rates
+        with penstock.Executor.local(max_workers=1) as executor:
+            first = rates.rate
+            calls = [executor.submit(each) for each in (first, first, rates.other, first)]
+            rates.rate = lambda: 3
+            first.__code__ = (lambda: 4).__code__
+            calls += [executor.submit(first), executor.submit(rates.rate), executor.submit(abs, -5)]
+        print([each.result() for each in calls])
+    """)
+    assert done.stdout == "[1, 1, 2, 1, 4, 3, 5]\n"
+
+
 def test_programs_share_a_process_until_a_file_changes_that_it_has_read(desk):
     desk.write("data.py", "import os\nVALUE = open('value.txt').read()\ndef value(): return VALUE, os.getpid()")
     desk.pool("--allow=*")
