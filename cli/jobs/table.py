@@ -29,7 +29,7 @@ def save_csv(jobs: JobArray, target: str) -> int:
             sheet.add(row)
         if sheet.shortened:
             output.note(
-                f"warning: {sheet.shortened:,} of the cells are cut off after {CELL_MAX:,} characters, because "
+                f"warning: {sheet.shortened:,} of the cells had to be cut off after {CELL_MAX:,} characters, because "
                 "spreadsheets hold no more. Use --parquet to save whole values."
             )
         return _write(target, lambda file: file.writelines(sheet.lines()), counts)

@@ -293,8 +293,8 @@ class AckSender:
             self._refused.append(settlement)
             if isinstance(error, (LeaseLost, SessionExpired)):
                 self.lost += settlement.count
-            if isinstance(error, LeaseLost) and self._group:
-                # in a topic, retention may be the cause, which the broker's hint does not mention
+            if isinstance(error, LeaseLost):
+                # The broker's hint mentions neither cancellation nor the retention of a topic.
                 error.hint = lost_hint(self._group)
             log.warning("%s of %d messages of %r failed: %s", settlement.op, settlement.count, self._queue, error)
         elif error is None and settlement.op == "complete":

@@ -54,7 +54,10 @@ def lost_hint(group: str) -> str:
             "the topic may have deleted the message, if its retention is shorter than the work on it; or the lease was "
             "too short, and another consumer may process the message again"
         )
-    return "if this happens often, use a longer lease; another consumer may process the message again"
+    return (
+        "this is normal for a job that was cancelled; otherwise another consumer may process the message again, and "
+        "you should use a longer lease if this happens often"
+    )
 
 
 class Delivery:
