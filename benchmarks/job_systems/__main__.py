@@ -15,15 +15,16 @@ from .systems import SYSTEMS
 Rounds = Mapping[str, Sequence[Metrics]]
 
 COLUMNS = ("round_trip_ms", "one_by_one", "batch", "commands")
-ROWS = ("penstock", "executor", "celery", "dask", "mpi4py", "processes", "hyperqueue")
+ROWS = ("penstock", "executor", "local", "celery", "dask", "mpi4py", "processes", "hyperqueue")
 RATIOS = (
-    ("round trip of one job, time over Celery's", "round_trip_ms", "penstock", "celery"),
-    ("jobs submitted one by one and collected, rate over Celery's", "one_by_one", "penstock", "celery"),
-    ("executor calls, rate over `ProcessPoolExecutor`'s", "one_by_one", "executor", "processes"),
-    ("short commands (`true`), rate over HyperQueue's", "commands", "penstock", "hyperqueue"),
-    ("client CPU per `submit` in a loop, over redis-py's per `XADD`", "loop_cpu_us", "penstock", "xadd"),
-    ("the same request through a bare pyzmq socket", "loop_cpu_us", "socket", "xadd"),
-    ("client CPU per `submit` every 30 ms, over redis-py's per `XADD`", "paced_cpu_us", "penstock", "xadd"),
+    ("Time of a round trip, against Celery", "round_trip_ms", "penstock", "celery"),
+    ("Rate of jobs that are submitted one by one, against Celery", "one_by_one", "penstock", "celery"),
+    ("Rate of executor calls in a shared pool, against `ProcessPoolExecutor`", "one_by_one", "executor", "processes"),
+    ("Rate of calls of `Executor.local()`, against `ProcessPoolExecutor`", "one_by_one", "local", "processes"),
+    ("Rate of short commands, against HyperQueue", "commands", "penstock", "hyperqueue"),
+    ("CPU time of `submit` in a loop, against redis-py's `XADD`", "loop_cpu_us", "penstock", "xadd"),
+    ("CPU time of `submit` every 30 ms, against `XADD`", "paced_cpu_us", "penstock", "xadd"),
+    ("CPU time of only sending that request with pyzmq in a loop, against `XADD`", "loop_cpu_us", "socket", "xadd"),
 )
 
 
@@ -43,7 +44,7 @@ def main(only: str, rounds: int, jobs: int, seconds: float) -> None:
     click.echo(f"| | round trip | {jobs:,} jobs, one by one | as a batch | commands | a confirmed job is on disk |")
     click.echo("\n".join(["|---|--:|--:|--:|--:|---|", *_rows(found)]))
     if ratios := list(_ratios(found)):
-        click.echo("\n".join(["\n| case | Penstock | the other | ratio |", "|---|--:|--:|--:|", *ratios]))
+        click.echo("\n".join(["\n| case | result | the other system | ratio |", "|---|--:|--:|--:|", *ratios]))
 
 
 def _available(name: str) -> bool:

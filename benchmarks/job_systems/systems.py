@@ -81,8 +81,9 @@ SYSTEMS = {
     "celery": System(
         "Celery with Redis, `appendfsync always`", "celery_redis", "yes (fsync)", ("celery", "redis"), "redis-server"
     ),
-    "executor": System("Penstock, `Executor`", "penstock_executor", "yes (fsync)"),
+    "executor": System("Penstock, `Executor` with a shared pool", "penstock_executor", "yes (fsync)"),
     "processes": System("`ProcessPoolExecutor`", "process_pool"),
+    "local": System("Penstock, `Executor.local()`", "penstock_local", "no"),
     "mpi4py": System("`mpi4py.futures`", "mpi_futures", imports=("mpi4py",), program="mpiexec", private_network=True),
     "dask": System("Dask", "dask_cluster", imports=("distributed",)),
 }

@@ -12,11 +12,11 @@ TINY = Sizes(10, 0.01)
 @pytest.mark.long
 def test_penstock_is_measured_and_compared(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("signal.signal", lambda *_: None)
-    arguments = ["--only", "penstock,executor,processes", "--rounds", "1", "--jobs", "10", "--seconds", "0.1"]
+    arguments = ["--only", "penstock,executor,processes,local", "--rounds", "1", "--jobs", "10", "--seconds", "0.1"]
     result = CliRunner().invoke(job_systems.main, arguments, catch_exceptions=False)
     table, ratios = map(str.splitlines, result.stdout.split("\n\n"))
-    assert [line.count("|") for line in table] == [7] * 5
-    assert ratios[2].startswith("| executor calls, ")
+    assert [line.count("|") for line in table] == [7] * 6
+    assert ratios[2].startswith("| Rate of executor calls ")
 
 
 def test_a_ratio_is_the_median_of_the_ratios_within_rounds() -> None:
