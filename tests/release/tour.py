@@ -20,7 +20,7 @@ from penstock.cli.local.ports import ReservedPorts
 
 README = (Path(__file__).parents[2] / "README.md").read_text()
 TASK, EXECUTOR, PROGRAM = re.findall(r"```python\n(.*?)```", README, re.S)
-ANOTHER = "save a thousand squares:"  # the first of these commands activates the environment
+ANOTHER = "all results:"  # the first of these commands activates the environment
 OURS = ("PENSTOCK", "PYTHON", "VIRTUAL_ENV", "CONDA")
 
 
