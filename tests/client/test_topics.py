@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 from itertools import count
 
 import pytest
-from kit.waiting import wait_until
+from kit.waiting import time_between_messages, wait_until
 
 import penstock
 from penstock.testing import Broker
@@ -39,12 +39,11 @@ def take(client: penstock.Client, topic: str, group: str, number: int) -> list[b
 
 
 def published_apart(client: penstock.Client, topic: str) -> float:
-    """Two messages at different times; seconds since 1970, between them."""
+    """Publish two messages, and return a time between them in seconds since 1970."""
     publish(client, topic, b"early")
-    between = client.status()["now_ms"] + 1
-    wait_until(lambda: client.status()["now_ms"] > between, "time passes")
+    between = time_between_messages(client)
     publish(client, topic, b"late")
-    return between / 1000
+    return between
 
 
 def test_a_group_begins_at_an_offset_or_a_time(client: penstock.Client, topic: str) -> None:

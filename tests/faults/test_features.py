@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from typing import Any
 
 import pytest
-from kit.waiting import wait_until
+from kit.waiting import time_between_messages, wait_until
 
 import penstock
 from faults.cluster import NODES, Cluster
@@ -441,8 +441,7 @@ def what_was_leased_ahead_is_given_once(client: Client) -> Telling:
 def a_topic_keeps_its_groups_its_times_and_its_bounds(client: Client) -> Telling:
     client.create_topic("news", retention_messages=4, max_failures=1)
     send(client, "news", b"0", b"1")
-    between_s = client.status()["now_ms"] / 1000 + 0.001
-    wait_until(lambda: client.status()["now_ms"] / 1000 > between_s, "time passes")
+    between_s = time_between_messages(client)
     send(client, "news", b"2", b"3")
     client.create_group("news", "late", "latest")
     with client.consumer("news", group="all", prefetch=0) as consumer:

@@ -9,6 +9,9 @@ from typing import Any
 
 LIMIT_S = 60.0
 POLL_S = 0.005
+# The broker's status shows its wall clock, but messages carry the time of the log. The two clocks are rounded to
+# milliseconds separately, so they can differ slightly.
+CLOCKS_APART_MS = 10
 
 
 def wait_until(condition: Callable[[], Any], what: str, limit_s: float = LIMIT_S) -> Any:
@@ -18,6 +21,13 @@ def wait_until(condition: Callable[[], Any], what: str, limit_s: float = LIMIT_S
         assert time.monotonic() < deadline, f"not within {limit_s:g} s: {what}"
         time.sleep(POLL_S)
     return value
+
+
+def time_between_messages(client: Any) -> float:
+    """Return a time in seconds that is after all earlier messages of this broker, and before all later ones."""
+    between_ms = client.status()["now_ms"] + CLOCKS_APART_MS
+    wait_until(lambda: client.status()["now_ms"] > between_ms + CLOCKS_APART_MS, "time passes")
+    return between_ms / 1000
 
 
 def wait_for_log(log: Path, text: str) -> str:
