@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from typing import Any
 
 import pytest
-from kit.waiting import time_between_messages, wait_until
+from kit.waiting import CLOCKS_APART_MS, time_between_messages, wait_until
 
 import penstock
 from faults.cluster import NODES, Cluster
@@ -170,7 +170,7 @@ def what_is_delayed_comes_once_and_not_before_its_time(client: Client) -> Tellin
     yield
     with client.consumer("delay", prefetch=0) as consumer:
         message = take(consumer)
-        assert time.time() >= due_s
+        assert time.time() >= due_s - CLOCKS_APART_MS / 1000
         assert (message.body, message.attempt) == (b"due", 1)
         message.ack().wait(LIMIT_S)
         assert nothing(consumer)
