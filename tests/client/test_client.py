@@ -88,6 +88,15 @@ def test_an_error_that_the_client_handles_does_not_keep_the_callers_variables_al
         gc.enable()
 
 
+def test_a_result_that_is_refused_after_a_cancellation_names_that_cause(client: penstock.Client, queue: str) -> None:
+    job = client.submit(queue, 1)
+    with client.consumer(queue, prefetch=0) as consumer:
+        message = consumer.receive(timeout=LIMIT_S)
+        assert job.cancel()
+        with pytest.raises(penstock.LeaseLost, match="this is normal for a job that was cancelled"):
+            message.complete(2).wait(LIMIT_S)
+
+
 def test_queues_and_topics_are_listed_apart(client: penstock.Client) -> None:
     client.create_queue("listed-queue")
     assert client.create_topic("listed-topic", retention="7d").retention_ms == 7 * 86_400_000
