@@ -13,82 +13,23 @@ the rest of its chunk is moved to other ranks (`cut`), and nothing is queued on 
 Jobs of concurrent tasks mostly wait for the network, so they all start as soon as a rank receives them.
 `concurrent_load.py` decides how many each rank gets.
 
-A **wide** job needs several free ranks at once: it is a collective job, or it needs more resources than one rank has.
-Wide jobs wait in a separate list, widest first. Other jobs may overtake them for `AGEING_MS`. After that, ranks are
-reserved ("held") for the next wide job, because otherwise enough ranks might never be free at once. Until the last
-reserved rank is free, the other reserved ranks still run jobs that are likely to finish in time.
-
-The jobs of an MPI batch task are also wide, but many of them start together. While a short batch runs, the next batch
-is already sent to the same ranks. A steady stream of batches would never leave a rank free, so a batch waits while
-there are older jobs of another kind.
+Jobs that need several ranks at once are placed by `wide_jobs.py`, and `mpi_rules.py` adds the rules for MPI jobs.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
-from math import ceil, inf
-from typing import NamedTuple
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+from dataclasses import replace
+from math import inf
 
 from .concurrent_load import ConcurrentLoad
-from .job_times import CHUNK_SECONDS, FIRST_CHUNK, JobTimes, chunk_size, most_by_size, mpi_batch_size
+from .job_times import CHUNK_SECONDS, JobTimes, chunk_size, most_by_size
 from .placement import ONE_RANK, OWN_CODE, ProcessKind, Shape
+from .rank_load import CHUNKS_IN_FLIGHT, Assignment, RankLoad, RunningChunk
 from .waiting_jobs import Span, Waiting, WaitingJobs
-
-CHUNKS_IN_FLIGHT = 2  # The maximum number of chunks that one rank holds at a time.
-AGEING_MS = 500  # A multi-rank job that has waited this long gets the next free ranks.
-PATIENCE_MS = 60_000  # A multi-rank job that has waited this long goes ahead of newer jobs that need more ranks.
+from .wide_jobs import WideJobs
 
 
-class Assignment(NamedTuple):
-    """A chunk (jobs that are sent to a rank together) and the ranks that run it.
-
-    The chunk consists of the `size` jobs that start at index `first` of the batch of leased jobs with the number
-    `batch`. `single` is true if one of the jobs may have crashed a process. The jobs are then not mixed with other
-    jobs, and a worker process calls the task once per job. `each` is the number of ranks that one process occupies.
-    """
-
-    chunk: int
-    ranks: tuple[int, ...]
-    batch: int
-    first: int
-    size: int
-    single: bool = False
-    each: int = 1
-
-    @property
-    def processes(self) -> tuple[int, ...]:
-        """Return the ranks whose processes call the task."""
-        return self.ranks[:: self.each]
-
-
-class _Held(NamedTuple):
-    """The ranks that are reserved for a multi-rank job, which is expected to start at `until_ms`.
-
-    `has_aged` is true once the job has waited so long that single-rank jobs are also kept off these ranks.
-    """
-
-    ranks: frozenset[int] = frozenset()
-    until_ms: float = 0.0
-    has_aged: bool = False
-
-
-_NONE_HELD = _Held()
-
-
-@dataclass(slots=True)
-class _Running:
-    assignment: Assignment
-    waiting: Waiting  # The entry of the scheduler's list of waiting jobs from which this chunk was taken.
-    left: int
-    since_ms: int
-    weight: int  # A rank holds up to CHUNKS_IN_FLIGHT chunks. This chunk counts as `weight` of them.
-    ended: int = 0
-    seconds: float = 0.0
-    is_long: bool = False
-
-
-@dataclass(slots=True)
 class ChunkScheduler:
     """Tracks the waiting jobs, the chunks that run on each rank, and how long jobs take.
 
@@ -96,24 +37,21 @@ class ChunkScheduler:
     the number of its jobs that one rank may run at once.
     """
 
-    ranks: int
-    concurrency: Mapping[str, int] = field(default_factory=dict)
-    _waiting: WaitingJobs = field(default_factory=WaitingJobs)
-    _held: _Held = _NONE_HELD
-    _running: dict[int, _Running] = field(default_factory=dict)
-    # For each rank, how many chunks it holds. A chunk that needs its rank to itself counts as CHUNKS_IN_FLIGHT.
-    _load: list[int] = field(default_factory=list)
-    _busy_ms: list[float] = field(default_factory=list)  # The time until which each rank is expected to be busy.
-    # The type of worker process (code bundle and thread count) that each rank needed for its latest jobs.
-    _processes: dict[int, ProcessKind] = field(default_factory=dict)
-    _times: JobTimes = field(default_factory=JobTimes)
-    _chunks: int = 0
-    _concurrent: ConcurrentLoad = field(init=False)
-
-    def __post_init__(self) -> None:
-        self._load = [0] * self.ranks
-        self._busy_ms = [0.0] * self.ranks
+    def __init__(self, ranks: int, concurrency: Mapping[str, int] | None = None) -> None:
+        self.concurrency = concurrency or {}
+        self._waiting = WaitingJobs()
+        self._times = JobTimes()
+        self._ranks = RankLoad(ranks)
+        self._running, self._load = self._ranks.running, self._ranks.load
+        self._wide = WideJobs(self._ranks, self._waiting, self._times)
         self._concurrent = ConcurrentLoad(self.concurrency)
+        # The type of worker process (code bundle and thread count) that each rank needed for its latest jobs.
+        self._processes: dict[int, ProcessKind] = {}
+        self._chunks = 0
+
+    @property
+    def ranks(self) -> int:
+        return self._ranks.count
 
     def add(
         self,
@@ -155,9 +93,7 @@ class ChunkScheduler:
 
         `shape_of` takes a batch number and returns the `Shape` that its jobs have after the change.
         """
-        self.ranks = ranks
-        self._load += [0] * (ranks - len(self._load))
-        self._busy_ms += [0.0] * (ranks - len(self._busy_ms))
+        self._ranks.resize(ranks)
         for each in self._waiting.take_all():
             each.shape = shape_of(each.batch)
             self._waiting.add(each)
@@ -182,16 +118,16 @@ class ChunkScheduler:
     @property
     def held_ranks(self) -> int:
         """Return the number of ranks that are idle because they are reserved for a multi-rank job."""
-        return sum(not self._load[rank] for rank in self._held.ranks) if self._held.has_aged else 0
+        return self._wide.held_ranks
 
     def open_ranks(self, kind: str, limit_s: float | None, now_ms: int) -> int:
         """Return how many idle ranks may start a single-rank job with this `kind` (task and needs) and time limit."""
-        held = self._held_against(kind, inf if limit_s is None else limit_s, now_ms)
+        held = self._wide.held_against(kind, inf if limit_s is None else limit_s, now_ms)
         return sum(not self._load[rank] and rank not in held for rank in range(self.ranks))
 
     def room(self, kind: str, now_ms: int) -> int:
         """Return how many more jobs of this concurrent task could start now."""
-        ranks = self._ranks_for_concurrent(self._held_against(kind, inf, now_ms))
+        ranks = self._ranks_for_concurrent(self._wide.held_against(kind, inf, now_ms))
         return sum(self._concurrent.room(kind, 0, ranks).values())
 
     @property
@@ -204,98 +140,16 @@ class ChunkScheduler:
 
         `collective` is whether the MPI ranks are available for collective jobs.
         """
-        self._held = _NONE_HELD
-        assigned = self._assign_wide(now_ms, collective) if self._waiting.wide else []
+        assigned = self._wide.assign(now_ms, collective, self._start)
         while self._waiting.narrow:
             jobs = self._waiting.narrow[0]
-            held_ranks = self._held_against(jobs.kind, jobs.limit_s, now_ms)
+            held_ranks = self._wide.held_against(jobs.kind, jobs.limit_s, now_ms)
             concurrent = jobs.kind in self.concurrency
             rank, size = self._next_share(held_ranks) if concurrent else (self._next_rank(held_ranks), 0)
             if rank is None:
                 break
             assigned.append(self._start(jobs, size or self._chunk_size(), (rank,), now_ms))
         return assigned
-
-    def _assign_wide(self, now_ms: int, collective: bool) -> list[Assignment]:
-        """Start the jobs that need their ranks to themselves, and reserve ranks for the first job that cannot start."""
-        assigned = []
-        one_collective = self._has_collective_suspects()
-        # Jobs that need the most ranks go first, because gathering that many free ranks leaves some of them idle each
-        # time.
-        wide = sorted(self._waiting.wide, key=lambda each: (now_ms - each.since_ms < PATIENCE_MS, -each.shape.ranks))
-        for jobs in wide:
-            if (jobs.shape.is_batch and self._waiting.has_older(jobs)) or self._waiting.has_passed_over(jobs):
-                continue
-            while jobs.count and self._may_begin(jobs, collective, one_collective):
-                held = self._held.ranks if self._ends_late(jobs.kind, jobs.limit_s, now_ms) else ()
-                free = [rank for rank in range(self.ranks) if self._load[rank] == 0 and rank not in held]
-                ranks = tuple(free[: jobs.shape.ranks]) if len(free) >= jobs.shape.ranks else self._behind(jobs)
-                if not ranks:
-                    if not self._held.ranks:
-                        self._hold(jobs, now_ms)
-                    break
-                assigned.append(self._start(jobs, self._batch_size(jobs) if jobs.shape.is_batch else 1, ranks, now_ms))
-        return assigned
-
-    def _behind(self, jobs: Waiting) -> tuple[int, ...]:
-        """Return the ranks of a short, running MPI batch, so that `jobs` can be queued there as the next batch.
-
-        Return () if no running batch is suitable.
-        """
-        seconds_each, shape = self._times.lately_s(jobs.kind), jobs.shape
-        if not shape.is_batch or self._held.ranks or seconds_each is None:
-            return ()
-        if seconds_each * shape.jobs >= CHUNK_SECONDS or self._waiting.count_of(jobs.kind) < shape.jobs:
-            return ()
-        for running in self._running_collective():
-            ranks = running.assignment.ranks
-            is_alike = (running.waiting.kind, running.waiting.shape) == (jobs.kind, shape)
-            if is_alike and not running.is_long and self._load[ranks[0]] == running.weight and ranks[-1] < self.ranks:
-                return ranks
-        return ()
-
-    def _batch_size(self, jobs: Waiting) -> int:
-        shape = jobs.shape
-        # Leave a fair share of the jobs for other sets of ranks that can run a batch at the same time.
-        fair = ceil(self._waiting.count_of(jobs.kind) / (self.ranks // shape.ranks * shape.jobs)) * shape.jobs
-        seconds_each = self._times.lately_s(jobs.kind)
-        return mpi_batch_size(min(jobs.count, fair), shape.jobs, seconds_each, jobs.bytes_each, jobs.limit_s)
-
-    def _may_begin(self, jobs: Waiting, collective: bool, one_collective: bool) -> bool:
-        return not jobs.shape.is_collective or (collective and not (one_collective and any(self._running_collective())))
-
-    def _has_collective_suspects(self) -> bool:
-        """Return whether a collective job is suspected of having crashed the MPI ranks.
-
-        If so, collective jobs run one at a time, to identify the job that causes the crash.
-        """
-        return any(each.suspects and each.shape.is_collective for each in self._waiting.wide) or any(
-            running.waiting.suspects for running in self._running_collective()
-        )
-
-    def _running_collective(self) -> Iterator[_Running]:
-        return (running for running in self._running.values() if running.waiting.shape.is_collective)
-
-    def _hold(self, jobs: Waiting, now_ms: int) -> None:
-        """Reserve the ranks that will be free soonest for the first job in `jobs`."""
-
-        def free_ms(rank: int) -> float:
-            return max(now_ms, self._busy_ms[rank]) if self._load[rank] else now_ms
-
-        chosen = sorted(range(self.ranks), key=lambda rank: (free_ms(rank), self._load[rank], -rank))
-        chosen = chosen[: jobs.shape.ranks]
-        self._held = _Held(frozenset(chosen), max(map(free_ms, chosen)), now_ms - jobs.since_ms >= AGEING_MS)
-
-    def _held_against(self, kind: str, limit_s: float, now_ms: int) -> frozenset[int]:
-        """Return the ranks that a single-rank job must not use because they are reserved for a multi-rank job."""
-        free = not self._held.has_aged or not self._ends_late(kind, limit_s, now_ms)
-        return frozenset() if free else self._held.ranks
-
-    def _ends_late(self, kind: str, limit_s: float, now_ms: int) -> bool:
-        """Return whether a job that starts now might still run when the reserved ranks are due for a multi-rank job."""
-        longest_s = self._times.longest_s(kind)
-        each_s = FIRST_CHUNK * limit_s if longest_s is None else min(limit_s, longest_s)
-        return now_ms + 1000 * max(each_s, CHUNKS_IN_FLIGHT * CHUNK_SECONDS) > self._held.until_ms
 
     def ended(self, chunk: int, count: int, seconds: float) -> int:
         """Record that `count` jobs of a chunk finished after `seconds` of work. Return the chunk's number of ranks."""
@@ -330,8 +184,7 @@ class ChunkScheduler:
 
     def chunks_of(self, rank: int) -> list[Assignment]:
         """Return the chunks that this rank's worker process holds, in the order in which it runs them."""
-        every = [running for running in self._running.values() if not running.waiting.shape.is_collective]
-        return [each.assignment for each in every if each.assignment.ranks[0] == rank]
+        return [each.assignment for each in self._ranks.of_worker[rank]]
 
     def assignment(self, chunk: int) -> Assignment:
         return self._running[chunk].assignment
@@ -413,11 +266,9 @@ class ChunkScheduler:
             self._load[rank] += CHUNKS_IN_FLIGHT - running.weight
         running.weight, running.is_long = CHUNKS_IN_FLIGHT, True
 
-    def _remove(self, running: _Running) -> None:
+    def _remove(self, running: RunningChunk) -> None:
         assignment = running.assignment
-        del self._running[assignment.chunk]
-        for rank in assignment.ranks:
-            self._load[rank] -= running.weight
+        self._ranks.remove(running)
         if running.left and running.waiting.kind in self.concurrency:
             self._concurrent.remove(assignment.ranks[0], running.waiting.kind, running.left)
         if running.ended:
@@ -434,11 +285,8 @@ class ChunkScheduler:
         assignment = Assignment(self._chunks, ranks, jobs.batch, jobs.first, count, jobs.single, shape.each)
         # Multi-rank and concurrent jobs count as a full load for their ranks, so that no other job is sent there.
         weight = CHUNKS_IN_FLIGHT if shape.is_wide or is_concurrent else 1
-        self._running[self._chunks] = _Running(assignment, jobs, count, now_ms, weight)
         work_ms = 1000 * self._times.expected_s(jobs.kind, jobs.limit_s) * (1 if is_concurrent else count)
-        for rank in ranks:
-            self._busy_ms[rank] = max(now_ms, self._busy_ms[rank] if self._load[rank] else 0.0) + work_ms
-            self._load[rank] += weight
+        self._ranks.add(RunningChunk(assignment, jobs, count, now_ms, weight), work_ms)
         if not shape.is_collective:
             self._processes[ranks[0]] = jobs.process
         if is_concurrent:

@@ -14,9 +14,9 @@ from ..process.job_meter import Used
 from ..protocol.frames import Fault, Frame, Jobs, Kind, pack, unpack_results
 from ..protocol.job_errors import job_cancelled
 from ..tasks.task import Task
-from .chunks import Assignment
 from .in_flight import Call, Group
 from .mpi_calls import MEMBERS_END_S, MpiCall, MpiStrategy
+from .rank_load import Assignment
 
 
 @dataclass(slots=True)

@@ -21,10 +21,10 @@ from ..protocol.frames import Fault, Frame, Jobs, Kind, unpack_ended
 from ..protocol.job_errors import over_time
 from ..protocol.running_slots import CONCURRENT, Running
 from ..tasks.task import Task
-from .chunks import Assignment
 from .in_flight import Call, Group
 from .pool_jobs import PoolJobs
 from .processes import Death
+from .rank_load import Assignment
 from .strategy import DispatchStrategy
 
 LATE_S = 2.0  # How long a job may continue past its time limit, so that a coroutine can clean up.

@@ -32,7 +32,7 @@ from ..protocol.job_errors import pack_error
 from ..protocol.running_slots import RunningSlots
 from ..tasks.ending import NEVER, Ending
 from ..tasks.task_module import Tasks
-from .chunks import Assignment, ChunkScheduler
+from .chunks import ChunkScheduler
 from .collective_jobs import CollectiveJobs
 from .concurrent_jobs import ConcurrentJobs
 from .in_flight import Call, Group
@@ -45,6 +45,7 @@ from .placement import OWN_CODE
 from .plain_jobs import PlainJobs
 from .pool_jobs import PoolJobs
 from .processes import Death, VisibleGpus, WorkerProcesses
+from .rank_load import Assignment
 from .strategy import DispatchStrategy
 from .waiting_jobs import Span
 

@@ -31,10 +31,10 @@ from ..protocol.frames import Fault, Frame, Jobs, Kind, pack, pack_jobs, unpack
 from ..protocol.job_errors import pack_error
 from ..protocol.shares import CommUse, GatheredResults, share_of
 from ..tasks.task import Task
-from .chunks import Assignment
 from .in_flight import Call, Group
 from .mpi_calls import MEMBERS_END_S, MpiCall, MpiCalls, MpiStrategy
 from .pool_jobs import PoolJobs
+from .rank_load import Assignment
 
 log = logging.getLogger("penstock")
 

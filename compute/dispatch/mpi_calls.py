@@ -25,10 +25,10 @@ from ...peers.runs import ALONE, SHARED, Run
 from ..process.job_meter import Used, wall_us
 from ..protocol.frames import Fault, Frame, Kind, pack, unpack
 from ..protocol.job_errors import Stacks, job_cancelled, pack_error, with_stacks
-from .chunks import Assignment
 from .in_flight import Call
 from .pool_jobs import PoolJobs
 from .processes import Processes
+from .rank_load import Assignment
 from .strategy import DispatchStrategy
 
 MEMBERS_END_S = 2.0  # How long the other ranks of a call get to finish after one rank has raised an exception.

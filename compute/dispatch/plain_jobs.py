@@ -16,10 +16,10 @@ from ..protocol.frames import Fault, Frame, Jobs, Kind, unpack_results
 from ..protocol.job_errors import over_time
 from ..protocol.running_slots import Running
 from ..tasks.task import Task
-from .chunks import Assignment
 from .in_flight import Call, Group
 from .pool_jobs import PoolJobs
 from .processes import Death
+from .rank_load import Assignment
 from .strategy import DispatchStrategy
 
 # A worker process stops a command job at its time limit. If it fails to, it is killed this many seconds later.

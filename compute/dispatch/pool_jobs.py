@@ -17,12 +17,13 @@ from ..protocol.cancel_flags import CancelFlags
 from ..protocol.frames import Fault, Frame, Jobs, Kind, pack_jobs
 from ..protocol.running_slots import RunningSlots
 from ..tasks.ending import Ending
-from .chunks import Assignment, ChunkScheduler
+from .chunks import ChunkScheduler
 from .in_flight import Call, Group, InFlightJobs
 from .job_source import JobSource
 from .job_spans import JobSpans
 from .leasing import LeaseAhead, QueueShares, TimeLeft
 from .processes import WorkerProcesses
+from .rank_load import Assignment
 from .settlement import Settlement
 from .waiting_jobs import Span
 

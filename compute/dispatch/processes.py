@@ -9,8 +9,9 @@ from ..process.job_meter import Used
 from ..process.resources import Resources
 from ..protocol.frames import Frame
 from ..protocol.running_slots import Running
-from .chunks import Assignment, ChunkScheduler
+from .chunks import ChunkScheduler
 from .placement import ProcessKind
+from .rank_load import Assignment
 
 
 class Processes(Protocol):

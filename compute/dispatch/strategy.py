@@ -17,10 +17,10 @@ from typing import Any
 from ...peers.job_needs import Needs
 from ..protocol.frames import Frame, Jobs
 from ..tasks.task import Task
-from .chunks import Assignment
 from .in_flight import Call, Group
 from .pool_jobs import PoolJobs
 from .processes import Death
+from .rank_load import Assignment
 
 
 class DispatchStrategy(ABC):

@@ -12,10 +12,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from penstock.compute.dispatch.chunks import AGEING_MS, Assignment, ChunkScheduler
+from penstock.compute.dispatch.chunks import ChunkScheduler
 from penstock.compute.dispatch.job_times import CHUNK_MAX, FIRST_CHUNK
 from penstock.compute.dispatch.placement import ONE_RANK, Shape
+from penstock.compute.dispatch.rank_load import Assignment
 from penstock.compute.dispatch.waiting_jobs import Span
+from penstock.compute.dispatch.wide_jobs import AGEING_MS
 
 ALL = Shape(2, is_collective=True)
 WIDE = {"all": ALL, "heavy": Shape(each=2)}

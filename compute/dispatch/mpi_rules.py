@@ -1,0 +1,74 @@
+"""The scheduling rules that apply only to collective jobs and MPI batches.
+
+Many jobs of an MPI batch task start together. While a short batch runs, the next batch is already sent to the same
+ranks. A steady stream of batches would never leave a rank free, so a batch waits while there are older jobs of another
+kind.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from math import ceil
+
+from .job_times import CHUNK_SECONDS, JobTimes, mpi_batch_size
+from .placement import Shape
+from .rank_load import RankLoad
+from .waiting_jobs import Waiting, WaitingJobs
+
+
+class MpiRules:
+    def __init__(self, ranks: RankLoad, waiting: WaitingJobs, times: JobTimes) -> None:
+        self._ranks = ranks
+        self._waiting = waiting
+        self._times = times
+        self._used: dict[int, list[tuple[int, ...]]] = {}  # The sets of ranks that were chosen lately, by their size.
+
+    def choose(self, free: Sequence[int], shape: Shape) -> tuple[int, ...]:
+        """Choose ranks among the free ones, preferring ranks that have worked together before.
+
+        If the ranks differ in their hosts or GPUs, only those ranks have a world that is still running.
+        """
+        used = self._used.setdefault(shape.ranks, [])
+        found = next(filter({*free}.issuperset, used), None)
+        if found is None:
+            found = tuple(free[: shape.ranks])
+            used[:] = [found, *used[: self._ranks.count // shape.ranks]]
+        return found
+
+    def gives_way(self, jobs: Waiting) -> bool:
+        """Return whether these jobs form a batch that must let older jobs go first."""
+        return jobs.shape.is_batch and self._waiting.has_older(jobs)
+
+    def behind(self, jobs: Waiting) -> tuple[int, ...]:
+        """Return the ranks of a short, running MPI batch, so that `jobs` can be queued there as the next batch.
+
+        Return () if no running batch is suitable.
+        """
+        seconds_each, shape = self._times.lately_s(jobs.kind), jobs.shape
+        if not shape.is_batch or seconds_each is None:
+            return ()
+        if seconds_each * shape.jobs >= CHUNK_SECONDS or self._waiting.count_of(jobs.kind) < shape.jobs:
+            return ()
+        for running in self._ranks.of_mpi.values():
+            ranks = running.assignment.ranks
+            is_alike = (running.waiting.kind, running.waiting.shape) == (jobs.kind, shape)
+            is_alone = self._ranks.load[ranks[0]] == running.weight
+            if is_alike and is_alone and not running.is_long and ranks[-1] < self._ranks.count:
+                return ranks
+        return ()
+
+    def batch_size(self, jobs: Waiting) -> int:
+        shape = jobs.shape
+        # Leave a fair share of the jobs for other sets of ranks that can run a batch at the same time.
+        fair = ceil(self._waiting.count_of(jobs.kind) / (self._ranks.count // shape.ranks * shape.jobs)) * shape.jobs
+        seconds_each = self._times.lately_s(jobs.kind)
+        return mpi_batch_size(min(jobs.count, fair), shape.jobs, seconds_each, jobs.bytes_each, jobs.limit_s)
+
+    def has_suspects(self) -> bool:
+        """Return whether a job is suspected of having crashed an MPI world that it shared with other jobs.
+
+        If so, MPI jobs run one at a time, to identify the job that causes the crash.
+        """
+        return any(each.suspects and each.shape.is_collective for each in self._waiting.wide) or any(
+            running.waiting.suspects for running in self._ranks.of_mpi.values()
+        )

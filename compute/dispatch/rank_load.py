@@ -1,0 +1,84 @@
+"""Tracks which chunks of jobs each rank holds."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from .waiting_jobs import Waiting
+
+CHUNKS_IN_FLIGHT = 2  # The maximum number of chunks that one rank holds at a time.
+
+
+class Assignment(NamedTuple):
+    """A chunk (jobs that are sent to a rank together) and the ranks that run it.
+
+    The chunk consists of the `size` jobs that start at index `first` of the batch of leased jobs with the number
+    `batch`. `single` is true if one of the jobs may have crashed a process. The jobs are then not mixed with other
+    jobs, and a worker process calls the task once per job. `each` is the number of ranks that one process occupies.
+    """
+
+    chunk: int
+    ranks: tuple[int, ...]
+    batch: int
+    first: int
+    size: int
+    single: bool = False
+    each: int = 1
+
+    @property
+    def processes(self) -> tuple[int, ...]:
+        """Return the ranks whose processes call the task."""
+        return self.ranks[:: self.each]
+
+
+@dataclass(slots=True, eq=False)
+class RunningChunk:
+    assignment: Assignment
+    waiting: Waiting  # The entry of the scheduler's list of waiting jobs from which this chunk was taken.
+    left: int
+    since_ms: int
+    weight: int  # A rank holds up to CHUNKS_IN_FLIGHT chunks. This chunk counts as `weight` of them.
+    ended: int = 0
+    seconds: float = 0.0
+    is_long: bool = False
+
+
+class RankLoad:
+    """The chunks on a pool's `count` ranks. The lists also cover removed ranks, which may be finishing their jobs."""
+
+    def __init__(self, count: int) -> None:
+        self.running: dict[int, RunningChunk] = {}  # All chunks, by their number.
+        self.of_mpi: dict[int, RunningChunk] = {}  # The chunks that run on MPI processes.
+        self.of_worker: list[list[RunningChunk]] = []  # The chunks of each worker process, oldest first.
+        # For each rank, how many chunks it holds. A chunk that needs its rank to itself counts as CHUNKS_IN_FLIGHT.
+        self.load: list[int] = []
+        self.busy_ms: list[float] = []  # The time until which each rank is expected to be busy.
+        self.resize(count)
+
+    def resize(self, count: int) -> None:
+        self.count = count
+        for _ in range(len(self.load), count):
+            self.of_worker.append([])
+            self.load.append(0)
+            self.busy_ms.append(0.0)
+
+    def add(self, running: RunningChunk, work_ms: float) -> None:
+        """Put a chunk on its ranks, which it is expected to keep busy for `work_ms`."""
+        chunk, ranks, *_ = running.assignment
+        self.running[chunk] = running
+        if running.waiting.shape.is_collective:
+            self.of_mpi[chunk] = running
+        else:
+            self.of_worker[ranks[0]].append(running)
+        for rank in ranks:
+            self.busy_ms[rank] = max(running.since_ms, self.busy_ms[rank] if self.load[rank] else 0.0) + work_ms
+            self.load[rank] += running.weight
+
+    def remove(self, running: RunningChunk) -> None:
+        chunk, ranks, *_ = running.assignment
+        del self.running[chunk]
+        if self.of_mpi.pop(chunk, None) is None:
+            self.of_worker[ranks[0]].remove(running)
+        for rank in ranks:
+            self.load[rank] -= running.weight

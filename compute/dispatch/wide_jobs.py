@@ -1,0 +1,106 @@
+"""Finds ranks for the jobs that need several ranks at once.
+
+A **wide** job needs several free ranks at once: it is a collective job, or it needs more resources than one rank has.
+Wide jobs wait in a separate list, widest first. Other jobs may overtake them for `AGEING_MS`. After that, ranks are
+reserved ("held") for the next wide job, because otherwise enough ranks might never be free at once. Until the last
+reserved rank is free, the other reserved ranks still run jobs that are likely to finish in time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from .job_times import CHUNK_SECONDS, FIRST_CHUNK, JobTimes
+from .mpi_rules import MpiRules
+from .rank_load import CHUNKS_IN_FLIGHT, Assignment, RankLoad
+from .waiting_jobs import Waiting, WaitingJobs
+
+AGEING_MS = 500  # A multi-rank job that has waited this long gets the next free ranks.
+PATIENCE_MS = 60_000  # A multi-rank job that has waited this long goes ahead of newer jobs that need more ranks.
+
+
+class _Held(NamedTuple):
+    """The ranks that are reserved for a multi-rank job, which is expected to start at `until_ms`.
+
+    `has_aged` is true once the job has waited so long that single-rank jobs are also kept off these ranks.
+    """
+
+    ranks: frozenset[int] = frozenset()
+    until_ms: float = 0.0
+    has_aged: bool = False
+
+
+_NONE_HELD = _Held()
+
+
+class WideJobs:
+    """The part of `ChunkScheduler` that places wide jobs and reserves ranks for them."""
+
+    def __init__(self, ranks: RankLoad, waiting: WaitingJobs, times: JobTimes) -> None:
+        self._ranks, self._load = ranks, ranks.load
+        self._waiting = waiting
+        self._times = times
+        self._mpi = MpiRules(ranks, waiting, times)
+        self._held = _NONE_HELD
+
+    @property
+    def held_ranks(self) -> int:
+        return sum(not self._load[rank] for rank in self._held.ranks) if self._held.has_aged else 0
+
+    def assign(
+        self, now_ms: int, has_mpi: bool, start: Callable[[Waiting, int, tuple[int, ...], int], Assignment]
+    ) -> list[Assignment]:
+        """Start the wide jobs that fit, and reserve ranks for the first job that does not.
+
+        `start` is called with the waiting jobs, the number of them to start, their ranks and the time.
+        """
+        self._held = _NONE_HELD
+        if not self._waiting.wide:
+            return []
+        assigned = []
+        one_at_a_time = self._mpi.has_suspects()
+        # Jobs that need the most ranks go first, because gathering that many free ranks leaves some of them idle each
+        # time.
+        wide = sorted(self._waiting.wide, key=lambda each: (now_ms - each.since_ms < PATIENCE_MS, -each.shape.ranks))
+        for jobs in wide:
+            if self._mpi.gives_way(jobs) or self._waiting.has_passed_over(jobs):
+                continue
+            while jobs.count:
+                if jobs.shape.is_collective and (not has_mpi or (one_at_a_time and self._ranks.of_mpi)):
+                    break
+                if not (ranks := self._ranks_for(jobs, now_ms)):
+                    if not self._held.ranks:
+                        self._hold(jobs, now_ms)
+                    break
+                assigned.append(start(jobs, self._mpi.batch_size(jobs) if jobs.shape.is_batch else 1, ranks, now_ms))
+        return assigned
+
+    def _ranks_for(self, jobs: Waiting, now_ms: int) -> tuple[int, ...]:
+        """Return the ranks for the next of these jobs, or () if it has to wait."""
+        held = self._held.ranks if self._ends_late(jobs.kind, jobs.limit_s, now_ms) else ()
+        free = [rank for rank in range(self._ranks.count) if self._load[rank] == 0 and rank not in held]
+        if len(free) < jobs.shape.ranks:
+            return () if self._held.ranks else self._mpi.behind(jobs)
+        return self._mpi.choose(free, jobs.shape) if jobs.shape.is_collective else tuple(free[: jobs.shape.ranks])
+
+    def _hold(self, jobs: Waiting, now_ms: int) -> None:
+        """Reserve the ranks that will be free soonest for the first job in `jobs`."""
+
+        def free_ms(rank: int) -> float:
+            return max(now_ms, self._ranks.busy_ms[rank]) if self._load[rank] else now_ms
+
+        chosen = sorted(range(self._ranks.count), key=lambda rank: (free_ms(rank), self._load[rank], -rank))
+        chosen = chosen[: jobs.shape.ranks]
+        self._held = _Held(frozenset(chosen), max(map(free_ms, chosen)), now_ms - jobs.since_ms >= AGEING_MS)
+
+    def held_against(self, kind: str, limit_s: float, now_ms: int) -> frozenset[int]:
+        """Return the ranks that a single-rank job must not use because they are reserved for a multi-rank job."""
+        free = not self._held.has_aged or not self._ends_late(kind, limit_s, now_ms)
+        return frozenset() if free else self._held.ranks
+
+    def _ends_late(self, kind: str, limit_s: float, now_ms: int) -> bool:
+        """Return whether a job that starts now might still run when the reserved ranks are due for a multi-rank job."""
+        longest_s = self._times.longest_s(kind)
+        each_s = FIRST_CHUNK * limit_s if longest_s is None else min(limit_s, longest_s)
+        return now_ms + 1000 * max(each_s, CHUNKS_IN_FLIGHT * CHUNK_SECONDS) > self._held.until_ms
