@@ -1,5 +1,7 @@
 """The task that the pool of the scenario runs."""
 
+import time
+
 from penstock import current_job, task
 
 
@@ -9,6 +11,7 @@ def add(numbers: list[int]) -> dict[str, int]:
     assert job is not None
     job.log("adding")
     job.progress(0.5, "half")
+    time.sleep(0.02)  # A pool measures the CPU time and memory only of jobs that take more than 5 ms.
     if not numbers:
         raise ValueError("there are no numbers")
     return {"sum": sum(numbers)}

@@ -5,6 +5,7 @@ from __future__ import annotations
 import importlib
 import io
 import json
+import re
 import shlex
 import signal
 import sys
@@ -17,6 +18,9 @@ from .raw_requests import Requests
 
 # Keys whose values programs compare with words. (`reason` and `text` are for people.)
 WORDS = ("status", "state", "kind", "code", "what", "phase", "role", "overflow", "retry_backoff", "missed", "outcome")
+# These values are not words: the version of a pool's code, and a summary such as "1 dead, 5 done".
+NO_WORD = re.compile(r"[0-9a-f]{10}|\d+ .*")
+RANKINGS = {"slowest", "largest"}  # lists of jobs whose members, and hence whose words, depend on measurements
 NAMED = {"headers", "env", "grants"}  # maps whose keys the user has chosen
 UNKNOWN = ("No such command", "No such option", "unknown op", "unknown argument")
 
@@ -93,7 +97,7 @@ def keys(name: str, value: Any, key: str = "") -> Iterator[Promise]:
         if key not in NAMED:
             for inner, each in value.items():
                 traits = [] if each is None else [_type(each)]
-                if inner in WORDS and isinstance(each, str):
+                if inner in WORDS and isinstance(each, str) and key not in RANKINGS and not NO_WORD.fullmatch(each):
                     traits = [f'"{each}"']
                 yield Promise(f"{name}.{inner}", *traits)
                 yield from keys(f"{name}.{inner}", each, inner)

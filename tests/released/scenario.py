@@ -8,6 +8,8 @@ what is new, and change nothing that is there.
 from __future__ import annotations
 
 import os
+import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
@@ -19,6 +21,8 @@ from .raw_requests import Requests
 from .recorder import Recorder
 
 PATIENCE_S = 60.0
+DESTINATION = '[notify.me]\ncommand = ["cat"]\n'
+STUDY = "import penstock\nwith penstock.Executor.local('study') as executor: executor.submit(abs, -1).result()"
 
 
 def scenario() -> Iterator[Promise]:
@@ -40,6 +44,16 @@ def scenario() -> Iterator[Promise]:
             daemon.stop()
             for line in (f"check --data {daemon.data}", f"backup {home}/backup --data {daemon.data}"):
                 recorder.command(line)
+        if recorder.knows("study"):  # Releases before 0.4.0 refuse a destination in their settings.
+            with daemons.PrivateDaemon(DESTINATION, Path(home) / "studies") as daemon:
+                os.environ["PENSTOCK_ENDPOINT"] = daemon.endpoint
+                with Requests(daemon.endpoint) as requests:
+                    recorder.request(requests, "hello", counted=False, version=1, client="scenario")
+                    _fair_queue(recorder, requests)
+                    _notices(recorder, requests)
+                    _spreadsheet(recorder, Path(home))
+                    _records_and_reruns(recorder, requests, Path(home))
+            _study_directory(recorder, Path(home))
         if recorder.knows("login"):  # the first release had no users
             with daemons.PrivateDaemon("[security]\nauth = true\n", Path(home) / "secure") as daemon:
                 os.environ["PENSTOCK_ENDPOINT"] = daemon.endpoint
@@ -286,6 +300,109 @@ def _figures(recorder: Recorder, requests: Requests) -> None:
     recorder.request(requests, "watch", counted=False, patterns=["*"], limit=1000)
     recorder.request(requests, "delete", name="work")
     recorder.request(requests, "bye")
+
+
+def _fair_queue(recorder: Recorder, requests: Requests) -> None:
+    """Use tenants, replace a job, and declare the options of a task."""
+    for line in (
+        "queue create fair --fair-by tenant --max-leased-per-tenant 2",
+        "queue configure fair --max-kept-arguments 2KiB",
+        "job submit fair --array 1-3 --tenant acme",
+        "job submit fair 1 --tenant bolt --id report",
+        "job submit fair 2 --tenant bolt --id report --if-exists replace",
+        "push fair hello --tenant bolt",
+        "schedule add yearly --queue fair --every 365d --tenant acme",
+        "schedule show yearly",
+        "queue show fair",
+        "job show fair/3",
+        "job show fair/4",
+        "job explain fair/4",
+        "job list fair",
+        "status --all",
+    ):
+        recorder.command(line)
+    recorder.request(requests, "tasks_declare", queue="fair", tasks=[["urgent", {"priority": 7}]])
+    for op, args in (
+        ("describe", {"name": "fair"}),
+        ("job_find", {"queue": "fair", "ids": ["report", "free"], "reuse_ms": 3_600_000}),
+        ("job_info", {"queue": "fair", "offset": 4, "message": True}),
+        ("job_explain", {"queue": "fair", "offset": 4, "jobs": [[0, 5]]}),
+    ):
+        recorder.request(requests, op, counted=False, **args)
+
+
+def _notices(recorder: Recorder, requests: Requests) -> None:
+    for line in (
+        "job notify fair/0-2 --to me",
+        "job notify fair/0-2 --to me --off",
+        "job notify fair/0-2 --to nobody",
+        "job submit fair 3 --notify me",
+        "queue notify fair --dead --to me",
+        "queue notify fair --dead --to me --off",
+    ):
+        recorder.command(line)
+    recorder.request(requests, "destinations", counted=False)
+    for to in ("me", "nobody"):
+        recorder.request(requests, "job_notify", queue="fair", jobs=[[0, 3]], to=to)
+        recorder.request(requests, "queue_notify", queue="fair", to=to)
+
+
+def _spreadsheet(recorder: Recorder, home: Path) -> None:
+    """Run the rows of a CSV file in a pool, as the jobs sums/0-5. The last job dies."""
+    rows = [f"s{number},[{number}]" for number in range(5)]
+    (home / "rows.csv").write_text("\n".join(["sample,numbers", *rows, "empty,[]", ""]))
+    recorder.command("queue create sums --max-failures 1")
+    recorder.command(
+        f"pool start --tasks released.example_tasks --ranks 1 --name adders --detach --log {home}/pool.log"
+    )
+    try:
+        _until(lambda: _is_measured(recorder))
+        submit = f"job submit sums --from {home}/rows.csv --label sample --type numbers=json"
+        for line in (f"{submit} --dry-run", submit, "job wait sums/0-5", "pool status --check"):
+            recorder.command(line)
+    finally:
+        recorder.command("pool stop adders")
+    recorder.command(f"job run --from {home}/rows.csv --dry-run --json -- echo {{sample}}")
+
+
+def _records_and_reruns(recorder: Recorder, requests: Requests, home: Path) -> None:
+    """Read what the pool has recorded about sums/0-5, and submit some of these jobs again."""
+    for line in (
+        "job stats sums/0-5",
+        "job stats sums/0-99",
+        f"job timeline sums/0-5 --out {home}/timeline.html",
+        "job list sums --sort duration",
+        "job show sums/0",
+        "job result sums/0-4",
+        "job debug sums/0 --tasks released.example_tasks",
+        "job debug sums/99",
+        "job retry sums/0-1 --status done --cores 1 --memory 1GiB --time-limit 1h",
+        "events --after earliest --number 1000 --timeout 1s",
+    ):
+        recorder.command(line)
+    jobs = {"queue": "sums", "offset": 0, "count": 6}
+    for op, args in (
+        ("job_codes", jobs),
+        ("job_runs", jobs),
+        ("job_arrays", {"queue": "sums"}),
+        ("job_info", {"queue": "sums", "offset": 2, "message": True}),
+        ("pool_history", {}),
+        ("rates", {"name": "sums"}),
+        ("watch", {"patterns": ["*"], "limit": 1000, "newest": True}),
+    ):
+        recorder.request(requests, op, counted=False, **args)
+    recorder.request(requests, "job_rerun", queue="sums", offset=2, cores=1)
+
+
+def _study_directory(recorder: Recorder, home: Path) -> None:
+    subprocess.run([sys.executable, "-c", STUDY], cwd=home, check=True, timeout=PATIENCE_S)
+    for line in (
+        f"study show {home}/study",
+        f"study show {home}/nothing",
+        f"study prune {home}/study --older-than 30d",
+        f"study prune {home}/study --all",
+    ):
+        recorder.command(line)
 
 
 def _users(recorder: Recorder, data: Path) -> None:
