@@ -39,10 +39,12 @@ MAY_SKIP = {
     "test_a_group_works_through_a_year": NO_HISTORY,
     "test_a_cluster_is_upgraded_node_by_node_under_load": NO_HISTORY,
     "test_new_commands_and_fields_are_known_to_need_a_new_protocol": NO_HISTORY,
+    "test_a_release_with_the_same_disk_format_goes_on_with_the_data": NO_HISTORY,
+    "test_only_new_calls_run_in_a_study_that_a_release_writes_with_this_python": NO_HISTORY,
     "test_clients_of_earlier_releases_work_with_this_daemon": NO_HISTORY,
     "test_a_client_that_knows_no_tuples_reads_lists_if_its_pool_is_told": NO_HISTORY,
-    "test_this_client_works_with_a_daemon_of_the_release_before": NO_HISTORY,
-    "test_programs_work_if_one_side_is_of_the_release_before": NO_HISTORY,
+    "test_this_client_works_with_a_daemon_of_an_earlier_release": NO_HISTORY,
+    "test_programs_work_if_one_side_is_of_an_earlier_release": NO_HISTORY,
     "test_with_users_calls_cannot_use_the_key_of_the_node_or_change_the_bundles_of_others": (
         "not every machine allows user namespaces"
     ),

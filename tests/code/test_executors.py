@@ -13,7 +13,7 @@ from pathlib import Path
 import psutil
 import pytest
 from kit.waiting import wait_until
-from upgrade.old_release import LAST, unpack_release
+from upgrade.old_release import LAST, THIRD, unpack_release
 
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.cli.local.processes import stop
@@ -402,8 +402,9 @@ with penstock.Executor(queue=QUEUE, pickled_results=True) as executor:
 
 
 @pytest.mark.parametrize("old", ["client", "pool", "daemon"])
-def test_programs_work_if_one_side_is_of_the_release_before(desk, old):
-    release = unpack_release(desk.directory / "release", LAST)
+@pytest.mark.parametrize("version", [THIRD, LAST])
+def test_programs_work_if_one_side_is_of_an_earlier_release(desk, version, old):
+    release = unpack_release(desk.directory / "release", version)
     desk.write(
         "model.py",
         "import penstock\ndef rate(x): return 2 * x\n@penstock.task(queue=QUEUE)\ndef square(x): return x * x",
@@ -415,5 +416,5 @@ def test_programs_work_if_one_side_is_of_the_release_before(desk, old):
         program = {"program": tuple(release.program)} if old == "pool" else {}
         desk.pool("--tasks=model", "--allow=*", "--allow-commands", **program)
         done = desk.python(BOTH_RELEASES, **({"PYTHONPATH": str(release.path)} if old == "client" else {}))
-        assert ("older than Penstock 0.4.0" in done.stderr) == (old != "client")
+        assert ("older than Penstock 0.4.0" in done.stderr) == (version == THIRD and old != "client")
         stop(desk.pools.pop())

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 from kit.waiting import wait_for_log, wait_until
-from upgrade.old_release import LAST, OldRelease, unpack_release
+from upgrade.old_release import THIRD, OldRelease, unpack_release
 
 from faults.disk import fill_at_once, small_disk
 from faults.machines import OWN_LINES, Machine
@@ -139,7 +139,7 @@ class Company:
 
 @pytest.fixture
 def company(short: Path, tmp_path: Path) -> Iterator[Company]:
-    old = unpack_release(tmp_path, LAST)
+    old = unpack_release(tmp_path, THIRD)  # It has an older protocol, so the upgrade has to raise the protocol.
     with Hosts(short) as hosts, contextlib.ExitStack() as stack:
         yield Company(hosts, stack, old)
         for log in sorted(short.glob("*/*.log")):

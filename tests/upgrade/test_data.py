@@ -21,7 +21,7 @@ from penstock.cli.local.private_daemon import PrivateDaemon
 
 from . import content, keep, old_client, reading
 from .keep import Kept, unpack
-from .old_release import NEXT, PREVIEW, RELEASES
+from .old_release import FOURTH, PREVIEW, RELEASES
 
 pytestmark = pytest.mark.slow
 ACKED = (
@@ -29,7 +29,7 @@ ACKED = (
     "status by itself",
     "result",
 )  # of acked jobs: releases called them expired as long as the log had them
-FOLDERS = [(version, how) for version in (*RELEASES, NEXT) for how in keep.FOLDERS]
+FOLDERS = [(version, how) for version in RELEASES for how in keep.FOLDERS]
 
 
 @pytest.fixture(params=FOLDERS, ids="-".join)
@@ -62,7 +62,7 @@ def test_everything_is_there_and_work_goes_on(kept: Kept, daemon: PrivateDaemon)
     daemon.start()
     with client_of(kept, daemon) as client:
         content.go_on(client)
-        if kept.version == NEXT:
+        if kept.version == FOURTH:
             assert client.submit("declared", 2, task="urgent").describe().priority == 7
     if kept.tokens:
         address = (daemon.data / "address").read_text().strip()

@@ -23,9 +23,9 @@ from penstock.cli.local.processes import PENSTOCK
 from penstock.peers import values
 from penstock.peers.commands import KINDS, WITH_LATE_FIELD
 from penstock.peers.raft.messages import Members
-from penstock.peers.version import PROTOCOL, PROTOCOLS
+from penstock.peers.version import PROTOCOL, PROTOCOLS, TASKS_PROTOCOL
 
-from .old_release import FIRST, LAST, PREVIEW, SECOND, OldRelease, unpack_release
+from .old_release import FIRST, FOURTH, LAST, PREVIEW, SECOND, THIRD, OldRelease, unpack_release
 
 pytestmark = pytest.mark.slow
 
@@ -33,8 +33,9 @@ OLD_CLIENTS = (("produce", "p1"), ("complete", "w1"))
 NEW_CLIENTS = (("submit", "s2"), ("consume", "c2"), ("complete", "w2"))
 # Commands of the log that a release does not know. A new one, or a new field, needs a new protocol, and must not be
 # written before the cluster speaks that: see docs/internals/decisions/0039-upgrades.md.
-NEW_COMMANDS: dict[str, set[str]] = {LAST: {"Replace", "DeclareTasks", "Rerun", "NotePool", "LosePool", "SetWatch"}}
-NEW_COMMANDS[SECOND] = NEW_COMMANDS[LAST] | {"GiveSchedule"}
+NEW_COMMANDS: dict[str, set[str]] = {FOURTH: set()}
+NEW_COMMANDS[THIRD] = NEW_COMMANDS[FOURTH] | {"Replace", "DeclareTasks", "Rerun", "NotePool", "LosePool", "SetWatch"}
+NEW_COMMANDS[SECOND] = NEW_COMMANDS[THIRD] | {"GiveSchedule"}
 NEW_COMMANDS[FIRST] = NEW_COMMANDS[SECOND] | {"SetProtocol", "CreateBound", "Restore", "RestoreAnswers"}
 
 
@@ -59,7 +60,8 @@ class MixedCluster(Cluster):
         return {info.protocol for node in NODES if (info := self.info(node)) is not None}
 
 
-@pytest.fixture(params=[LAST, *(pytest.param(older, marks=pytest.mark.long) for older in (SECOND, FIRST))])
+# THIRD is the newest release whose upgrade raises the protocol.
+@pytest.fixture(params=[LAST, THIRD, *(pytest.param(older, marks=pytest.mark.long) for older in (SECOND, FIRST))])
 def old(request: pytest.FixtureRequest, tmp_path: Path) -> OldRelease:
     return unpack_release(tmp_path, request.param)
 
@@ -125,9 +127,8 @@ def test_new_commands_and_fields_are_known_to_need_a_new_protocol(old: OldReleas
     env = {"PYTHONPATH": str(old.path)}
     before = json.loads(subprocess.run([sys.executable, "-c", code], env=env, capture_output=True, check=True).stdout)
     # The fields `runs` and `only` are written only once all nodes have protocol 4.
-    now = {
-        str(number): [kind.__name__, len(kind._fields) - (number in WITH_LATE_FIELD)] for number, kind in KINDS.items()
-    }
+    late = WITH_LATE_FIELD if protocol_of(old) < TASKS_PROTOCOL else ()
+    now = {str(number): [kind.__name__, len(kind._fields) - (number in late)] for number, kind in KINDS.items()}
     assert {**now, **before} == now, "what is in a log keeps its code and its fields"
     assert {now[number][0] for number in now.keys() - before.keys()} == NEW_COMMANDS[old.version]
 
