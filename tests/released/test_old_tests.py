@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from upgrade.old_release import FIRST, PREVIEW, SECOND, extract, unpack_release
+from upgrade.old_release import FIRST, FOURTH, PREVIEW, SECOND, extract, unpack_release
 
 pytestmark = pytest.mark.slow
 
@@ -17,8 +17,8 @@ TESTS = Path(__file__).parents[1]
 PLUGIN_PATH = f"{TESTS / 'client' / 'programs'}{os.pathsep}{TESTS / 'kit'}"
 TESTS_S = 280.0
 
-# Tests of what programs can do with the client, with penstock.testing and with the command line, and the examples. The
-# two latter releases have the same examples, and today's tests still have theirs of the command line.
+# Tests of what programs can do with the client, with penstock.testing and with the command line, and the examples.
+# 0.1.0 and 0.2.0 have the same examples, and today's tests still have theirs of the command line.
 CHOSEN = (
     (
         PREVIEW, "tests/client/test_arrays.py", "tests/client/test_client.py", "tests/client/test_events.py",
@@ -44,6 +44,14 @@ CHOSEN = (
         "tests/client/test_several_queues.py", "tests/client/test_topics.py",
     ),
     (SECOND, "examples/data_service", "examples/food_orders", "examples/forecast_office"),
+    (
+        FOURTH, "tests/client/test_client.py", "tests/client/test_executor.py", "tests/client/test_job.py",
+        "tests/client/test_job_array.py", "tests/client/test_job_options.py", "tests/testing/test_broker.py",
+        "tests/testing/test_run_tasks.py",
+    ),
+    (FOURTH, "tests/reuse/test_reused_tasks.py", "tests/reuse/test_reruns.py", "tests/cli/test_job_run.py"),
+    (FOURTH, "tests/cli/test_jobs.py", "tests/cli/test_queues.py", "tests/reuse/test_debugging.py"),
+    (FOURTH, "tests/reuse/test_studies.py", "tests/code/test_tasks.py"),
 )  # fmt: skip
 ACKED_IS_DONE = "a job that was acked is done, and not expired"
 OWN_FORECAST = "without a pool of the demo, the queue forecast may be the user's own, and its jobs are not checked"
@@ -88,11 +96,17 @@ EXCLUDED = {
         "tests/client/test_executor.py::test_a_program_is_told_why_no_pool_takes_its_calls":
             "a consumer that waits for nothing counts as none, which is said in other words",
     },
+    FOURTH: {
+        "tests/reuse/test_studies.py::test_the_benchmark_compares_reuse_with_reading_and_with_joblib":
+            "the output of benchmarks is not promised",
+    },
 }  # fmt: skip
 
 
 def is_long(chosen: tuple[str, ...]) -> bool:
-    """Leave the preview's commands and the slowest examples to `make test-long`."""
+    """Leave the preview's commands and the slowest examples and tests to `make test-long`."""
+    if chosen[0] == FOURTH:
+        return chosen[1] in ("tests/cli/test_jobs.py", "tests/cli/test_queues.py", "tests/reuse/test_studies.py")
     return (chosen[0] == PREVIEW and "tests/cli" in chosen[1]) or chosen[1] == "examples/data_service"
 
 
@@ -106,7 +120,8 @@ def test_programs_and_tests_of_earlier_releases_pass(chosen: tuple[str, ...], tm
     unpack_release(tmp_path, version)
     extract(version, tmp_path / "code")  # a copy of its own, in which pytest writes
     left_out = [word for name in EXCLUDED.get(version, ()) for word in ("--deselect", name)]
-    options = ["-q", "-p", "earlier_tests", "-p", "no:cacheprovider", "-m", "not slow", "--tb", "short", *left_out]
+    marks = "not long" if version == FOURTH else "not slow"  # In 0.4.0, every test that starts a process is slow.
+    options = ["-q", "-p", "earlier_tests", "-p", "no:cacheprovider", "-m", marks, "--tb", "short", *left_out]
     done = subprocess.run(
         [sys.executable, "-m", "pytest", *options, *files],
         cwd=tmp_path / "code",
