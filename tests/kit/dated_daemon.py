@@ -2,10 +2,23 @@
 
 from __future__ import annotations
 
+import os
 import sys
 import time
 from collections.abc import Sequence
 from pathlib import Path
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    import pytest
+
+SITE = """\
+import time
+
+wall_ns = time.time_ns
+time.time_ns = lambda: wall_ns() + {ahead_ns}
+time.time = lambda: time.time_ns() / 1e9
+"""
 
 
 def dated_program(at_ms: int) -> Sequence[str]:
@@ -13,6 +26,13 @@ def dated_program(at_ms: int) -> Sequence[str]:
     ahead_ms = at_ms - time.time_ns() // 1_000_000
     python = ["env", f"PYTHONPATH={Path(__file__).parents[1]}", sys.executable, "-P"]
     return [*python, "-m", "kit.dated_daemon", str(ahead_ms)]
+
+
+def set_date(at_ms: int, directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make it `at_ms` now for all new Python processes that inherit PYTHONPATH. This writes a file into `directory`."""
+    (site := directory / "dated").mkdir()
+    (site / "sitecustomize.py").write_text(SITE.format(ahead_ns=at_ms * 1_000_000 - time.time_ns()))
+    monkeypatch.setenv("PYTHONPATH", str(site), prepend=os.pathsep)
 
 
 def main() -> None:

@@ -28,13 +28,14 @@ import penstock
 from penstock.cli.local.private_daemon import PrivateDaemon
 
 from .content import PASSWORD
-from .old_release import PREVIEW, OldRelease
+from .old_release import FIRST, PREVIEW, SECOND, THIRD, OldRelease
 
 HERE: Final = Path(__file__).parent
 STOPPED, KILLED, LOGGED = FOLDERS = "stopped", "killed", "logged"
 NOT_KEPT: Final = {"lock.mdb", "daemon.lock", "endpoint", "reserve"}  # each start makes them again
 SETTINGS: Final = '[limits]\nsession_timeout = "5s"\n'  # else the leases of a client that is gone last for a minute
 WITH_USERS: Final = "[security]\nauth = true\n"
+FAILING_DESTINATION: Final = '[notify.me]\ncommand = ["false"]\n'  # Its notices stay unsent.
 
 
 class Kept(NamedTuple):
@@ -49,6 +50,11 @@ class Kept(NamedTuple):
     @property
     def settings(self) -> str:
         return SETTINGS + (WITH_USERS if self.tokens else "")
+
+
+def has_studies(version: str) -> bool:
+    """Return whether a release has study directories, and the features that `studies.py` uses."""
+    return version not in (PREVIEW, FIRST, SECOND, THIRD)
 
 
 def archive_of(version: str) -> Path:
@@ -72,7 +78,7 @@ def main() -> None:
             _keep(old, how, folder / how)
         with tarfile.open(archive_of(version), "w:xz", preset=9) as archive:
             for how in FOLDERS:
-                archive.add(folder / how, how, filter=_without_owner)
+                archive.add(folder / how, how, filter=without_owner)
 
 
 def _keep(old: OldRelease, how: str, folder: Path) -> None:
@@ -80,7 +86,8 @@ def _keep(old: OldRelease, how: str, folder: Path) -> None:
     password = folder.parent / "password"
     password.write_text(PASSWORD)
     os.environ["PENSTOCK_ADMIN_PASSWORD_FILE"] = str(password)
-    daemon = PrivateDaemon(SETTINGS + (WITH_USERS if has_users else ""), folder.parent / f"{how}-daemon")
+    settings = SETTINGS + (WITH_USERS if has_users else "") + (FAILING_DESTINATION if has_studies(old.version) else "")
+    daemon = PrivateDaemon(settings, folder.parent / f"{how}-daemon")
     daemon.program = old.program
     with daemon:
         tokens = {"": _admin(daemon)} if has_users else {}
@@ -111,7 +118,7 @@ def _client(old: OldRelease, command: str, daemon: PrivateDaemon, token: str | N
         client.kill()  # it still has its leases
 
 
-def _without_owner(member: tarfile.TarInfo) -> tarfile.TarInfo:
+def without_owner(member: tarfile.TarInfo) -> tarfile.TarInfo:
     member.uid = member.gid = member.mtime = 0
     member.uname = member.gname = ""
     return member

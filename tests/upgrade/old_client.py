@@ -18,8 +18,12 @@ import penstock
 from . import content, reading
 
 
-def fill(client: Any, has_users: bool, has_checkpoint: bool) -> None:
-    tokens = content.add_users(client) if has_users else {}
+def fill(client: Any, endpoint: str, token: str | None, has_checkpoint: bool) -> None:
+    tokens = content.add_users(client) if token else {}
+    if hasattr(penstock, "RetryLater"):  # since 0.4.0
+        from . import studies  # It imports modules that the preview does not have.
+
+        studies.fill(client, studies.variables_for(endpoint, token))
     content.fill(client)
     if has_checkpoint:
         client.snapshot_node()
@@ -35,7 +39,12 @@ def read(client: Any, has_users: bool) -> dict[str, Any]:
         assert time.monotonic() < deadline, "leases of a session that is over"
         time.sleep(0.1)
     users = reading.read_users(client) if has_users else {}
-    return users | reading.read_everything(client)
+    seen = users | reading.read_everything(client)
+    if "queue scaled" in seen:
+        from . import studies
+
+        seen |= reading.plain(studies.read(client))
+    return seen
 
 
 def main() -> None:
@@ -44,7 +53,7 @@ def main() -> None:
     if command == "read":
         sys.stdout.write(json.dumps(read(client, bool(token))))
     else:
-        fill(client, bool(token), has_checkpoint=command == "fill")
+        fill(client, endpoint, token[0] if token else None, has_checkpoint=command == "fill")
 
 
 if __name__ == "__main__":

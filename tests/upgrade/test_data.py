@@ -85,7 +85,8 @@ def test_everything_is_sound_and_can_be_exported(kept: Kept, tmp_path: Path) -> 
 
 def test_rule_31_sessions_still_know_their_answers(kept: Kept, tmp_path: Path) -> None:
     store = Store(tmp_path / "data", 1 << 30)
-    (session,) = Reader(store).state.sessions.values()
+    # Since 0.4.0, the sender of notices has a session too. The client that stored the data has sent the most requests.
+    session = max(Reader(store).state.sessions.values(), key=lambda session: session.last)
     sequence, answer, _ = session.answers[-1]
     assert (sequence, answer.status) == (session.last, "ok")
     assert len(session.answers) == min(session.last, WINDOW)
@@ -113,9 +114,6 @@ def differences(kept: Kept, now: dict[str, Any]) -> list[str]:
     for name, job in kept.seen.items():
         if name.startswith("job ") and (job["status"], now[name]["status"]) == ("expired", "done"):
             job |= {key: now[name][key] for key in ACKED}
-        # This directory was stored before finished jobs showed the options that are kept with their outcomes.
-        if (kept.version, name) == ("0.4.0", "job work/2"):
-            job["time_limit_ms"] = 3_600_000
     return list(_differences(kept.seen, now, kept.at_ms, ""))
 
 
