@@ -1,0 +1,117 @@
+"""Keeps a study directory of a release for the tests of all later releases. This command writes the archive:
+
+    PYTHONPATH=tests .venv/bin/python -P -m upgrade.keep_study 0.4.0
+
+tests/upgrade/0.4.0-study.tar.xz has a program, the directory that the program wrote with `Executor.local("study")`, and
+`written.json`, which says when and with which Python that happened. Use the Python of continuous integration.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+import tarfile
+import tempfile
+import time
+from pathlib import Path
+from typing import Any, Final
+
+from .keep import NOT_KEPT, archive_of, without_owner
+from .old_release import OldRelease
+
+COUNT: Final = 3  # The number of stored calls of each function.
+RUN_S: Final = 120.0
+MODEL: Final = """\
+from dataclasses import dataclass
+
+
+@dataclass
+class Throw:
+    speed: int
+    height: float
+
+
+def height(speed, gravity):
+    return speed**2 / (2 * gravity)
+"""
+PROGRAM: Final = """\
+import json
+import sys
+
+import model
+import penstock
+
+GRAVITY = 2
+
+
+def note(name, speed):
+    with open("calls.txt", "a") as file:
+        print(name, speed, file=file)
+
+
+def by_code(speed, options):
+    note("by_code", speed)
+    return model.Throw(speed, model.height(speed, GRAVITY))
+
+
+def by_version(speed, options):
+    note("by_version", speed)
+    return model.Throw(speed, model.height(speed, GRAVITY))
+
+
+speeds = range(int(sys.argv[1]))
+options = [{"tags": {"a", "b"}, "steps": [1.5, None, (True, b"raw")], "start": model.Throw(0, 0.0)}] * len(speeds)
+heights = {}
+for function, version in ((by_code, None), (by_version, "1")):
+    with penstock.Executor.local("study", max_workers=1, version=version) as executor:
+        heights[function.__name__] = [throw.height for throw in executor.map(function, speeds, options)]
+print(json.dumps(heights))
+"""
+
+
+def write(release: OldRelease, directory: Path) -> None:
+    """Write the program into a new directory, and run it with the code of a release."""
+    directory.mkdir()
+    (directory / "model.py").write_text(MODEL)
+    (directory / "throws.py").write_text(PROGRAM)
+    _, calls = run(directory, COUNT, PYTHONPATH=str(release.path))
+    assert len(calls) == 2 * COUNT, calls
+
+
+def run(directory: Path, count: int, **variables: str) -> tuple[dict[str, list[float]], list[str]]:
+    """Run the program with `count` inputs. Return the results of each function, and the calls that really ran."""
+    calls = directory / "calls.txt"
+    calls.touch()
+    command = [sys.executable, "throws.py", str(count)]
+    output = subprocess.check_output(command, cwd=directory, env=os.environ | variables, timeout=RUN_S)
+    ran = sorted(calls.read_text().splitlines())
+    calls.unlink()
+    return json.loads(output), ran
+
+
+def unpack(version: str, directory: Path) -> dict[str, Any]:
+    """Put the program and the study of a release into `directory`, and return the contents of `written.json`."""
+    with tarfile.open(archive_of(f"{version}-study")) as archive:
+        archive.extractall(directory, filter="data")
+    return json.loads((directory / "written.json").read_text())
+
+
+def main() -> None:
+    (version,) = sys.argv[1:]
+    with tempfile.TemporaryDirectory() as name:
+        directory = Path(name, "project")
+        write(OldRelease(Path(name, "old"), version), directory)
+        written = {"at_ms": time.time_ns() // 1_000_000, "python": sys.implementation.cache_tag}
+        (directory / "written.json").write_text(json.dumps(written))
+        with tarfile.open(archive_of(f"{version}-study"), "w:xz", preset=9) as archive:
+            archive.add(directory, ".", filter=_kept)
+
+
+def _kept(member: tarfile.TarInfo) -> tarfile.TarInfo | None:
+    return None if Path(member.name).name in {*NOT_KEPT, "lock", "__pycache__"} else without_owner(member)
+
+
+if __name__ == "__main__":
+    main()

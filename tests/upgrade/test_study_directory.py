@@ -1,0 +1,32 @@
+"""`Executor.local("study")` reuses the results that an earlier release has stored in the directory."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+
+import pytest
+from kit.dated_daemon import set_date
+
+from . import keep, keep_study
+from .old_release import RELEASES, unpack_release
+
+pytestmark = [pytest.mark.slow, pytest.mark.parametrize("version", [*filter(keep.has_studies, RELEASES)])]
+
+# The study has the inputs 0 to 2, and the tests add the input 3.
+HEIGHTS = {"by_code": [0, 0.25, 1, 2.25], "by_version": [0, 0.25, 1, 2.25]}
+NEW_CALLS = ["by_code 3", "by_version 3"]
+
+
+def test_only_new_calls_run_in_a_kept_study(version: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    written = keep_study.unpack(version, tmp_path / "moved")
+    set_date(written["at_ms"] + 365 * 86_400_000, tmp_path, monkeypatch)  # Results are reused for at most ten years.
+    # With another minor version of Python, only the calls that have a `version` are the same calls.
+    again = [] if written["python"] == sys.implementation.cache_tag else ["by_code 0", "by_code 1", "by_code 2"]
+    assert keep_study.run(tmp_path / "moved", 4) == (HEIGHTS, again + NEW_CALLS)
+
+
+@pytest.mark.long
+def test_only_new_calls_run_in_a_study_that_a_release_writes_with_this_python(version: str, tmp_path: Path) -> None:
+    keep_study.write(unpack_release(tmp_path / "old", version), tmp_path / "project")
+    assert keep_study.run(tmp_path / "project", 4) == (HEIGHTS, NEW_CALLS)
