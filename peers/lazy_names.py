@@ -17,13 +17,15 @@ def lazy_names(
     submodules are imported on first use, too.
     """
     package = namespace["__name__"]
+    # pytest imports the root as a plain module if the checkout has a name such as penstock-main.
+    is_package = "__path__" in namespace
     homes = {name: module for module, names in modules.items() for name in names.split()}
 
     def get(name: str) -> Any:
         if name in homes:
             home = import_module(homes[name], package)
             value = getattr(home, name) if hasattr(home, name) else import_module(f".{name}", home.__name__)
-        elif name.isidentifier() and not name.startswith("_") and find_spec(f"{package}.{name}") is not None:
+        elif is_package and name.isidentifier() and not name.startswith("_") and find_spec(f"{package}.{name}"):
             value = import_module(f".{name}", package)
         else:
             raise AttributeError(f"module {package!r} has no attribute {name!r}", name=name)
