@@ -41,6 +41,7 @@ CASES: dict[str, Case] = {
     "delivery": Case(("--seconds", "3"), "p50_ms", lower=True),
     "plain_jobs": Case(("--messages", "100000")),
     "batch_jobs": Case(("--messages", "200000")),
+    "mpi_batches": Case(()),
     "calls": Case(("--seconds", "3"), "p50_ms", lower=True),
     "task_jobs": Case(("task_jobs", "50000"), program="submitted.py"),
     "executor_calls": Case(("executor_calls", "10000"), program="submitted.py"),

@@ -88,6 +88,8 @@ Cases with pools of two ranks each. `jobs` runs all of them:
                    (batch_rate, over_batch) and mpi4py.futures with its best
                    chunk size. Then jobs of 1 ms (ms_rate), beside a bare MPI
                    loop that sleeps (over_loop) or computes (over_busy_loop)
+  collective_jobs  short jobs on two of three MPI ranks. over_mpiexec is their
+                   rate relative to one mpiexec for each job
   calls            call() through an idle pool, and through a plain consumer
   long_jobs        16 jobs of 3 s on two pools. over_ideal is their time
                    relative to ranks that are never idle

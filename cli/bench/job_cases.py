@@ -8,7 +8,6 @@ submitted, so that the submission time is not measured.
 from __future__ import annotations
 
 import json
-import subprocess
 import sys
 import tempfile
 import time
@@ -25,7 +24,8 @@ from ...client import Client, connect
 from ...compute.pool.config import PoolConfig
 from ...compute.pool.launcher import command_of, environment, start_mpi
 from ...compute.pool.pool import PoolProcess, spawn_pool
-from ...compute.tasks.commands import ON_THIS_HOST
+from ...compute.process.child_end import ChildEnd
+from ...compute.process.lone_mpi import ON_THIS_HOST
 from ...peers import values
 from ...peers.errors import NotFound
 from ..common.exit_codes import Refused
@@ -40,7 +40,9 @@ TINY_JOBS: Final = 100_000
 TENANTS: Final = 100  # The number of tenants in `fair_jobs`.
 QUICK_JOBS: Final = 3_000  # The number of quick jobs that `mixed_jobs` submits before the long jobs.
 MILLISECOND_JOBS: Final = 2_000
-TURNS: Final = 3  # How many times `fair_jobs`, `millisecond_jobs` and `mpi_batches` repeat their measurements.
+COLLECTIVE_JOBS: Final = 1_000
+LAUNCHES: Final = 3  # How often each repetition of `collective_jobs` runs mpiexec.
+TURNS: Final = 3  # How many times the cases that compare two methods repeat their measurements.
 LONG_S: Final = 2.0
 ROUND_S: Final = 3.0  # The duration of a long job in `long_jobs` and `wide_jobs`, in seconds.
 SAMPLES: Final = 1_000
@@ -192,22 +194,47 @@ def mpi_batches(setting: Setting) -> Row:
 
 def _futures_rates(tiny_jobs: int, millisecond_jobs: int) -> Row:
     """Measure `mpi4py.futures` with as many workers as a pool has ranks. Raise Refused if it fails."""
-    launcher, *_ = command_of(None, RANKS)
-    with tempfile.TemporaryDirectory(prefix="penstock-bench-") as folder, open(f"{folder}/log", "w+b") as log:
+    with tempfile.TemporaryDirectory(prefix="penstock-bench-") as folder:
         file = Path(folder, "rates.json")
-        program = [sys.executable, "-P", "-m", "mpi4py.futures", "-m", f"{__package__}.mpi_futures"]
-        command = [launcher, "-n", str(RANKS + 1), *program, str(tiny_jobs), str(millisecond_jobs), str(file)]
+        program = ["-m", "mpi4py.futures", "-m", f"{__package__}.mpi_futures"]
+        _mpiexec("mpi4py.futures", RANKS + 1, *program, str(tiny_jobs), str(millisecond_jobs), str(file))
+        rates: Row = json.loads(file.read_text())
+    return rates
+
+
+def _mpiexec(name: str, ranks: int, *arguments: str) -> None:
+    """Run Python with these arguments under mpiexec. Raise Refused, with `name` in the message, if it fails."""
+    launcher, *_ = command_of(None, ranks)
+    command = [launcher, "-n", str(ranks), sys.executable, "-P", *arguments]
+    with tempfile.TemporaryFile() as log:
         with start_mpi(command, environment(ON_THIS_HOST, RANKS), log.fileno()) as process:
-            try:
-                process.wait(PATIENCE_S)
-            except subprocess.TimeoutExpired:
+            end = ChildEnd(process.pid)  # `process.wait` polls if it has a timeout, which would add up to 50 ms.
+            if not end.wait(PATIENCE_S):
                 process.kill()
+            end.close()
         if process.returncode != 0:
             log.seek(0)
             last = "; ".join(log.read().decode(errors="replace").splitlines()[-3:])
-            raise Refused(f"mpi4py.futures has failed with exit code {process.returncode}", last)
-        rates: Row = json.loads(file.read_text())
-    return rates
+            raise Refused(f"{name} has failed with exit code {process.returncode}", last)
+
+
+def collective_jobs(setting: Setting) -> Row:
+    """Compare short collective jobs with one mpiexec for each job, alternating between the two.
+
+    The pool has one rank more than a job, so the time includes the start of a smaller world.
+    """
+    jobs = [{"n": n} for n in range(setting.messages or COLLECTIVE_JOBS)]
+    took_s = launched_s = 0.0
+    with _pools(setting, 1, "mpi_tasks", RANKS + 1) as pools:
+        for _ in range(TURNS):
+            took_s += pools.time_jobs("total", jobs)
+            began_s = monotonic()
+            for n in range(LAUNCHES):
+                _mpiexec("mpiexec", RANKS, "-c", f"from mpi4py import MPI; MPI.COMM_WORLD.allreduce({n})")
+            launched_s += monotonic() - began_s
+    rate, launched_rate = TURNS * len(jobs) / took_s, TURNS * LAUNCHES / launched_s
+    row = _row(setting, "collective_jobs", TURNS * len(jobs))
+    return row | {"rate": round(rate), "over_mpiexec": round(rate / launched_rate, 1)}
 
 
 def calls(setting: Setting) -> Row:
@@ -303,6 +330,7 @@ JOB_CASES: Final[dict[str, Case]] = {
     "fair_jobs": fair_jobs,
     "millisecond_jobs": millisecond_jobs,
     "mpi_batches": mpi_batches,
+    "collective_jobs": collective_jobs,
     "calls": calls,
     "long_jobs": long_jobs,
     "wide_jobs": wide_jobs,
@@ -316,6 +344,7 @@ COLUMNS: Final[dict[str, tuple[str, ...]]] = {
     "batch_jobs": ("jobs",),
     "fair_jobs": ("jobs", "over_plain"),
     "millisecond_jobs": ("jobs", "over_loop"),
+    "collective_jobs": ("jobs", "over_mpiexec"),
     "mpi_batches": (
         "jobs", "batch_rate", "over_batch", "futures_rate", "futures_chunk", "ms_rate", "futures_ms_rate", "over_loop",
         "over_busy_loop",

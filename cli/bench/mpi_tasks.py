@@ -9,7 +9,7 @@ from ...compute.tasks.task import task
 from . import job_tasks
 from .job_tasks import QUEUE, batch
 
-__all__ = ["batch", "loop", "mpi_batch", "mpi_work", "plain_sleep"]
+__all__ = ["batch", "loop", "mpi_batch", "mpi_work", "plain_sleep", "total"]
 
 plain_sleep = job_tasks.sleep
 
@@ -45,3 +45,10 @@ def mpi_work(comm: Any, jobs: list[dict[str, Any]]) -> list[None]:
     for job in jobs:
         work(**job)
     return [None] * len(jobs)
+
+
+@task(queue=QUEUE, name="total", ranks=2)
+def total(comm: Any, n: int) -> int:
+    from mpi4py import MPI
+
+    return int(MPI.COMM_WORLD.allreduce(n))

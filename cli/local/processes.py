@@ -79,7 +79,8 @@ allow_option = click.option(
 jobs_per_process_option = click.option(
     "--jobs-per-process",
     type=click.IntRange(min=1),
-    help="Replace a worker process after this many jobs. Use this if tasks leak memory.  [default: never]",
+    help="Replace a worker process after this many jobs, and an MPI world after this many jobs or batches. Use "
+    "this if tasks leak memory or keep state.  [default: never]",
 )
 memory_per_process_option = click.option(
     "--memory-per-process",

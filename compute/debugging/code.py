@@ -96,7 +96,7 @@ def local_task(queue: str, name: str | None, module: str | None, of_pools: Seque
     for each in [module] if module is not None else dict.fromkeys([*of_pools, *_defining(name or queue)]):
         try:
             with refusing_jobs(each):
-                tasks = choose_tasks(load_tasks(each, start_mpi=True).values(), queue, each)
+                tasks = choose_tasks(load_tasks(each).values(), queue, each)
             if (found := name or default_task(tasks)) not in tasks:
                 raise InvalidArgument(f"{each} has no task {name!r} for the queue {queue}")
             return tasks[str(found)], each

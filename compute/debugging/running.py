@@ -19,6 +19,7 @@ from ...peers.bundles import reference_in
 from ...peers.errors import NotFound, PermissionDenied
 from ...peers.headers import BUNDLED, CALL, COMMAND, FIRST_JOB, FUNCTION, PICKLED, REUSE, TARGET, TASK, pool_option
 from ...peers.log_lines import STDERR
+from ..process.lone_mpi import lone_mpi
 from ..rank.calling import Calling, arguments_of, checked_arguments
 from ..tasks.bundles import bundled_task, fetch_bundle
 from ..tasks.commands import command_tasks
@@ -189,9 +190,10 @@ def _loaded(name: str, arguments: Mapping[str, Any]) -> tuple[Any, Any, Any]:
 def _call_task(calling: Calling, task: Task[..., Any], body: bytes, headers: Mapping[str, Any]) -> Any:
     leading: tuple[Any, ...] = ()
     if task.collective:
-        from mpi4py import MPI
+        with lone_mpi.importing():
+            from mpi4py import MPI
 
-        leading = (MPI.COMM_SELF,)
+        leading = (MPI.COMM_WORLD if MPI.COMM_WORLD.Get_size() == 1 else MPI.COMM_SELF,)
     try:
         if not task.batch:
             result = calling.call(task, body, headers, leading)

@@ -16,10 +16,11 @@ from ..protocol.job_errors import job_cancelled
 from ..tasks.task import Task
 from .in_flight import Call, Group
 from .mpi_calls import MEMBERS_END_S, MpiCall, MpiStrategy
+from .processes import Team
 from .rank_load import Assignment
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class _Job(MpiCall):
     result: bytes | None = None
 
@@ -29,37 +30,37 @@ class CollectiveJobs(MpiStrategy):
     def runs(task: Task[..., Any], needs: Needs) -> bool:
         return task.collective
 
-    def start(self, assignment: Assignment, group: Group, jobs: Jobs) -> None:
+    def _send(self, assignment: Assignment, group: Group, jobs: Jobs, team: Team) -> None:
         chunk, ranks, batch, first, size, *_ = assignment
         if self._jobs.settlement.cancelled.holds(group.messages[first]):
             # Handle the cancellation here, because the job's ranks could each see the cancel flag at a different time.
             self._jobs.ended(chunk, batch, first, 0.0, [None], [Fault(first, job_cancelled(ranks[0]))])
             return
-        members = assignment.processes
-        self._calls.add(_Job(self, assignment, group.time_limit_s, set(members)))
+        members = [*team.ranks]
+        self._calls.add(_Job(self, assignment, group.time_limit_s, team, set(members)))
         metadata = self._jobs.spans.begin(batch, first, jobs.metadata, ranks[0])
         payload = pack([*jobs._replace(metadata=metadata), members])
         for rank in members:
-            self._calls.send(Frame(Kind.COLLECTIVE, chunk, batch, first, size, rank, payload=payload))
+            team.world.send(Frame(Kind.COLLECTIVE, chunk, batch, first, size, rank, payload=payload))
 
     def ended(self, frame: Frame) -> None:
-        """Handle the frame in which one rank of a collective job reports its result or error."""
+        """Handle the frame in which one rank of a collective job reports its result, its error or the leftovers."""
         job = self._calls[frame.chunk]
         assert isinstance(job, _Job)
-        results, faults, runs = unpack_results(frame.payload)
-        used = Used(runs[0].cpu_us, runs[0].memory_bytes) if runs else Used()
-        self._answered(job, frame, faults, used, MEMBERS_END_S)
-        if frame.rank == job.assignment.ranks[0]:
-            job.result = results[0]
-        if not job.waiting:
+        if frame.kind is Kind.CHECKED:
+            self._checked(job, frame)
+        else:
+            results, faults, runs = unpack_results(frame.payload)
+            used = Used(runs[0].cpu_us, runs[0].memory_bytes) if runs else Used()
+            self._answered(job, frame, faults, used, MEMBERS_END_S)
+            job.result = job.result or results[0]  # Only the first rank sends one.
+        if job.is_over:
+            self._calls.remove(job)
             self._end(job)
 
     def _end(self, job: _Job) -> None:
         """Report the outcome of a job after all of its ranks have replied."""
         (chunk, _, batch, first, *_), fault = job.assignment, job.fault
-        if fault is not None:  # The ranks that did not raise an exception do not know that the job failed.
-            self._calls.tell_members(Kind.ABANDON_COMMUNICATOR, job.assignment.processes)
-        self._calls.remove(job)
         self._record(job)
         self._jobs.spans.end(batch, first, fault)
         if fault is None:
@@ -78,9 +79,13 @@ class CollectiveJobs(MpiStrategy):
                 job.cancel()
 
     def take_back(self) -> None:
-        """Do nothing, because collective jobs start immediately and are never queued on a rank."""
+        """Do nothing, because collective jobs are never queued on a rank."""
 
     def broken_off(self, call: MpiCall, fault: Fault | None, cause: str, is_suspect: bool) -> None:
+        assert isinstance(call, _Job)
+        if not call.waiting:  # The task had finished on all ranks.
+            self._end(call)
+            return
         chunk, _, batch, first, *_ = call.assignment
         self._jobs.spans.end(batch, first, fault, f"the MPI ranks have ended: {cause}")
         if fault is not None:

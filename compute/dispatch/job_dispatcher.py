@@ -44,7 +44,7 @@ from .mpi_calls import MpiCalls
 from .placement import OWN_CODE
 from .plain_jobs import PlainJobs
 from .pool_jobs import PoolJobs
-from .processes import Death, VisibleGpus, WorkerProcesses
+from .processes import Death, Processes, VisibleGpus, WorkerProcesses
 from .rank_load import Assignment
 from .strategy import DispatchStrategy
 from .waiting_jobs import Span
@@ -241,6 +241,7 @@ class JobDispatcher:
     def resize(self, ranks: int) -> None:
         """Change the number of ranks. Jobs that need more ranks are returned to the queue."""
         self._full_at = -1
+        self._requeue_unsent()
         self._intake.lease_for(ranks)
         self._scheduler.resize(ranks, lambda batch: self._intake.shape_of(self._in_flight.group(batch)))
 
@@ -255,6 +256,7 @@ class JobDispatcher:
         """Stop starting jobs, and return all unstarted jobs to the queue. Jobs that fail later are also returned."""
         self._settlement.stopping = True
         self.take_prefetched()
+        self._requeue_unsent()
         for strategy in self._strategies:
             strategy.take_back()
         self._jobs.give_back(self._scheduler.take_waiting())
@@ -281,9 +283,11 @@ class JobDispatcher:
         """Describe the running task calls for the pool's state file. `_describe` lists the keys of each dictionary."""
         return self._describe(self._running_calls())
 
-    def mpi_calls(self) -> list[dict[str, Any]]:
-        """Describe the task calls that run on the MPI ranks. `_describe` lists the keys of each dictionary."""
-        return self._describe(call for strategy in self._mpi_strategies for call in strategy.running())
+    def mpi_calls(self, world: Processes) -> list[dict[str, Any]]:
+        """Describe the task calls that run in an MPI world. `_describe` lists the keys of each dictionary."""
+        ranks = {rank for call in self.mpi.on(world) for rank in call.assignment.ranks}
+        running = (call for strategy in self._mpi_strategies for call in strategy.running())
+        return self._describe(call for call in running if call.ranks[0] in ranks)
 
     def _describe(self, running: Iterable[Call]) -> list[dict[str, Any]]:
         """Return one dictionary for each combination of ranks and task among the running calls.
@@ -350,9 +354,19 @@ class JobDispatcher:
         """Start the waiting jobs for which ranks are available."""
         for span in self._scheduler.take_too_wide():
             self._intake.postpone(self._in_flight.settle(*span))
-        while assignments := self._scheduler.assign(_now_ms(), self.mpi.ranks is not None):
+        has_mpi = self.mpi.is_available
+        if not has_mpi:
+            self._requeue_unsent()
+        self.mpi.send_ready()
+        while assignments := self._scheduler.assign(_now_ms(), has_mpi):
             for assignment in assignments:
                 self._start(assignment)
+            self.mpi.send_ready()
+
+    def _requeue_unsent(self) -> None:
+        """Free the ranks of the jobs that are waiting for an MPI world."""
+        for assignment in self.mpi.take_unsent():
+            self._scheduler.cut(assignment.chunk, assignment.first)
 
     def _start(self, assignment: Assignment) -> None:
         batch, first, size = assignment.batch, assignment.first, assignment.size

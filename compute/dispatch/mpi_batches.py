@@ -7,7 +7,7 @@ the first rank then sends the gathered results. `rank/mpi_batch.py` implements t
 If the task raises, crashes or hangs on any rank, all results of the call are discarded. The ranks may have exchanged
 jobs, so the responsible job can be in any share. The batch is halved and run again until that job runs alone and fails.
 
-A call also fails if its ranks make different numbers of collective calls (`rank/counted_comm.py`). Some ranks may then
+A call also fails if its ranks make different numbers of collective calls (`rank/counted_calls.py`). Some ranks may then
 wait forever. So when some ranks of a long call have returned, the supervisor probes the remaining ranks.
 
 While a short batch runs, the next batch is already queued on the same ranks. If the running batch turns out to be long,
@@ -34,6 +34,7 @@ from ..tasks.task import Task
 from .in_flight import Call, Group
 from .mpi_calls import MEMBERS_END_S, MpiCall, MpiCalls, MpiStrategy
 from .pool_jobs import PoolJobs
+from .processes import Team
 from .rank_load import Assignment
 
 log = logging.getLogger("penstock")
@@ -47,7 +48,7 @@ UNEQUAL_CALLS = (
 )
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class _Batch(MpiCall):
     gathered: GatheredResults = field(default_factory=GatheredResults)
     # Statistics about each rank's MPI calls on `comm`, such as how many collective calls it has made.
@@ -59,15 +60,16 @@ class _Batch(MpiCall):
 
     def shares(self) -> Iterator[tuple[int, range]]:
         """Yield each rank that calls the task, with the indexes of its jobs."""
-        members = self.assignment.processes
+        members = self.team.ranks
         for index, rank in enumerate(members):
             yield rank, share_of(self.assignment.first, self.assignment.size, index, len(members))
 
     def parts(self) -> Iterator[Call]:
         _, ranks, batch, *_, each = self.assignment
-        for index, (_, places) in enumerate(self.shares()):
+        occupied = {ranks[start]: ranks[start : start + each] for start in range(0, len(ranks), each)}
+        for rank, places in self.shares():
             if places:
-                yield Call(ranks[index * each : (index + 1) * each], batch, places.start, len(places), self.since_s)
+                yield Call(occupied[self.team.ranks[rank]], batch, places.start, len(places), self.since_s)
 
     def check_collectives(self) -> None:
         """Fail this batch if a rank has made more MPI collective calls than a rank whose task has returned."""
@@ -90,10 +92,10 @@ class MpiBatches(MpiStrategy):
     def runs(task: Task[..., Any], needs: Needs) -> bool:
         return task.collective and task.batch
 
-    def start(self, assignment: Assignment, group: Group, jobs: Jobs) -> None:
+    def _send(self, assignment: Assignment, group: Group, jobs: Jobs, team: Team) -> None:
         chunk, _, batch, first, size, *_ = assignment
-        members = assignment.processes
-        call = _Batch(self, assignment, group.time_limit_s, set(members))
+        members = [*team.ranks]
+        call = _Batch(self, assignment, group.time_limit_s, team, set(members))
         self._calls.add(call)
         # A rank without jobs passes the first job's metadata to the task's hooks.
         empty = Jobs(jobs.task, [], jobs.metadata.cut(0, 1))
@@ -101,13 +103,13 @@ class MpiBatches(MpiStrategy):
             pack_jobs(jobs.cut(its.start - first, its.stop - first) if its else empty) for _, its in call.shares()
         ]
         frame = Frame(Kind.MPI_BATCH, chunk, batch, first, size, members[0], payload=pack([members, shares]))
-        self._calls.send(frame)
+        team.world.send(frame)
         wake_up = pack([members, []])
         for rank in members[1:]:
-            self._calls.send(frame._replace(rank=rank, payload=wake_up))
+            team.world.send(frame._replace(rank=rank, payload=wake_up))
 
     def ended(self, frame: Frame) -> None:
-        """Handle a frame about a batch: a rank's reply, a probe result, gathered results, or a returned batch."""
+        """Handle a frame about a batch: a rank's reply, a probe result, leftovers, results, or a returned batch."""
         call = self._calls[frame.chunk]
         assert isinstance(call, _Batch)
         if frame.kind is Kind.TAKE_BACK:
@@ -118,11 +120,13 @@ class MpiBatches(MpiStrategy):
             return
         if frame.kind is Kind.PROBE:
             self._probed(call, frame.rank, CommUse(*unpack(frame.payload)))
+        elif frame.kind is Kind.CHECKED:
+            self._checked(call, frame)
         elif frame.kind is Kind.GATHERED:
             call.gathered.add(frame.payload)
         else:
             self._share_ended(call, frame)
-        if not call.waiting and (call.faults or len(call.gathered.results) == call.assignment.size):
+        if call.is_over and (call.faults or len(call.gathered.results) == call.assignment.size):
             self._end(call)
 
     def _share_ended(self, call: _Batch, frame: Frame) -> None:
@@ -131,7 +135,6 @@ class MpiBatches(MpiStrategy):
         self._answered(call, frame, faults, Used(*used), self._patience_s(call, faults))
         if not call.waiting:
             call.check_collectives()
-            call.has_left_messages = sum(use.unreceived for use in call.uses.values()) > 0
 
     def _probed(self, call: _Batch, rank: int, use: CommUse) -> None:
         (call.blocked.add if use.is_inside and use == call.uses.get(rank) else call.blocked.discard)(rank)
@@ -151,7 +154,7 @@ class MpiBatches(MpiStrategy):
                 if (some_returned or call.has_overdue_job) and now_s - call.probed_s >= PROBE_S:
                     call.probed_s = now_s
                     for rank in call.waiting:
-                        self._calls.send(Frame(Kind.PROBE, call.assignment.chunk, call.assignment.batch, rank=rank))
+                        call.team.world.send(Frame(Kind.PROBE, call.assignment.chunk, call.assignment.batch, rank=rank))
         return long_ranks
 
     def _batches(self) -> list[_Batch]:
@@ -172,7 +175,7 @@ class MpiBatches(MpiStrategy):
     def _end(self, call: _Batch) -> None:
         chunk, ranks, batch, first, size, *_ = call.assignment
         self._calls.remove(call)
-        if (following := self._calls.next_on(ranks)) is not None and following.limit_s is not None:
+        if (following := self._calls.next_on(call.team)) is not None and following.limit_s is not None:
             self._jobs.look_again(following.limit_s)
         if call.fault is None:
             self._record(call)
@@ -229,7 +232,7 @@ class MpiBatches(MpiStrategy):
     def _running_shares(self, call: _Batch) -> Iterator[Call]:
         for rank, places in call.shares() if call.has_begun else ():
             if places and rank in call.waiting and self._jobs.in_flight.holds(call.assignment.batch, places.start):
-                yield Call((rank,), call.assignment.batch, places.start, len(places), call.since_s)
+                yield Call((call.team.ranks[rank],), call.assignment.batch, places.start, len(places), call.since_s)
 
     def _found_long(self, call: MpiCall, took_s: float) -> None:
         super()._found_long(call, took_s)
@@ -244,8 +247,8 @@ class MpiBatches(MpiStrategy):
     def _ask_back(self, calls: list[MpiCall]) -> None:
         for call in calls:
             if not call.has_begun:
-                chunk, ranks, batch, *_ = call.assignment
-                self._calls.send(Frame(Kind.TAKE_BACK, chunk, batch, rank=ranks[0]))
+                chunk, _, batch, *_ = call.assignment
+                call.team.world.send(Frame(Kind.TAKE_BACK, chunk, batch, rank=min(call.team.ranks)))
 
     def stop(self, batch: int, place: int) -> None:
         for call in self._batches():

@@ -1,65 +1,69 @@
 """Tracks the calls that run on a pool's MPI ranks: collective jobs, and batches of MPI batch tasks.
 
-Each rank that takes part in a call (a member) replies when the task has returned or raised on that rank. Three types of
-calls can be stopped only by killing all ranks (`overdue_ranks`): a call that exceeds its time limit, a cancelled call
-that does not return, and a call in which one member has raised while the others wait for it in MPI. In these cases the
-responsible call is known, and the other calls run again on new ranks without a failure.
+A call waits until a world for its ranks is ready. Each rank that takes part (a member) replies when the task has
+returned or raised on that rank. The call is over when the members have also checked what it has left behind.
 
-If the ranks crash while a single call is running, that call is the cause. If several calls were running, any of them
-may be the cause. They become suspects and run again one at a time, and no failure is counted for them.
+Three types of calls can be stopped only by killing their world (`overdue_ranks`): a call that exceeds its time limit, a
+cancelled call that does not return, and a call in which one member has raised while the others wait for it in MPI.
 
-A failed call may leave unreceived messages in its communicator. Freeing the communicator does not help: MPICH reuses
-its context for the next communicator, which then receives these messages. So the ranks abandon the communicator
-instead, and the pool replaces the ranks before MPI runs out of communicators (`is_worn_out`).
+A world normally runs one call at a time, so that call is the cause of a crash. If several calls were running in a
+shared world, they become suspects and run again one at a time, and no failure is counted for them.
 """
 
 from __future__ import annotations
 
+import logging
 import math
 import time
 from abc import abstractmethod
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from ...peers.runs import ALONE, SHARED, Run
 from ..process.job_meter import Used, wall_us
-from ..protocol.frames import Fault, Frame, Kind, pack, unpack
+from ..protocol.frames import Fault, Frame, Jobs, unpack
 from ..protocol.job_errors import Stacks, job_cancelled, pack_error, with_stacks
-from .in_flight import Call
+from ..protocol.leftovers import Leftovers
+from .in_flight import Call, Group
+from .leasing import AHEAD_S
 from .pool_jobs import PoolJobs
-from .processes import Processes
+from .processes import Processes, Team, Worlds
 from .rank_load import Assignment
 from .strategy import DispatchStrategy
 
+log = logging.getLogger("penstock")
+
 MEMBERS_END_S = 2.0  # How long the other ranks of a call get to finish after one rank has raised an exception.
-# MPICH supports 2,044 communicators, and mpi4py adds a hidden communicator for each communicator that a task uses.
-KEPT_MAX = 256  # The maximum number of rank sets whose communicators are cached. Other sets create one for each call.
-ABANDONED_MAX = 500
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class MpiCall:
-    """One call of a task on several ranks."""
+    """One call of a task on several ranks. Unless noted, ranks are numbered as in the call's world."""
 
     strategy: MpiStrategy
     assignment: Assignment
     limit_s: float | None
+    team: Team
     waiting: set[int]  # The ranks that have not replied yet.
     since_s: float = math.inf  # The start time. It is infinite while the call is queued behind another call.
     deadline_s: float = math.inf  # The time at which all ranks are killed unless this call has finished.
     is_long: bool = False
     is_cancelled: bool = False  # Whether this task call is being aborted because one of its jobs was cancelled.
-    has_left_messages: bool = False  # Whether unreceived MPI messages remain, which makes the communicator unusable.
+    leftovers: Leftovers | None = None  # None until the members have checked.
     seconds: float = 0.0
     # The errors that the ranks have raised, as (rank, error).
     faults: list[tuple[int, Fault]] = field(default_factory=list)
-    # How long the task took on each rank that has replied, and what it used there.
+    # How long the task took on each rank that has replied, and what it used there, by the pool's rank.
     used: dict[int, tuple[float, Used]] = field(default_factory=dict)
 
     def parts(self) -> Iterator[Call]:
         """Yield the jobs of this call with the ranks that run them."""
         _, ranks, batch, first, size, *_ = self.assignment
         yield Call(ranks, batch, first, size, self.since_s, len(self.assignment.processes))
+
+    @property
+    def is_over(self) -> bool:
+        return not self.waiting and self.leftovers is not None
 
     @property
     def has_begun(self) -> bool:
@@ -82,16 +86,15 @@ class MpiCall:
 
 
 class MpiCalls:
-    """All calls on the MPI ranks. `ranks` is None while the ranks cannot accept new calls."""
+    """All calls on the MPI ranks. `worlds` is None if the pool has no MPI."""
 
     def __init__(self) -> None:
-        self.ranks: Processes | None = None
-        # The MPI processes that run the current calls. Unlike `ranks`, this stays set while they accept no new calls.
-        self._sent_to: Processes | None = None
+        self.worlds: Worlds | None = None
+        # The chunks that have their ranks but wait for a world, with the function that sends them there.
+        self._unsent: dict[Assignment, Callable[[Team], None]] = {}
         # The task calls, keyed by the number of their chunk of jobs, in the order in which they were sent.
         self._calls: dict[int, MpiCall] = {}
-        self._kept: set[tuple[int, ...]] = set()
-        self._abandoned = 0
+        self._by_world: dict[Processes, list[MpiCall]] = {}
 
     def __iter__(self) -> Iterator[MpiCall]:
         return iter(self._calls.values())
@@ -99,73 +102,91 @@ class MpiCalls:
     def __getitem__(self, chunk: int) -> MpiCall:
         return self._calls[chunk]
 
-    @property
-    def is_running(self) -> bool:
-        return bool(self._calls)
+    def __contains__(self, chunk: int) -> bool:
+        return chunk in self._calls
 
     @property
-    def is_worn_out(self) -> bool:
-        """Return whether the ranks have abandoned so many communicators that they must be replaced."""
-        return self._abandoned >= ABANDONED_MAX
+    def is_available(self) -> bool:
+        return self.worlds is not None and self.worlds.is_available
+
+    @property
+    def wanted(self) -> set[tuple[int, ...]]:
+        """Return the sets of the pool's ranks that are waiting for a world."""
+        return {assignment.processes for assignment in self._unsent}
+
+    def on(self, world: Processes) -> Sequence[MpiCall]:
+        """Return the calls that are running or queued in a world."""
+        return self._by_world.get(world, ())
+
+    def request(self, assignment: Assignment, send: Callable[[Team], None]) -> None:
+        """Arrange for `send_ready` to call `send` once a world for this chunk is ready."""
+        self._unsent[assignment] = send
+
+    def send_ready(self) -> None:
+        for assignment in [*self._unsent]:
+            assert self.worlds is not None
+            if (team := self.worlds.take(assignment.processes)) is not None:
+                self._unsent.pop(assignment)(team)
+
+    def take_unsent(self) -> list[Assignment]:
+        """Remove and return the chunks that are waiting for a world, the newest first."""
+        taken = [*reversed(self._unsent)]
+        self._unsent.clear()
+        return taken
 
     def add(self, call: MpiCall) -> None:
         """Register a task call, before its jobs are sent to the MPI ranks.
 
         The call is marked as started at once, unless its ranks are running another call.
         """
-        assert self.ranks is not None
-        self._sent_to = self.ranks
-        if len(self._kept) < KEPT_MAX:
-            self._kept.add(call.assignment.processes)
-        if self.next_on(call.assignment.ranks) is None:
+        if self.next_on(call.team) is None:
             call.begin()
         self._calls[call.assignment.chunk] = call
-
-    def send(self, frame: Frame) -> None:
-        """Send a frame to an MPI rank. The frame is dropped if the ranks are being shut down."""
-        if self._sent_to is not None:
-            self._sent_to.send(frame)
+        self._by_world.setdefault(call.team.world, []).append(call)
 
     def remove(self, call: MpiCall) -> None:
         """Remove a call that has finished or was withdrawn, and start the call that is queued behind it."""
-        members = call.assignment.processes
-        del self._calls[call.assignment.chunk]
-        self._abandoned += bool(call.faults) or call.has_left_messages
-        if members not in self._kept:
-            self.tell_members(Kind.FREE_COMMUNICATOR, members)
-        following = self.next_on(call.assignment.ranks)
-        if following is not None and not following.has_begun:
+        self._forget(call)
+        following = self.next_on(call.team)
+        if following is None or following.has_begun:
+            return
+        if call.leftovers is not None and call.leftovers.ends_world:
+            self._forget(following)
+            following.strategy.broken_off(following, None, "", False)
+        else:
             following.begin()
 
-    def tell_members(self, kind: Kind, members: tuple[int, ...]) -> None:
-        """Tell these ranks to free or abandon their communicator, depending on `kind`."""
-        for rank in members:
-            self.send(Frame(kind, rank=rank, payload=pack(members)))
+    def _forget(self, call: MpiCall) -> None:
+        del self._calls[call.assignment.chunk]
+        self._by_world[call.team.world].remove(call)
+        if not self._by_world[call.team.world]:
+            del self._by_world[call.team.world]
 
-    def next_on(self, ranks: tuple[int, ...]) -> MpiCall | None:
-        """Return the oldest call that is running or queued on these ranks."""
-        return next((call for call in self if call.assignment.ranks == ranks), None)
+    def next_on(self, team: Team) -> MpiCall | None:
+        """Return the oldest call that is running or queued on these processes."""
+        return next((call for call in self.on(team.world) if call.team == team), None)
 
-    def overdue_ranks(self) -> list[int]:
-        """Return the ranks of calls that are past their deadline and can only be stopped by killing all ranks."""
-        return sorted({rank for call in _overdue(self) for rank in call.assignment.ranks})
-
-    def ranks_ending(self) -> None:
-        """Stop sending to the ranks because they are shutting down. Their last replies may still arrive."""
-        self.ranks = self._sent_to = None
-        self._kept.clear()
-        self._abandoned = 0
+    def overdue_ranks(self, world: Processes) -> list[int]:
+        """Return the ranks of calls that are past their deadline and can only be stopped by killing their world."""
+        return sorted({rank for call in _overdue(self.on(world)) for rank in call.team.ranks})
 
     def ranks_died(
-        self, rank: int | None, cause: str, stacks: Stacks, is_outside: bool = False, on_purpose: bool = False
+        self,
+        world: Processes,
+        rank: int | None,
+        cause: str,
+        stacks: Stacks,
+        is_outside: bool = False,
+        on_purpose: bool = False,
     ) -> bool:
         """Fail the jobs that killed the ranks and requeue the other jobs. Return whether a job may be the cause.
 
         `rank` is the rank that exited first. `is_outside` means that the cause was external, so no job is responsible.
         `on_purpose` means that the pool killed the ranks because a call was past its deadline.
         """
-        self.ranks_ending()
-        calls, self._calls = [*self], {}
+        calls = [*self.on(world)]
+        for call in calls:
+            self._forget(call)
         begun = [call for call in calls if call.has_begun]
         faults: Mapping[int, Fault] = {}
         # If the cause is external, a call that exceeded its time limit may just have been waiting for a lost rank.
@@ -187,6 +208,27 @@ class MpiStrategy(DispatchStrategy):
     def __init__(self, jobs: PoolJobs, calls: MpiCalls) -> None:
         super().__init__(jobs)
         self._calls = calls
+        self._told: set[tuple[str, str]] = set()
+
+    def start(self, assignment: Assignment, group: Group, jobs: Jobs) -> None:
+        def send(team: Team) -> None:
+            self._send(assignment, group, jobs, team)
+            self._jobs.look_again(min(AHEAD_S, group.time_limit_s or math.inf))
+
+        self._calls.request(assignment, send)
+
+    @abstractmethod
+    def _send(self, assignment: Assignment, group: Group, jobs: Jobs, team: Team) -> None:
+        """Send these jobs to a world that is ready for them."""
+
+    def _checked(self, call: MpiCall, frame: Frame) -> None:
+        """Record what a call has left behind. The log explains once why a task's jobs start slowly."""
+        call.leftovers = Leftovers(frame.size)
+        if call.leftovers and call.leftovers.text:
+            what = self._jobs.in_flight.group(frame.batch).task, call.leftovers.text
+            if what not in self._told:
+                self._told.add(what)
+                log.info("the task %s %s: whenever it does, the next job gets new MPI processes", *what)
 
     @abstractmethod
     def broken_off(self, call: MpiCall, fault: Fault | None, cause: str, is_suspect: bool) -> None:
@@ -228,7 +270,7 @@ class MpiStrategy(DispatchStrategy):
     def _answered(self, call: MpiCall, frame: Frame, faults: list[Fault], used: Used, patience_s: float) -> None:
         """Record the reply of one rank. If that rank raised, the other ranks get `patience_s` seconds to reply."""
         call.waiting.remove(frame.rank)
-        call.used[frame.rank] = frame.seconds, used
+        call.used[call.team.ranks[frame.rank]] = frame.seconds, used
         call.seconds = max(call.seconds, frame.seconds)
         call.faults += [(frame.rank, fault) for fault in faults]
         if not call.waiting:

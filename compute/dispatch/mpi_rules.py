@@ -29,7 +29,7 @@ class MpiRules:
         If the ranks differ in their hosts or GPUs, only those ranks have a world that is still running.
         """
         used = self._used.setdefault(shape.ranks, [])
-        found = next(filter({*free}.issuperset, used), None)
+        found = min(filter({*free}.issuperset, used), default=None)
         if found is None:
             found = tuple(free[: shape.ranks])
             used[:] = [found, *used[: self._ranks.count // shape.ranks]]

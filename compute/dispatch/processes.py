@@ -35,6 +35,22 @@ class WorkerProcesses(Processes, Protocol):
         """
 
 
+class Team(NamedTuple):
+    """The MPI processes that run one call. `ranks` maps their ranks in `world`, in order, to the pool's ranks."""
+
+    world: Processes
+    ranks: dict[int, int]
+
+
+class Worlds(Protocol):
+    @property
+    def is_available(self) -> bool:
+        """Return False while new calls would have to wait for calls on other ranks to finish."""
+
+    def take(self, ranks: tuple[int, ...]) -> Team | None:
+        """Return the MPI processes for these ranks of the pool. If none are ready, start them and return None."""
+
+
 class Death(NamedTuple):
     """The death of a worker process.
 

@@ -5,7 +5,8 @@
 | `pool.py`, `config.py` | the entry points: `run_pool`, `spawn_pool`, the command line, and `PoolConfig` |
 | `supervisor.py` | the main loop |
 | `workers.py`, `parking.py` | the worker processes: one for each rank, plus idle processes that are kept for reuse |
-| `mpi_ranks.py`, `mpi_world.py` | the MPI processes, if a task needs them |
+| `mpi_worlds.py` | the MPI worlds, if a task needs them: one for each running call, plus idle ones |
+| `mpi_ranks.py`, `mpi_world.py`, `world_start.py` | starting, watching and replacing one world |
 | `local_ranks.py` | MPI processes on this host |
 | `watched_ranks.py`, `hosts.py` | MPI processes on several hosts |
 | `queue_source.py`, `prefetch.py`, `progress_sender.py`, `cancel_watch.py` | communication with the broker |

@@ -17,6 +17,7 @@ from ...peers.stderr_log import LEVELS
 from ...peers.system import system
 from ...peers.texts.moments import next_moment
 from ...peers.units import Duration, Moment, duration_ms, moment_ms, size_bytes
+from ..process.lone_mpi import lone_mpi
 from ..process.open_files import check_ranks
 from ..process.resources import Resources, cores_of, gpus_of, memory_of
 from ..protocol.pool_settings import PoolSettings
@@ -243,8 +244,9 @@ class PoolPlan:
             launcher, *_ = self.mpi_command()
             if self.config.hosts:
                 check_hosts(self.config.hosts, launcher, os.environ)
-                self.own_address()
+                _ = self.own_address
 
+    @cached_property
     def own_address(self) -> str:
         """Return the address at which the pool's other hosts reach this host.
 
@@ -273,6 +275,7 @@ class PoolPlan:
             jobs_per_process=config.jobs_per_process,
             memory_per_process=None if config.memory_per_process is None else size_bytes(config.memory_per_process),
             log_level=config.log_level,
+            has_lone_mpi=lone_mpi.works is not False,
         )
 
     @property

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import socket
 import subprocess
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from ipaddress import ip_address
@@ -12,6 +13,8 @@ from pathlib import Path
 
 from ...peers.errors import InvalidArgument
 from ...peers.installation import install_hint
+from ..process.lone_mpi import is_in_step
+from ..process.places import Place
 
 # The value of --hosts that means all hosts of the Slurm or PBS job. mpiexec finds these hosts by itself.
 ALLOCATED = "auto"
@@ -19,8 +22,6 @@ ALLOCATED = "auto"
 OPEN_MPI = re.compile(rb"\((?:Open ?MPI|OpenRTE|PRRTE)\) (\d+)", re.IGNORECASE)
 # The only major version of Open MPI that works on several hosts. Version 5 starts its processes differently.
 OPEN_MPI_TESTED = 4
-# The SLURM_STEP_ID of an `salloc` shell. A lower id means that srun itself has started this process.
-INTERACTIVE_STEP = 0xFFFFFFFA
 
 
 def names_of(hosts: str) -> list[str]:
@@ -50,9 +51,34 @@ def placement(hosts: str, folder: Path) -> dict[str, str]:
     return mpich | {"OMPI_MCA_ras": "^slurm", "OMPI_MCA_plm": "rsh", "OMPI_MCA_orte_default_hostfile": str(slots)}
 
 
+def placement_on(names: Sequence[str], folder: Path, command: Sequence[str]) -> dict[str, str]:
+    """Write host files, and return the variables that put one rank on each of these hosts. Equal names are adjacent."""
+    counts, lines = folder / "ranks-by-host", folder / "host-of-each-rank"
+    counts.write_text("".join(f"{name}:{count}\n" for name, count in Counter(names).items()))
+    lines.write_text("".join(f"{name}\n" for name in names))
+    if any(Path(word).name == "srun" for word in command):  # These variables would disturb an srun that mpiexec calls.
+        return {"SLURM_HOSTFILE": str(lines), "SLURM_DISTRIBUTION": "arbitrary"}
+    return {"HYDRA_HOST_FILE": str(counts), "OMPI_MCA_orte_default_hostfile": str(lines), "OMPI_MCA_rmaps": "seq"}
+
+
+def launcher_names(hosts: str, places: Sequence[Place], environment: Mapping[str, str]) -> dict[str, str]:
+    """Map the names that the pool's hosts call themselves to the names by which the launcher knows them.
+
+    Names that are not alike, such as addresses and aliases, are paired in their order.
+    """
+    known = names_of(hosts)
+    if not known:
+        nodes = environment.get("PBS_NODEFILE")
+        known = Path(nodes).read_text().split() if nodes else [each.node for each in places if each.node]
+    by_short_name = {name.partition(".")[0]: name for name in known}
+    alike = {each.host: by_short_name.get(each.host.partition(".")[0]) for each in places}
+    others = (name for name in dict.fromkeys(known) if name not in alike.values())
+    return {host: name or next(others, host) for host, name in alike.items()}
+
+
 def check_hosts(hosts: str, launcher: str, environment: Mapping[str, str]) -> None:
     """Raise InvalidArgument if this launcher cannot start processes on these hosts."""
-    if int(environment.get("SLURM_STEP_ID", INTERACTIVE_STEP)) < INTERACTIVE_STEP:
+    if is_in_step(environment):
         raise InvalidArgument(
             f"srun has started this pool, and would wait forever for the ranks on the hosts {hosts!r}",
             "start a single pool in the batch script, without srun",

@@ -18,13 +18,13 @@ from selectors import EVENT_READ, BaseSelector
 from types import MappingProxyType
 
 from ...peers.system import system
+from ..process.lone_mpi import ON_THIS_HOST
 from ..process.process_table import started_ticks
 from ..process.stacks import ask_for_stacks, fatal_signal, take_stacks
 from ..protocol.frame_stream import FrameStream
 from ..protocol.frames import Frame, Kind
 from ..protocol.job_errors import how_it_ended
 from ..protocol.pool_settings import PoolSettings
-from ..tasks.commands import ON_THIS_HOST
 from .mpi_world import Cause
 from .output import Output
 
@@ -44,7 +44,6 @@ class LocalRanks:
     """Implements `Ranks` for MPI ranks on this host. `output` receives what the launcher prints."""
 
     variables: Mapping[str, str] = MappingProxyType(ON_THIS_HOST)
-    hosts: Mapping[int, str] = MappingProxyType({})
 
     def __init__(
         self, settings: PoolSettings, selector: BaseSelector, output: Output, handle: Callable[[Frame], None]
@@ -61,8 +60,6 @@ class LocalRanks:
         self._has_begun = False  # Whether MPI has started in at least one rank.
         # Hold back the launcher's output until a rank connects, because a failing launcher repeats its error each time.
         output.hold()
-        # Remove the socket file that the previous run of mpiexec used.
-        Path(settings.ranks_socket).unlink(missing_ok=True)
         self._listener = socket.socket(socket.AF_UNIX)
         self._listener.bind(settings.ranks_socket)
         self._listener.listen()
@@ -85,6 +82,7 @@ class LocalRanks:
             # Closing alone would not unregister the socket if a newly forked child also has it open.
             self._hangups.forget(each.descriptor)
             each.stream.close()
+            self._settings.stack_file(each.pid).unlink(missing_ok=True)
         self._ranks.clear()
 
     def end(self, status: int | None, overdue: Collection[int]) -> Cause:
@@ -118,6 +116,7 @@ class LocalRanks:
             stream.close()
         self._selector.unregister(self._listener)
         self._listener.close()
+        Path(self._settings.ranks_socket).unlink(missing_ok=True)
         self._hangups.close()
 
     def _accept(self) -> None:

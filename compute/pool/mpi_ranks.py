@@ -1,4 +1,4 @@
-"""Keeps a pool's MPI ranks running: starts an MPI world, and starts a new world whenever it exits.
+"""Keeps one MPI world of a pool running, and replaces it whenever it exits or a job has left something in it.
 
 The order of the steps in `_end` matters. First, all processes of the world are killed, because a surviving process
 could still run a job that is then given to another rank. This step also reads the results that were already sent, whose
@@ -12,17 +12,19 @@ work, `check` raises `NoMpi`, and the pool may continue without MPI (`pool.py`).
 from __future__ import annotations
 
 import logging
-import subprocess
+import math
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable
 from selectors import EVENT_READ, BaseSelector
 from typing import Any
 
 from ..dispatch.job_dispatcher import JobDispatcher
 from ..protocol.frames import Frame, Kind
+from ..protocol.leftovers import Leftovers
 from .launcher import no_common_world, refused
-from .mpi_world import Connect, MpiWorld
+from .mpi_world import MpiWorld
 from .output import Output
+from .world_start import WorldStart
 
 log = logging.getLogger("penstock")
 
@@ -34,53 +36,50 @@ START_S = 120.0  # If the ranks have not started within this time, they are cons
 # The delay before restarting the MPI ranks, in seconds, after 0, 1, and 2 or more failed starts in a row.
 BACK_OFF_S = (0.0, 0.2, 1.0)
 JOBS_NAMED = 3  # The maximum number of jobs that are named in the log line about dead ranks.
-CHECK_S = 0.5  # The interval between checks that the ranks are alive.
 
 
 class MpiRanks:
-    """Starts, monitors and restarts a pool's MPI ranks.
+    """Starts, monitors and restarts the MPI processes of one world.
 
-    `command` is the launcher command, for error messages. `start` and `connect` are passed to `MpiWorld`. `output`
-    receives what the processes print. `error` is the reason why the ranks cannot run, or "". `restarts` counts how
-    often the ranks have died.
+    `output` receives what the processes print. `error` is the reason why the ranks cannot run, or "". `died` is called
+    whenever they die. If the world has not started within `trial_s`, the launcher is taken to be unable to start it.
     """
 
     def __init__(
         self,
-        command: Sequence[str],
-        start: Callable[[int, Mapping[str, str]], subprocess.Popen[bytes]],
-        size: int,
-        connect: Connect,
+        start: WorldStart,
         selector: BaseSelector,
-        output: Output,
         dispatcher: JobDispatcher,
+        died: Callable[[], None],
+        trial_s: float = math.inf,
     ) -> None:
-        self._command = command
         self._start = start
-        self._size = size
-        self._connect = connect
+        self._command, self._size = start.command, start.size
         self._selector = selector
-        self.output = output
-        selector.register(output.read_end, EVENT_READ, output.copy)
+        self.output = Output()
+        selector.register(self.output.read_end, EVENT_READ, self.output.copy)
         self._dispatcher = dispatcher
         self._calls = dispatcher.mpi
+        self._died = died
+        self._trial_s = trial_s
         self._quick_deaths = 0
         self._losses = 0
         self._done = 0  # The number of completed jobs at the time when a host was last lost.
         self._start_s = 0.0  # The earliest time at which the MPI processes may be started again.
-        self._is_old = False  # Whether the MPI processes should be restarted as soon as they are idle.
+        self.is_spent = False  # Whether the MPI processes are stopped as soon as they are idle.
+        self.is_wanted = True  # Whether new MPI processes are started afterwards.
+        self.knows_world_size = False  # See `Leftovers.WORLD_SIZE`.
         self.world: MpiWorld | None = None
-        self.restarts = 0
         self.error = ""
 
     @property
     def ready(self) -> bool:
-        return self.world is not None and self.world.ready_s is not None
+        return self.world is not None and self.world.ready_s is not None and not self.is_spent
 
-    def resize(self, size: int) -> None:
-        """Restart MPI with `size` ranks once the running calls have finished."""
-        self._size, self._is_old = size, True
-        self._calls.ranks = None
+    def send(self, frame: Frame) -> None:
+        """Send a frame to an MPI rank. The frame is dropped if the ranks are being killed."""
+        if self.world is not None:
+            self.world.send(frame)
 
     def check(self) -> None:
         """Start the MPI ranks if they are not running, or kill them all if one has died or a job is past its deadline.
@@ -88,59 +87,62 @@ class MpiRanks:
         Raises NoMpi if MPI does not work.
         """
         world = self.world
-        if world is not None and world.foreign_library:
-            raise no_common_world(self._command, self._size, world.foreign_library)
-        if self._calls.is_worn_out and not self._is_old:
-            log.info("many calls on the MPI ranks have failed, and MPI keeps memory for each: starting new ranks")
-            self.resize(self._size)
-        if self._is_old and not self._calls.is_running:
-            self._is_old = False
-            self._calls.ranks_ending()
-            if world is not None:
-                self.world = None
-                world.end()
-            world = None
         if world is None:
-            if time.monotonic() >= self._start_s:
+            if self.is_wanted and time.monotonic() >= self._start_s:
                 self._start_world()
+        elif self.is_spent and not self._calls.on(self):
+            self.stop()
+        elif world.foreign_library:
+            raise no_common_world(self._command, self._size, world.foreign_library)
+        elif world.ready_s is None and time.monotonic() - world.started_s > self._trial_s:
+            raise refused(self._command, f"the ranks did not start within {self._trial_s:.0f} s")
         elif world.ready_s is None and time.monotonic() - world.started_s > START_S:
             self.output.show()  # The launcher's output may show what the ranks are waiting for.
             log.warning("the %d MPI ranks did not start within %g s: starting them again", self._size, START_S)
             self._end(world)
-        elif world.dead() or self._calls.overdue_ranks():
+        elif world.dead() or self._calls.overdue_ranks(self):
             self._end(world)
 
-    def wait_s(self) -> float:
-        """Return the number of seconds until `check` should be called again."""
-        return self._start_s - time.monotonic() if self.world is None else CHECK_S
-
-    def close(self, at_once: bool) -> None:
-        self._calls.ranks_ending()
-        if self.world is not None:
-            self.world.end() if at_once else self.world.stop()
+    def stop(self) -> None:
+        """Let the idle MPI processes exit. Call this again until `world` is None."""
+        self.output.copy()  # Drain the output pipe, because a process that blocks on a full pipe never exits.
+        if self.world is not None and self.world.stop():
             self.world = None
+
+    def close(self) -> None:
+        """Kill the MPI processes that are still running."""
+        world, self.world = self.world, None
+        if world is not None:
+            world.end()
         self._selector.unregister(self.output.read_end)
         self.output.close()
+        self._start.close()
 
     def _start_world(self) -> None:
+        self.is_spent = self.knows_world_size = False
         try:
-            self.world = MpiWorld(self._start, self._size, self._connect, self._selector, self.output, self._handle)
+            self.world = self._start.world(self._selector, self.output, self._handle)
         except OSError as error:
             raise refused(self._command, str(error)) from error
 
     def _handle(self, frame: Frame) -> None:
-        if frame.kind is Kind.READY and self.ready and not self._is_old:
-            self._calls.ranks = self.world
-            self._dispatcher.set_hosts([] if self.world is None else self.world.hosts)
+        if frame.kind is Kind.CHECKED and frame.size:
+            self.is_spent |= Leftovers(frame.size).ends_world
+            self.knows_world_size |= Leftovers.WORLD_SIZE in Leftovers(frame.size)
+        elif frame.kind is Kind.READY:
+            self._trial_s = math.inf
+        elif frame.kind is Kind.TAKE_BACK and frame.chunk not in self._calls:
+            return  # The batch was queued in a spent world, and is already waiting again.
         self._dispatcher.handle(frame)
 
     def _end(self, world: MpiWorld) -> None:
-        running, overdue = self._dispatcher.mpi_calls(), self._calls.overdue_ranks()
+        running, overdue = self._dispatcher.mpi_calls(self), self._calls.overdue_ranks(self)
         self.world = None
-        self._calls.ranks_ending()
         cause = world.end(overdue)
         is_outside = cause.is_outside and self._count_loss() <= LOSSES_MAX
-        blamed = self._calls.ranks_died(cause.rank, cause.text, cause.stacks, is_outside, on_purpose=bool(overdue))
+        blamed = self._calls.ranks_died(
+            self, cause.rank, cause.text, cause.stacks, is_outside, on_purpose=bool(overdue)
+        )
         quick = not blamed and (world.ready_s is None or time.monotonic() - world.ready_s < QUICK_S)
         self._quick_deaths = self._quick_deaths + 1 if quick else 0
         if self._quick_deaths >= QUICK_DEATHS_MAX:
@@ -148,7 +150,7 @@ class MpiRanks:
                 raise refused(self._command, cause.text)
             self.error = f"the MPI ranks died {QUICK_DEATHS_MAX} times during startup: {cause.text}"
         self._start_s = time.monotonic() + BACK_OFF_S[min(self._quick_deaths, len(BACK_OFF_S) - 1)]
-        self.restarts += 1
+        self._died()
         # If the launcher could not start MPI at all, log nothing. The error raised after the last attempt says why.
         if not cause.is_refusal:
             self._log_end(cause.text, running)

@@ -1,7 +1,7 @@
-"""An MPI world: one run of `mpiexec`, with all the MPI ranks that it starts for a pool's MPI tasks.
+"""An MPI world: one run of `mpiexec`, with all the MPI ranks that it starts.
 
 MPI cannot continue after a rank dies, so a world is never repaired: the supervisor kills it and starts a new world.
-Worker processes are not part of the world and keep running.
+Other worlds and the worker processes keep running.
 
 The ranks run on this host (`local_ranks.py`) or on several hosts (`watched_ranks.py`). The `Ranks` protocol hides the
 differences.
@@ -13,6 +13,7 @@ this order: suspend all processes, list their MPI files, kill the processes, and
 
 from __future__ import annotations
 
+import math
 import os
 import re
 import signal
@@ -27,10 +28,10 @@ from typing import NamedTuple, Protocol
 from ...peers.system import system
 from ..process import mpi_files
 from ..process.child_end import ChildEnd
+from ..process.places import Place
 from ..process.process_table import freeze, started_ticks
 from ..protocol.frames import Frame, Kind, unpack
 from ..protocol.job_errors import Stacks, how_it_ended
-from .output import Output
 
 STOP_S = 5.0  # How long an idle MPI world gets to exit cleanly. It usually needs a tenth of this.
 
@@ -61,10 +62,6 @@ class Ranks(Protocol):
     def processes(self) -> dict[int, int]:
         """Return {pid: start time} for the rank processes on this host, in rank order."""
 
-    @property
-    def hosts(self) -> Mapping[int, str]:
-        """Return the host of each rank, or an empty mapping if all ranks run on the supervisor's host."""
-
     def send(self, frame: Frame) -> None: ...
 
     def alive(self) -> bool:
@@ -91,29 +88,28 @@ Connect = Callable[[Callable[[Frame], None]], Ranks]
 class MpiWorld:
     """One run of the MPI launcher, with its ranks.
 
-    `start` starts the launcher, given the number of ranks and their environment variables. It may raise OSError.
+    `start` starts the launcher, given the ranks' environment variables. It may raise OSError.
     `foreign_library` is set to the name of the ranks' MPI library if the launcher failed to join them into one world.
     """
 
     def __init__(
         self,
-        start: Callable[[int, Mapping[str, str]], subprocess.Popen[bytes]],
+        start: Callable[[Mapping[str, str]], subprocess.Popen[bytes]],
         size: int,
         connect: Connect,
         selector: BaseSelector,
-        output: Output,
         handle: Callable[[Frame], None],
     ) -> None:
         self._size = size
         self._selector = selector
-        self._output = output
         self._handle = handle
-        self._ready_ranks: set[int] = set()
+        self.places: dict[int, Place] = {}  # The places of the ranks that are ready.
+        self._stop_s = math.inf
         self.foreign_library = ""
         self._files: set[str] = set()  # The temporary files that MPI has created and not unlinked.
         self._ranks = connect(self._receive)
         try:
-            self._process = start(size, self._ranks.variables)
+            self._process = start(self._ranks.variables)
         except OSError:
             self._ranks.close()
             raise
@@ -133,11 +129,6 @@ class MpiWorld:
         return [*self._ranks.processes]
 
     @property
-    def hosts(self) -> list[str]:
-        """Return the host of each rank in rank order, or an empty list if all ranks run on the supervisor's host."""
-        return [*self._ranks.hosts.values()]
-
-    @property
     def files(self) -> list[str]:
         return sorted(self._files)
 
@@ -147,15 +138,16 @@ class MpiWorld:
     def dead(self) -> bool:
         return self._process.poll() is not None or not self._ranks.alive()
 
-    def stop(self) -> None:
-        """Shut down an idle MPI world cleanly."""
+    def stop(self) -> bool:
+        """Shut down an idle MPI world cleanly, without waiting. Call this again until it returns True."""
         if self.ready_s is not None:
-            self._ranks.stop()
-            deadline_s = time.monotonic() + STOP_S
-            while self._process.poll() is None and time.monotonic() < deadline_s:
-                self._output.copy()  # Drain the output pipe, because a process that blocks on a full pipe never exits.
-                time.sleep(0.005)
+            if self._stop_s == math.inf:
+                self._stop_s = time.monotonic() + STOP_S
+                self._ranks.stop()
+            if self._process.poll() is None and time.monotonic() < self._stop_s:
+                return False
         self.end()
+        return True
 
     def end(self, overdue: Collection[int] = ()) -> Cause:
         """Kill the launcher and all ranks, remove MPI's temporary files, and return why the ranks had to stop."""
@@ -164,7 +156,7 @@ class MpiWorld:
         if not cause.text:
             text = "the pool stopped the MPI ranks" if status is None else f"mpiexec {how_it_ended(status)}"
             if status is None and self.ready_s is None:
-                text = f"only {len(self._ready_ranks)} of {self._size} MPI ranks had started"
+                text = f"only {len(self.places)} of {self._size} MPI ranks had started"
             cause = cause._replace(text=text)
         remaining = self._ranks.processes  # The ranks may outlive the launcher.
         if self._process.poll() is None:
@@ -190,12 +182,12 @@ class MpiWorld:
     def _receive(self, frame: Frame) -> None:
         if frame.kind is Kind.READY:
             # If mpiexec belongs to another MPI library than mpi4py, each process believes that it is rank 0 of 1.
-            size, library = unpack(frame.payload)
-            if size != self._size or frame.rank in self._ready_ranks:
+            size, library, place = unpack(frame.payload)
+            if size != self._size or frame.rank in self.places:
                 self.foreign_library = " ".join(re.split(r"[,\n\0]", library)[0].split())
                 return
-            self._ready_ranks.add(frame.rank)
-            if len(self._ready_ranks) == self._size:
+            self.places[frame.rank] = Place.unpack(place)
+            if len(self.places) == self._size:
                 self.ready_s = time.monotonic()
                 self._files = mpi_files.files_of(self.pids)
         self._handle(frame)

@@ -53,8 +53,9 @@ class PoolState:
     - `busy_ms` is the total time that all ranks have been busy, up to `busy_until_ms`.
     - `first_lease_ms` is when the first job was leased, and `last_result_ms` is when the broker confirmed the last
       result. Both are Unix times in milliseconds.
-    - `processes` holds the pids of the `workers`, the MPI `ranks` and their `launcher`. It also holds the `files` that
-      MPI has created, and the ranks' `hosts` if there are several.
+    - `processes` holds the pids of the `workers`, of the `ranks` of all MPI worlds, and of the oldest world's
+      `launcher`. `serving` has the pool's rank for each of `ranks`. It also holds the `files` that MPI has created, and
+      the `hosts` of the pool's ranks if there are several.
     - `running` lists the running calls. Each has `ranks`, the `offset` of its first job, the number of `jobs`, `task`,
       `since_ms`, `progress` and `text`.
     - `folder` is the directory of the pool's sockets and shared files.

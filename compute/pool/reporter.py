@@ -11,6 +11,7 @@ import socket
 import threading
 import time
 from collections.abc import Iterator, Sequence
+from itertools import count
 from typing import Any
 
 from ...client import Client
@@ -92,9 +93,11 @@ def workers_of(state: PoolState, meter: UsageMeter) -> Iterator[WorkerInfo]:
     for call in state.running:
         for rank in call["ranks"]:
             calls.setdefault(rank, []).append(call)
+    pids = {rank: [pid] for rank, pid in enumerate(state.processes.get("workers", ()))}
+    for rank, pid in zip(state.processes.get("serving", count()), state.processes.get("ranks", ()), strict=False):
+        pids.setdefault(rank, []).append(pid)
     for rank in range(min(state.ranks, WORKERS_MAX)):
-        pids = [pid for kind in ("workers", "ranks") for pid in state.processes.get(kind, ())[rank : rank + 1]]
-        usage = meter.look(rank, pids)
+        usage = meter.look(rank, pids.get(rank, ()))
         if rank not in calls:
             yield WorkerInfo(rank, **usage._asdict())
             continue

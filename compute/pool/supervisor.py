@@ -8,7 +8,7 @@ does not stall the processes.
     Supervisor     this loop
     JobDispatcher  decides where jobs run, and reports their outcomes
     Workers        one worker process per rank, for plain and batch tasks
-    MpiRanks       the MPI ranks, for tasks with `ranks`; None if the pool has no such task
+    MpiWorlds      the MPI processes, for tasks with `ranks`; None if the pool has no such task
     StateWriter    writes the state file, from which other processes read the pool's state
 """
 
@@ -18,13 +18,11 @@ import logging
 import math
 import signal
 import socket
-import subprocess
 import time
 import traceback
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 from selectors import EVENT_READ, DefaultSelector
 from typing import TYPE_CHECKING, Any
@@ -37,24 +35,21 @@ from ..dispatch.job_source import JobSource
 from ..dispatch.leasing import QueueShares
 from ..dispatch.placement import OWN_CODE, ProcessKind
 from ..dispatch.settlement import Counters
+from ..process.lone_mpi import outside_launcher
 from ..process.threads import NUMBA_VARIABLE
 from ..protocol.cancel_flags import CancelFlags
 from ..protocol.pool_settings import END_S, VARIABLE, PoolSettings
 from ..protocol.running_slots import RunningSlots
 from ..tasks.ending import NEVER, Ending
 from .config import ENDS_VARIABLES, PoolConfig, PoolPlan
-from .hosts import placement
-from .launcher import StartedWorker, environment, start_mpi, start_worker
-from .local_ranks import LocalRanks
-from .mpi_ranks import MpiRanks
-from .mpi_world import Connect
+from .launcher import StartedWorker, environment, start_worker
+from .mpi_worlds import MpiWorlds
 from .outage_log import OutageLog
 from .output import Output
 from .parking import Parking
 from .prefetch import JobPrefetcher
 from .registry import PoolState, StateWriter, temporary_folder
 from .source_files import SourceFiles
-from .watched_ranks import WatchedRanks
 from .workers import Workers
 
 if TYPE_CHECKING:
@@ -127,7 +122,7 @@ class Supervisor:
         )
         self._env = _variables(config, ending, tracing is not None) | {VARIABLE: settings.to_text()}
         self._workers = self._make_workers(settings)
-        self._ranks = self._make_ranks(settings) if plan.needs_mpi else None
+        self._worlds = self._make_worlds(settings) if plan.needs_mpi else None
         self.source_files = SourceFiles(plan.code, settings.imported_folder)
         # Called about once a second to show that the pool is alive. Its argument says whether the broker is reachable.
         self.beat: Callable[[bool], None] = lambda is_connected: None
@@ -153,14 +148,9 @@ class Supervisor:
     @property
     def processes(self) -> dict[str, Any]:
         """Return the pids, files and hosts of the pool's processes, for `PoolState.processes`."""
-        world = None if self._ranks is None else self._ranks.world
-        return {
-            "workers": [*self._workers.pids.values()],
-            "launcher": None if world is None else world.pid,
-            "ranks": [] if world is None else world.pids,
-            "files": [] if world is None else world.files,
-            "hosts": [] if world is None else world.hosts,
-        }
+        of_mpi = {} if self._worlds is None else self._worlds.state
+        workers = [*self._workers.pids.values()]
+        return {"workers": workers, "launcher": None, "ranks": [], "files": [], "hosts": [], **of_mpi}
 
     @property
     def is_stopped(self) -> bool:
@@ -240,8 +230,6 @@ class Supervisor:
     def _turn(self) -> None:
         for key, _ in self._selector.select(self._wait_s()):
             key.data()
-        if self._phase == "starting":
-            self._look_whether_ready()
         self._dispatcher.handle_cancelled()
         self._dispatcher.count_confirmed()
         if self._wanted != self.ranks:
@@ -249,19 +237,23 @@ class Supervisor:
         for rank in [*self._workers.pids] if len(self._workers.pids) > self.ranks else ():
             if rank >= self.ranks and self._scheduler.is_free(rank):
                 self._workers.remove(rank)
-        if self._ranks is not None:
-            self._ranks.check()
+        if self._worlds is not None:
+            self._worlds.check()
+        if self._phase == "starting":
+            self._look_whether_ready()
         if self._prefetcher.error is not None:
             self._error = f"{self._prefetcher.error.code}: {self._prefetcher.error}"
         elif self._workers.error:
             self._give_up(self._workers.error, self._output)
-        elif self._ranks is not None and self._ranks.error:
-            self._give_up(self._ranks.error, self._ranks.output)
+        elif self._worlds is not None and self._worlds.failed is not None:
+            self._give_up(self._worlds.failed.error, self._worlds.failed.output)
         if time.monotonic() >= self._check_s:
             self._check_s = time.monotonic() + CHECK_S
             self._outage_log.look(self._source.outage, time.monotonic())
             self.beat(not self._source.outage)
             self._workers.end_unused(self._scheduler.is_free)
+            if self._worlds is not None:
+                self._worlds.end_surplus()
             if not self._plan.config.reload and (changed := self.source_files.changed()):
                 names = ", ".join(changed)
                 log.warning("%s changed, but jobs still run the old code: restart the pool to use the new code", names)
@@ -276,8 +268,8 @@ class Supervisor:
         self._slots.resize(ranks)
         self._dispatcher.resize(ranks)
         self._add_workers()
-        if self._ranks is not None:
-            self._ranks.resize(ranks)
+        if self._worlds is not None:
+            self._worlds.resize(self._plan)
         for name, why in self._plan.reasons().items():
             if not why:
                 log.warning("the task %s is still left to other pools: restart this pool to run it here", name)
@@ -299,43 +291,24 @@ class Supervisor:
     def _start_worker(self, gpus: tuple[str, ...], kind: ProcessKind = OWN_CODE) -> StartedWorker:
         threads = {NUMBA_VARIABLE: str(kind.threads)} if kind.threads else {}
         variables = environment({**self._env, **self._seen(gpus), **threads}, self.ranks)
-        return start_worker(variables, self._printed, bool(kind.bundle))
+        return start_worker(outside_launcher(variables), self._printed, bool(kind.bundle))
 
     def _seen(self, gpus: tuple[str, ...]) -> dict[str, str]:
         """Return the environment variable that makes these GPUs visible, or no variable if `gpus` is empty."""
         return {self._plan.resources.gpu_variable: ",".join(gpus)} if gpus else {}
 
-    def _make_ranks(self, settings: PoolSettings) -> MpiRanks:
-        config, output = self._plan.config, Output()
-        connect: Connect = partial(LocalRanks, settings, self._selector, output)
-        if config.hosts:
-            connect = partial(
-                WatchedRanks,
-                self._plan.own_address(),
-                placement(config.hosts, Path(settings.folder)),
-                config.host_timeout_s,
-                self._plan.code.pack(),
-                self._cancel_flags,
-                self._selector,
-            )
-        start = partial(self._start_mpi, output)
-        command = self._plan.mpi_command()
-        return MpiRanks(command, start, config.ranks, connect, self._selector, output, self._dispatcher)
+    def _make_worlds(self, settings: PoolSettings) -> MpiWorlds:
+        variables = self._env | self._seen(self._plan.resources.gpus)  # Each rank selects its own GPUs from these.
+        return MpiWorlds(self._plan, settings, variables, self._cancel_flags, self._selector, self._dispatcher)
 
     def _add_workers(self) -> None:
-        """Start the missing worker processes. A pool on several hosts runs only MPI tasks, and needs none."""
-        if not self._plan.config.hosts:
+        """Start the missing worker processes. A pool that has only MPI tasks needs none."""
+        if not all(task.collective for task in self._plan.all_tasks.values()):
             self._workers.add(set(range(self.ranks)) - self._workers.pids.keys())
-
-    def _start_mpi(self, output: Output, ranks: int, variables: Mapping[str, str]) -> subprocess.Popen[bytes]:
-        remote = bool(self._plan.config.hosts)
-        gpus = self._seen(self._plan.resources.gpus)  # Expose all GPUs. Each rank selects its own from them.
-        env = environment({**self._env, **gpus, **variables}, None if remote else ranks)
-        return start_mpi(self._plan.mpi_command(), env, output.write_end, remote)
 
     def _look_whether_ready(self) -> None:
         """Start dispatching jobs once all processes have imported the tasks."""
-        if self._workers.ready and (self._ranks is None or self._ranks.ready):
+        if self._workers.ready and (self._worlds is None or self._worlds.ready):
             self._dispatcher.begin(self._workers)
             self._set_phase("ready")
             ranks = "1 rank is" if self.ranks == 1 else f"{self.ranks} ranks are"
@@ -375,8 +348,8 @@ class Supervisor:
 
     def _close(self) -> None:
         at_once = bool(self._dispatcher.running or self._error)
-        if self._ranks is not None:
-            self._ranks.close(at_once)
+        if self._worlds is not None:
+            self._worlds.close(at_once)
         self._workers.close(self._scheduler.is_free, self._output.copy)
         self._prefetcher.stop()
         self._prefetcher.join()
@@ -401,8 +374,8 @@ class Supervisor:
         now_s = time.monotonic()
         waits_s = [CHECK_S, self._dispatcher.wait_s(), self._state.wait_s()]
         waits_s += [each_s - now_s for each_s in (self._ending.save_s, self._deadline_s) if each_s > now_s]
-        if self._ranks is not None:
-            waits_s.append(self._ranks.wait_s())
+        if self._worlds is not None:
+            waits_s.append(self._worlds.wait_s())
         if self._source.has_pending():
             waits_s.append(CONFIRM_S)
         return max(0.0, min(waits_s))
@@ -425,7 +398,7 @@ class Supervisor:
             failed=counters.failed,
             returned=counters.returned,
             cancelled=counters.cancelled,
-            restarts=self._workers.restarts + (0 if self._ranks is None else self._ranks.restarts),
+            restarts=self._workers.restarts + (0 if self._worlds is None else self._worlds.restarts),
             in_hand=self._dispatcher.in_hand,
             first_lease_ms=self._prefetcher.first_ms,
             last_result_ms=counters.last_result_ms,

@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import secrets
 import time
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from pathlib import Path
 from selectors import BaseSelector
@@ -34,14 +34,12 @@ class _Watcher:
 class WatchedRanks:
     """Implements `Ranks` for MPI ranks on several hosts.
 
-    `address` is where the other hosts can reach this host. `placement` holds the environment variables that tell the
-    launcher which hosts to use. A host that is silent for `silence_s` counts as lost.
+    `address` is where the other hosts can reach this host. A host that is silent for `silence_s` counts as lost.
     """
 
     def __init__(
         self,
         address: str,
-        placement: Mapping[str, str],
         silence_s: float,
         code: bytes,
         cancel_flags: CancelFlags,
@@ -61,7 +59,7 @@ class WatchedRanks:
         keys = new_keys()
         self._link = Link(f"tcp://{address}:*", silence_s, selector, self._receive, keys)
         settings = LinkSettings(self._link.endpoint, keys.public, self._secret, silence_s)
-        self.variables = {**placement, VARIABLE: settings.to_text()}
+        self.variables = {VARIABLE: settings.to_text()}
 
     @property
     def processes(self) -> dict[int, int]:

@@ -52,7 +52,7 @@ class ProcessState:
     def _note(self, event: str, about: tuple[Any, ...]) -> None:
         self.is_touched = True
         # Keep environment variables that a module sets on import, because the module will not set them again.
-        if event != "os.chdir" and _is_importing():
+        if event != "os.chdir" and is_importing():
             name, *value = map(os.fsdecode, about)
             self._variables.pop(name, None)
             self._variables.update(dict.fromkeys([name], *value) if value else {})
@@ -81,7 +81,7 @@ class ProcessState:
             os.environ[name] = value
 
 
-def _is_importing() -> bool:
+def is_importing() -> bool:
     frame = sys._getframe(1)
     while frame is not None and frame.f_code.co_filename != IMPORTER:
         frame = frame.f_back  # type: ignore[assignment]

@@ -23,6 +23,7 @@ _SIGNALS = {
 }  # fmt: skip
 # Matches the stack frames of Penstock's code that calls the tasks.
 _CALLERS = f'  File "{Path(__file__).parent.parent / "rank"}{os.sep}'
+_MPI_WRAPPERS = (f"{_CALLERS}counted_calls.py", f"{_CALLERS}shared_world.py")
 
 
 def ask_for_stacks(processes: Mapping[int, tuple[int, Path]]) -> dict[int, str]:
@@ -69,7 +70,7 @@ def take_stacks(files: Mapping[int, Path]) -> dict[int, str]:
 
 def _of_task(stack: str) -> str:
     """Return the part of a stack that belongs to the task, without Penstock's calling frames."""
-    lines = stack.rstrip("\n").split("\n")
+    lines = [line for line in stack.rstrip("\n").split("\n") if not line.startswith(_MPI_WRAPPERS)]
     end = next((place for place, line in enumerate(lines) if line.startswith(_CALLERS)), len(lines))
     return "\n".join(lines[:end] or lines) + "\n"
 

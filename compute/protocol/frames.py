@@ -28,9 +28,9 @@ class Kind(IntEnum):
     COLLECTIVE = 3  # Run this job together with other ranks. Payload: [*Jobs, ranks].
     RESULTS = 4  # The `size` jobs from index `first` have finished. Payload: [results, failures, runs].
     MEMBER_RESULT = 5  # A rank has finished its part of a collective job. Payload: [results, failures, runs].
-    FREE_COMMUNICATOR = 6  # Free the MPI communicators for a set of ranks instead of caching them. Payload: the ranks.
     STOPPED = 7  # The worker process reports that it skips the jobs from index `first` onwards (`running_slots.py`).
-    READY = 8  # The process has imported the tasks. `size` is its pid. An MPI rank sends [world size, MPI library].
+    # The process has imported the tasks. `size` is its pid. An MPI rank sends [world size, MPI library, `Place`].
+    READY = 8
     REPORTS = 9  # Carries the progress and log lines of running jobs.
     CONCURRENT = 10  # Start these jobs immediately, alongside the running jobs. Payload: Jobs.
     ENDED = 11  # Jobs from CONCURRENT frames have finished, in any order. Payload: see `pack_ended`.
@@ -42,7 +42,7 @@ class Kind(IntEnum):
     KILL = 16  # Tells a watcher process to kill its MPI rank. If `size` is 1, it first gets the rank's stack trace.
     RANK_ENDED = 17  # A watcher process reports that its MPI rank has exited. Payload: `RankEnd`.
     # These frames are used only for MPI ranks:
-    ABANDON_COMMUNICATOR = 18  # Stop using the communicator of a failed collective job. Payload: ranks.
+    CHECKED = 18  # The ranks have checked what a call has left behind. `size` is the `Leftovers`.
     # Run these jobs with other ranks. Payload: [ranks, packed Jobs for each rank]. Only the first rank gets the jobs.
     MPI_BATCH = 19
     SHARE_ENDED = 20  # An MPI batch task has returned or raised on this rank. Payload: [failures, `CommUse`, `Used`].
@@ -58,8 +58,9 @@ class Kind(IntEnum):
 class Frame(NamedTuple):
     """A message between the supervisor and a process, about the `size` jobs from index `first` of a batch.
 
-    `rank` is the rank that runs the jobs. In a frame with results, `seconds` is their run time. In a frame with jobs
-    for a worker process, it is their time limit, or 0 if there is none.
+    `rank` is the rank that runs the jobs. For an MPI process, it is the rank in its world. In a frame with results,
+    `seconds` is their run time. In a frame with jobs for a worker process, it is their time limit, or 0 if there is
+    none.
     """
 
     kind: Kind

@@ -50,6 +50,9 @@ class PoolSettings:
     logs_prints: bool = True
     memory_per_process: int | None = None
     log_level: str | None = None
+    has_lone_mpi: bool = True  # False if MPI is known not to start without a launcher.
+    world: int = 0  # A number that tells the pool's MPI worlds apart.
+    why_shared: str = ""  # If jobs have to share one MPI world, the reason.
 
     def load_tasks(self) -> Tasks:
         """Import the tasks of the pool."""
@@ -103,7 +106,7 @@ class PoolSettings:
     @property
     def ranks_socket(self) -> str:
         """Return the path of the Unix socket on which the supervisor accepts connections from the MPI ranks."""
-        return str(Path(self.folder, "ranks"))
+        return str(Path(self.folder, f"w{self.world}"))
 
     def stack_file(self, pid: int) -> Path:
         """Return the file to which a process dumps its Python stack on STACK_SIGNAL or a fatal signal."""

@@ -21,10 +21,10 @@ def share_of(first: int, size: int, index: int, ranks: int) -> range:
 
 @dataclass(slots=True)
 class CommUse:
-    """Counts of the MPI calls that a task has made on one rank during the current batch."""
+    """Counts of the MPI calls that a task has made on one rank during the current call."""
 
-    collectives: int = 0  # The number of collective calls, which must be equal on all ranks.
-    unreceived: int = 0  # Messages sent minus messages received. The sum over all ranks must be 0.
+    collectives: int = 0  # The number of collective calls on `comm`, which must be equal on all ranks.
+    calls: int = 0  # The number of all calls, which shows whether the task makes progress.
     is_inside: bool = False  # Whether the task is currently inside an MPI collective, send or receive call.
 
 

@@ -77,11 +77,16 @@ class Calling:
 
     def _call(self, task: Task[..., Any], body: bytes, headers: Headers, leading: tuple[Any, ...]) -> bytes:
         arguments = checked_arguments(task, body, headers)
-        with OnlyParent():
-            result = task.function(*leading, **arguments)
-            if task.is_coroutine:
-                result = self._awaited(result)
         is_sent = not leading or leading[0].Get_rank() == 0  # Only the first rank's result of a collective job is sent.
+        try:
+            with OnlyParent():
+                result = task.function(*leading, **arguments)
+                if task.is_coroutine:
+                    result = self._awaited(result)
+        except SystemExit as leaving:
+            if not leading or leaving.code not in (0, None):
+                raise
+            result = None  # MPI programs often end a rank with `sys.exit(0)`, which is a success under mpiexec.
         return pack_result(result, self.origin, task) if is_sent else b""
 
     def call_batch(self, task: Task[..., Any], *arguments: Any, job: CurrentJob | None = None) -> Any:

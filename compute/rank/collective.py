@@ -1,7 +1,7 @@
 """Runs this rank's part of a collective job, which is one call of a task on several ranks that may use MPI.
 
-The task runs in the MPI process itself, so a crash kills all ranks. The supervisor then starts new ranks, and jobs in
-worker processes keep running. `compute/dispatch/mpi_calls.py` explains how failures are handled.
+The task runs in the MPI process itself, so a crash kills all ranks of its world. The supervisor then starts new ranks,
+and other jobs keep running. `compute/dispatch/mpi_calls.py` explains how failures are handled.
 """
 
 from __future__ import annotations
@@ -17,9 +17,9 @@ from ..tasks.current_job import Running
 from ..tasks.job_metadata import BatchMetadata
 from ..tasks.task_module import Tasks
 from .calling import Calling
-from .communicators import Communicators
 from .progress_reporter import JobReporter
 from .supervisor_link import SupervisorLink
+from .world_member import WorldMember
 
 if TYPE_CHECKING:
     from ...client.tracing import Tracing
@@ -37,13 +37,13 @@ class CollectiveMember:
         tasks: Tasks,
         calling: Calling,
         tracing: Tracing | None,
-        communicators: Communicators,
+        world: WorldMember,
         link: SupervisorLink,
     ) -> None:
         self._tasks = tasks
         self._calling = calling
         self._tracing = tracing
-        self._communicators = communicators
+        self._world = world
         self._link = link
 
     def run(self, frame: Frame) -> None:
@@ -51,14 +51,16 @@ class CollectiveMember:
         name, bodies, metadata, members = unpack(frame.payload)
         meter.start()
         began = time.perf_counter()
-        comm = self._communicators.for_task(tuple(members))
+        comm, _ = self._world.join(tuple(members))
+        self._world.begin()
         results: list[bytes | None] = [None]
         faults: list[Fault] = []
         (job,), task, calling = BatchMetadata(*metadata).each(), self._tasks[name], self._calling
         try:
             reporter = JobReporter(self._link.reports, frame.batch, silent=comm.Get_rank() != 0)
             part = nullcontext() if self._tracing is None else self._tracing.member(job.headers)
-            with part, Running(calling.origin, (job,), reporter, frame.first, comm=comm, task=name):
+            running = Running(calling.origin, (job,), reporter, frame.first, comm=comm, task=name)
+            with part, running, self._world.guarded():
                 results = [calling.call(task, bodies[0], job.headers, (comm,)) or None]
         except BaseException as error:
             is_cancelled = self._link.reports.cancel_flags.holds(frame.batch, frame.first)
@@ -66,4 +68,4 @@ class CollectiveMember:
         seconds = time.perf_counter() - began
         # The supervisor fills in the times, because the clocks of the ranks' hosts may differ.
         payload = pack_results(results, faults, [Run(frame.first, 1, 0, 0, ALONE, None, *meter.used())])
-        self._link.send(frame._replace(kind=Kind.MEMBER_RESULT, seconds=seconds, payload=payload))
+        self._world.end(frame._replace(kind=Kind.MEMBER_RESULT, seconds=seconds, payload=payload), bool(faults))

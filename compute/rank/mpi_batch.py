@@ -2,7 +2,8 @@
 
 1. The first rank scatters the size of each share, and then the packed shares (`Scatterv`).
 2. Each rank decodes its share, calls the task, packs the results, and tells the supervisor that it is done.
-3. The ranks exchange the sizes of their results. The first rank gathers the results (`Gatherv`) and forwards them.
+3. The ranks exchange the sizes of their results, and check for leftovers.
+4. The first rank gathers the results (`Gatherv`) and forwards them.
 
 A rank that waits in a blocking MPI call uses a whole core. So the sizes are sent with nonblocking calls, and a rank
 sleeps while it waits for them. Once the sizes have arrived, the other side is ready, so the blocking calls only
@@ -11,7 +12,6 @@ transfer data.
 
 from __future__ import annotations
 
-import os
 import time
 from array import array
 from collections.abc import Callable, Iterable, Sequence
@@ -20,6 +20,7 @@ from itertools import accumulate, pairwise
 from typing import Any
 
 from ..process.job_meter import meter
+from ..process.lone_mpi import is_finalized
 from ..protocol.frames import Fault, Frame, Jobs, Kind, pack, unpack, unpack_jobs
 from ..protocol.job_errors import job_cancelled, with_remark
 from ..protocol.shares import share_of
@@ -28,59 +29,49 @@ from ..tasks.job_metadata import JobMetadata
 from ..tasks.task import Task
 from ..tasks.task_module import Tasks
 from .calling import Calling, arguments_of, batch_outcomes, checked_arguments
-from .communicators import Communicators
-from .counted_comm import counted
+from .mpi_waiting import wait
 from .progress_reporter import JobReporter
 from .supervisor_link import SupervisorLink
 from .task_caller import pack_outcomes
+from .world_member import WorldMember
 
 # A rank sends this value in place of a byte count if the batch was withdrawn or the task raised an exception.
 NO_BYTES = -1
 GATHER_BYTES_MAX = 64 << 20  # The most bytes to gather in one call of Gatherv, whose byte counts are 32-bit integers.
-SPIN_S = 0.0002  # A waiting rank spins for this long before it starts to sleep.
-SLEEP_SHARE = 1 / 64  # Each sleep lasts this fraction of the time waited so far, so it delays a batch only a little.
-SLEEP_MAX_S = 0.02
 EMPTY_SHARE = "this rank had no jobs, and an MPI batch task must accept an empty list"
 
 
 class BatchMember:
     """Runs this rank's share of MPI batches."""
 
-    def __init__(self, tasks: Tasks, calling: Calling, communicators: Communicators, link: SupervisorLink) -> None:
+    def __init__(self, tasks: Tasks, calling: Calling, world: WorldMember, link: SupervisorLink) -> None:
         self._tasks = tasks
         self._calling = calling
-        self._communicators = communicators
+        self._world = world
         self._link = link
 
     def run(self, frame: Frame) -> None:
         ranks, shares = unpack(frame.payload)
-        members = tuple(ranks)
-        carrier = self._communicators.for_batches(members)
+        comm, carrier = self._world.join(tuple(ranks))
         share = _scatter(carrier, shares if self._link.claim(frame.chunk) else [])
         if share is None:
             return
-        comm = counted(self._communicators.for_task(members))
-        places = share_of(frame.first, frame.size, carrier.Get_rank(), len(members))
+        places = share_of(frame.first, frame.size, carrier.Get_rank(), len(ranks))
         meter.start()
         began = time.perf_counter()
-        use = comm._use
+        use = self._world.begin()
         self._link.running = frame.chunk, use
         outcomes = self._call(comm, frame, unpack_jobs(memoryview(share)), places)
         self._link.running = None
         faults = [outcomes] if isinstance(outcomes, Fault) else []
         packed = b"" if isinstance(outcomes, Fault) or not outcomes else pack_outcomes(outcomes)
         seconds, payload = time.perf_counter() - began, pack([faults, astuple(use), meter.used()])
-        self._link.send(frame._replace(kind=Kind.SHARE_ENDED, seconds=seconds, payload=payload))
+        reply = frame._replace(kind=Kind.SHARE_ENDED, seconds=seconds, payload=payload)
         # The ranks agree here on whether the batch has failed. The supervisor reaches the same conclusion from their
         # replies.
-        sizes, collectives, unreceived = _exchange(
-            carrier, NO_BYTES if faults else len(packed), use.collectives, use.unreceived
-        )
-        has_failed = NO_BYTES in sizes or min(collectives) != max(collectives)
-        if not has_failed:
+        sizes, collectives = self._world.end(reply, bool(faults), NO_BYTES if faults else len(packed), use.collectives)
+        if NO_BYTES not in sizes and min(collectives) == max(collectives):
             self._gather(carrier, frame, packed, sizes)
-        if has_failed or sum(unreceived) > 0:
-            self._communicators.abandon(members)
 
     def _call(self, comm: Any, frame: Frame, jobs: Jobs, places: range) -> list[bytes | Fault] | Fault:
         """Return the outcome of each job in this rank's share, or a single failure if the task raised."""
@@ -99,7 +90,10 @@ class BatchMember:
         job = None if metadata else Running(calling.origin, every, task=task.name).first_job()
         with Running(calling.origin, metadata, _ShareReporter(self._link, frame.batch, chosen), task=task.name):
             try:
-                answers = calling.call_batch(task, comm, arguments, job=job)
+                with self._world.guarded():
+                    answers = calling.call_batch(task, comm, arguments, job=job)
+                if is_finalized():
+                    raise RuntimeError("a batch task must not finalize MPI, which gathers its results: drop batch=True")
                 outcomes = batch_outcomes(task, answers, chosen, calling.origin, fault)
             # This includes SystemExit, which fails the call instead of exiting the process.
             except BaseException as error:
@@ -174,28 +168,9 @@ def _scatter(carrier: Any, shares: list[bytes]) -> bytearray | None:
     """
     sizes = [len(share) for share in shares] or [NO_BYTES] * carrier.Get_size()
     all_sizes, own = array("q", sizes), array("q", [0])
-    _wait(carrier.Iscatter(all_sizes, own))
+    wait(carrier.Iscatter(all_sizes, own))
     if own[0] == NO_BYTES:
         return None
     share = bytearray(own[0])
     carrier.Scatterv((b"".join(shares), sizes) if shares else None, share)
     return share
-
-
-def _exchange(carrier: Any, *numbers: int) -> list[Sequence[int]]:
-    """Exchange `numbers` among all ranks. For each number, return the sequence of its values on all ranks."""
-    own, found = array("q", numbers), array("q", numbers) * carrier.Get_size()
-    _wait(carrier.Iallgather(own, found))
-    return [found[start :: len(numbers)] for start in range(len(numbers))]
-
-
-def _wait(request: Any) -> None:
-    """Wait for a nonblocking MPI call without keeping a core busy."""
-    began = time.perf_counter()
-    # Each `Test()` advances an MPI collective by at most one step, so one test per sleep would be too slow.
-    while not (request.Test() or request.Test() or request.Test()):
-        waited_s = time.perf_counter() - began
-        if waited_s < SPIN_S:
-            os.sched_yield()
-        else:
-            time.sleep(min(SLEEP_SHARE * waited_s, SLEEP_MAX_S))

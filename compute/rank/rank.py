@@ -16,22 +16,22 @@ from ...client.trace_choice import tracing_of_pool
 from ..process.job_meter import meter
 from ..process.mpi_files import unlink_names
 from ..process.open_files import close_foreign_pipes, socket_that_closes_first
+from ..process.places import Place, prepare_place, take_place
 from ..process.process_state import ProcessState
-from ..process.resources import gpus_of_mpi_process
 from ..process.startup import prepare_process
 from ..protocol.cancel_flags import CancelFlags
-from ..protocol.frames import Frame, Kind, pack, unpack
+from ..protocol.frames import Frame, Kind, pack
 from ..protocol.pool_settings import PoolSettings
 from ..protocol.watcher_link import LinkSettings
 from .calling import Calling
 from .collective import CollectiveMember
-from .communicators import Communicators
 from .lifetime import start_calling, stop_calling
 from .mpi_batch import BatchMember
 from .printed import log_what_jobs_print
 from .shown_logs import prepare_logging
 from .supervisor_link import SupervisorLink
 from .watcher import become_rank
+from .world_member import WorldMember
 
 
 def main() -> None:
@@ -41,9 +41,10 @@ def main() -> None:
         become_rank(link, launcher)
     settings = PoolSettings.from_environment()
     prepare_process(settings.stack_file(os.getpid()))
-    os.environ.update(gpus_of_mpi_process(os.environ))
+    prepare_place()
     from mpi4py import MPI  # This import initializes MPI.
 
+    take_place(MPI.COMM_WORLD.Get_rank())
     unlink_names(MPI, launcher)
     log_what_jobs_print()
     prepare_logging(settings.log_level, has_tasks=True)
@@ -57,33 +58,29 @@ def main() -> None:
 
 def _serve(mpi: Any, settings: PoolSettings, link: SupervisorLink) -> None:
     """Import the tasks, and run the jobs that the supervisor sends until it closes the connection."""
-    tasks, rank = settings.load_tasks(), mpi.COMM_WORLD.Get_rank()
+    rank = mpi.COMM_WORLD.Get_rank()
+    about = pack((mpi.COMM_WORLD.Get_size(), mpi.Get_library_version(), Place.own()))
+    world = WorldMember(mpi, settings, link)
+    with world.importing():
+        tasks = settings.load_tasks()
     tracing = tracing_of_pool()
     if tracing is not None:
         tracing.rank = rank
-    communicators = Communicators(mpi)
     calling = start_calling(settings, settings.origin(tracing))
     untraced = Calling(settings.origin(), calling.hooks, calling.failures)
-    collective = CollectiveMember(tasks, untraced, tracing, communicators, link)
-    batches = BatchMember(tasks, calling, communicators, link)
+    collective = CollectiveMember(tasks, untraced, tracing, world, link)
+    batches = BatchMember(tasks, calling, world, link)
     state = ProcessState()
     state.watch()
     meter.enable()
-    world = pack((mpi.COMM_WORLD.Get_size(), mpi.Get_library_version()))
-    link.send(Frame(Kind.READY, rank=rank, size=os.getpid(), payload=world))
+    link.send(Frame(Kind.READY, rank=rank, size=os.getpid(), payload=about))
     for frame in link:
-        match frame.kind:
-            case Kind.COLLECTIVE:
-                calling.hooks.context.copy().run(collective.run, frame)
-            case Kind.MPI_BATCH:
-                calling.hooks.context.copy().run(batches.run, frame)
-            case Kind.ABANDON_COMMUNICATOR:
-                communicators.abandon(tuple(unpack(frame.payload)))
-            case _:
-                assert frame.kind is Kind.FREE_COMMUNICATOR, frame
-                communicators.free(tuple(unpack(frame.payload)))
+        if world.is_spent:
+            continue  # The supervisor gives a batch that it had queued here to another world.
+        calling.hooks.context.copy().run(collective.run if frame.kind is Kind.COLLECTIVE else batches.run, frame)
         meter.stop()
         state.restore()
+    world.is_stopped = True
     stop_calling(calling)
     if tracing is not None:
         tracing.flush()

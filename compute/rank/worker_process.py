@@ -36,6 +36,7 @@ from ...peers.headers import BUNDLED, TARGET
 from ...peers.system import system
 from ...peers.units import size_text
 from ..process.job_meter import meter
+from ..process.lone_mpi import is_finalized, lone_mpi
 from ..process.printing import flush_output
 from ..process.process_state import ProcessState
 from ..process.runners import runners
@@ -49,7 +50,6 @@ from ..tasks.forks import OnlyParent
 from ..tasks.functions import bundle_to_enter
 from ..tasks.programs import programs
 from ..tasks.task import Task, without_mpi
-from ..tasks.task_module import allow_mpi_start
 from .bundled_jobs import BundledJobs
 from .calling import Calling
 from .lender import Lender
@@ -132,7 +132,8 @@ class WorkerProcess(TaskCaller):
     def _count(self, jobs: int) -> bool:
         """Record that `jobs` more jobs are starting, and return whether this process may accept further jobs.
 
-        It may not once it has reached `jobs_per_process` or `memory_per_process`. It always runs at least one job.
+        It may not once it has reached `jobs_per_process` or `memory_per_process`, or once a job has finalized MPI. It
+        always runs at least one job.
         """
         limit = self._settings.memory_per_process
         if (
@@ -143,6 +144,8 @@ class WorkerProcess(TaskCaller):
         ):
             with unlogged():
                 log.info("a worker process has grown to %s, so it is replaced", size_text(size))
+            self._jobs_left = 0
+        if self._has_run and is_finalized():
             self._jobs_left = 0
         self._jobs_left -= jobs
         self._has_run |= jobs > 0
@@ -180,7 +183,7 @@ class WorkerProcess(TaskCaller):
         if self._state.is_touched:
             self._state.restore()
         self._slots.mark(frame.rank, frame.batch, first, size)
-        if self._settings.memory_per_process is not None:
+        if self._settings.memory_per_process is not None or is_finalized():
             self._count(0)
         if self._jobs_left > 0 and self._slots.may_begin(frame.rank, frame.chunk, first):
             self._jobs_left -= size
@@ -233,8 +236,7 @@ def main(stream: int, parent: int, is_for_bundle: bool) -> None:
         log_what_jobs_print()
     prepare_logging(settings.log_level, bool(settings.module))
     own = settings.use_code()
-    # Worker processes must never start MPI. This stays in effect, because a task may import mpi4py when it runs.
-    allow_mpi_start(False)
+    lone_mpi.works = settings.has_lone_mpi
     slots, cancel_flags = RunningSlots(settings.slots_file), CancelFlags(settings.cancel_file)
     loaded = (replace(settings, module="") if is_for_bundle else settings).load_tasks()
     tasks = {name: without_mpi(task) for name, task in loaded.items()}

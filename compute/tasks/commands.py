@@ -35,6 +35,7 @@ from ...peers.errors import CommandFailed, Interrupted, InvalidArgument
 from ...peers.headers import COMMAND, EXECUTABLE
 from ...peers.log_lines import NOTE
 from ...peers.system import system
+from ..process.lone_mpi import OF_A_RANK, ON_THIS_HOST
 from ..process.process_table import how_it_ended
 from ..process.runners import Runner, runners
 from ..process.threads import NUMBA_VARIABLE
@@ -57,16 +58,9 @@ POLL_S = 0.1  # the seconds between checks for cancellation and the time limit
 SIGNALS_S = 0.2
 SAVED = 75  # EX_TEMPFAIL, the exit code of a command that has saved its state and wants to run again
 
-# MPI launchers identify a rank through these variables, so a command that inherited them would act as a rank of the
-# pool. Similar variables that users set are kept, such as OMPI_MCA_btl, HYDRA_LAUNCHER and PMIX_MCA_gds.
-# PYTHONSAFEPATH, which the pool sets for its ranks, would keep a script from importing the modules beside it.
-NOT_INHERITED = re.compile(
-    "PENSTOCK_POOL|PYTHONSAFEPATH"
-    "|HYDI_|MPI_LOCAL|PMI_(?!DEBUG|MAX_|MMAP_|NO_)|PMIX_(?!MCA_)|PRTE_LAUNCHED"
-    "|OMPI_(APP_CTX|ARGV|COMMAND|COMM_WORLD|FILE_LOCATION|FIRST_RANKS|NUM_APP_CTX|UNIVERSE)"
-    "|OMPI_MCA_(ess(_base_.*)?|initial_wdir|mpi_oversubscribe|pmix|shmem_RUNTIME_QUERY_hint)$"
-    "|OMPI_MCA_orte_(app_num|bound_at|ess_|hnp_uri|jobfam|launch|local_daemon|num_nodes|precondition|top_session)"
-)
+# A command that inherited these variables would act as a rank of the pool. PYTHONSAFEPATH, which the pool sets for its
+# ranks, would keep a script from importing the modules beside it.
+NOT_INHERITED = re.compile(f"PENSTOCK_POOL|PYTHONSAFEPATH|{OF_A_RANK.pattern}")
 
 # Matches environment variables that describe the Slurm or PBS job, the MPI rank or the host. For these, a command gets
 # the pool's values and never the submitter's.
@@ -76,9 +70,9 @@ OF_THE_POOL = re.compile(
     "|(GPU_DEVICE_ORDINAL|ZE_AFFINITY_MASK|NCPUS|HOSTNAME|TMPDIR|XDG_RUNTIME_DIR|PWD|OLDPWD|_)$"
 )
 
-# These variables make mpiexec (MPICH, Open MPI 5 and Open MPI 4) start all processes on this host without asking Slurm.
-# Otherwise it would use srun, which hangs if srun started the pool, or it would assume that there is only one slot.
-ON_THIS_HOST = {"HYDRA_RMK": "user", "PRTE_MCA_ras": "^slurm", "OMPI_MCA_ras": "^slurm"}
+# Open MPI prints these words if it cannot talk to srun. Its last lines, which an error quotes, do not name the cause.
+NO_PMI = 'direct launched using "srun"'
+NO_PMI_HINT = "this Open MPI cannot talk to srun: write `mpiexec -n 2 program` or `srun --mpi=pmix -n 2 program`"
 
 
 def command_tasks(queue: str, allow_commands: bool) -> dict[str, Task[..., Any]]:
@@ -139,6 +133,8 @@ def run_command(
         _give_back(job, code)
     words = shortened(shlex.join(command), COMMAND_SHOWN)
     last = "\n".join((stderr.text or stdout.text).splitlines()[-LAST_LINES:])
+    if NO_PMI in stderr.text:
+        last = NO_PMI_HINT
     late = f"ran longer than its time limit of {job.limit_s:g} s and was killed"
     how = late if over_time else how_it_ended(code)
     message = f"{words} {how}{': ' if last else ''}{shortened(last, LAST_LINES_BYTES)}"
@@ -232,7 +228,7 @@ def _environment(job: CurrentJob, submitters: Mapping[str, str], more: Mapping[s
     inherited |= {name: value for name, value in submitters.items() if not OF_THE_POOL.match(name)}
     own = {
         **({NUMBA_VARIABLE: str(job.needs.cores)} if job.needs.cores else {}),
-        **(ON_THIS_HOST if "SLURM_STEP_ID" in inherited else {}),
+        **(ON_THIS_HOST if "SLURM_STEPID" in inherited else {}),
         "PENSTOCK_ENDPOINT": " ".join(job.endpoints),
         "PENSTOCK_JOB_ID": job.id,
         "PENSTOCK_JOB_ATTEMPT": str(job.attempt),

@@ -20,6 +20,7 @@ from ...client.types.job_errors import ARGUMENTS_MAX, WithoutInit, keep_pickle
 from ...peers.bundles import Reference, reference_in
 from ...peers.errors import InvalidArgument, PenstockError
 from ...peers.headers import BUNDLED, CALL, FUNCTION, PICKLED, REUSE
+from ..process.lone_mpi import lone_mpi
 from .current_job import running_call
 from .import_faults import missing_module_hint, other_module
 from .programs import InitializerFailed, programs
@@ -208,7 +209,8 @@ def check_allowed(names: Sequence[str]) -> None:
     """Raise InvalidArgument if an allowed module does not exist. Otherwise a typo would fail every job."""
     for name in names:
         try:
-            known = name == EVERYTHING or importlib.util.find_spec(name) is not None
+            with lone_mpi.importing():  # Finding a submodule imports its package.
+                known = name == EVERYTHING or importlib.util.find_spec(name) is not None
         except (ImportError, ValueError):
             known = False
         if not known:

@@ -1,9 +1,4 @@
-"""Importing a tasks module, selecting the tasks for a queue, and finding the task for a job.
-
-A tasks module may import `mpi4py.MPI`, which normally starts MPI. Only the MPI ranks may do that: a process that forks
-workers must not use MPI, and a command that merely inspects the tasks should not become an MPI program. So `load_tasks`
-imports the module without starting MPI.
-"""
+"""Importing a tasks module, selecting the tasks for a queue, and finding the task for a job."""
 
 from __future__ import annotations
 
@@ -17,6 +12,7 @@ from ...client.jobs.commands import COMMANDS_QUEUE
 from ...client.jobs.functions import FUNCTIONS_QUEUE
 from ...peers.errors import InvalidArgument
 from ...peers.headers import pool_option
+from ..process.lone_mpi import lone_mpi
 from .commands import command_tasks, refused_command
 from .functions import function_tasks, refused_function
 from .import_faults import import_error, other_module
@@ -28,20 +24,18 @@ Tasks = dict[str, Task[..., Any]]
 imported_with: dict[str, frozenset[str]] = {}  # for each tasks module, the modules that its import loaded
 
 
-def load_tasks(module_name: str, start_mpi: bool = False) -> Tasks:
+def load_tasks(module_name: str) -> Tasks:
     """Import a module, and return its tasks by name. Raises InvalidArgument if that fails or finds no tasks.
 
-    The current directory is searched last. With `start_mpi`, the import may start MPI.
+    The current directory is searched last. If the import starts MPI, this process becomes a world of one rank.
     """
     search_here()
-    could_start, before = allow_mpi_start(start_mpi), {*sys.modules}
+    before = {*sys.modules}
     try:
-        with watched_import(module_name):
+        with lone_mpi.importing(), watched_import(module_name):
             module = importlib.import_module(module_name)
     except Exception as error:
         raise import_error(module_name, error) from error
-    finally:
-        allow_mpi_start(could_start)
     imported_with.setdefault(module_name, frozenset(sys.modules.keys() - before))
     tasks: Tasks = {}
     for value in vars(module).values():
@@ -61,17 +55,6 @@ def search_here(first: bool = False) -> None:
     """
     if os.getcwd() not in sys.path:
         sys.path.insert(0 if first else len(sys.path), os.getcwd())
-
-
-def allow_mpi_start(allowed: bool) -> bool:
-    """Set whether `from mpi4py import MPI` starts MPI in this process and its forks. Returns the previous setting."""
-    try:
-        import mpi4py
-    except ImportError:
-        return allowed  # mpi4py is not installed, so no task can import it either
-    before = bool(mpi4py.rc.initialize)
-    mpi4py.rc.initialize = allowed
-    return before
 
 
 def tasks_by_queue(

@@ -31,6 +31,11 @@ def test_mpi_batches_are_measured_beside_plain_batches_and_mpi4py_futures(shell:
     assert all(row[column] > 0 for column in ("rate", *COLUMNS["mpi_batches"]))
 
 
+def test_collective_jobs_are_measured_beside_one_mpiexec_each(shell: Any) -> None:
+    (row,) = shell.json("bench", "--cases", "collective_jobs", "--messages", "20")
+    assert (row["jobs"], row["over_mpiexec"] > 0) == (60, True)
+
+
 def test_the_ideal_makespan_counts_the_ranks_that_come_later() -> None:
     assert ideal_s(8, 2.0, [0.0] * 4) == 4.0
     assert ideal_s(5, 2.0, [0.0] * 4) == 4.0

@@ -17,7 +17,7 @@ from penstock.cli.main import run
 
 BENCH_CASES = (
     "publish_batches|plain_jobs|fair_jobs|batch_jobs|millisecond_jobs|long_jobs|wide_jobs|mixed_jobs|late_pool|"
-    "mpi_batches"
+    "mpi_batches|collective_jobs"
 )
 NO_OPTION = re.compile(rf"\b(?!drop_oldest|{BENCH_CASES})[a-z]+_[a-z]\w*|\bnil\b")
 FAILED, USAGE, NOT_FOUND, DENIED, TIMED_OUT, REFUSED = 1, 2, 3, 4, 6, 7

@@ -13,6 +13,7 @@ from penstock.compute.dispatch.chunks import ChunkScheduler
 from penstock.compute.dispatch.job_dispatcher import JobDispatcher
 from penstock.compute.dispatch.job_source import JobSpec
 from penstock.compute.dispatch.leasing import QueueShares
+from penstock.compute.dispatch.processes import Team
 from penstock.compute.process.resources import Resources
 from penstock.compute.protocol.cancel_flags import CancelFlags
 from penstock.compute.protocol.frames import Fault, Frame, Kind, pack_results
@@ -137,6 +138,15 @@ class FakeProcesses:
         self.gpus[rank] = gpus
 
 
+class FakeWorld(FakeProcesses):
+    """One MPI world that all calls share."""
+
+    is_available = is_ready = True
+
+    def take(self, ranks):
+        return Team(self, {rank: rank for rank in ranks}) if self.is_ready else None
+
+
 class Stage:
     """A dispatcher with fakes around it. Its one rank has the first four of ten jobs, in one chunk."""
 
@@ -157,10 +167,10 @@ class Stage:
             self.source, self.prefetcher, {"q": tasks}, QueueShares({"q": 1.0}),  # type: ignore[arg-type]
             self.scheduler, resources, self.slots, self.flags, 0.0, tracing, ending,
         )  # fmt: skip
-        self.workers, self.ranks = FakeProcesses(), FakeProcesses()
+        self.workers, self.ranks = FakeProcesses(), FakeWorld()
         self.dispatcher.begin(self.workers)
         self.mpi = self.dispatcher.mpi
-        self.mpi.ranks = self.ranks
+        self.mpi.worlds = self.ranks
         self.messages = self.prefetcher.give(range(JOBS))
         self.turn()
 
@@ -224,6 +234,8 @@ def member(stage: Stage, place: int, rank: int, faults: Sequence[Fault] = ()) ->
     (frame,) = [each for each in stage.ranks.sent if (each.first, each.rank) == (place, rank)][-1:]
     payload = pack_results([None if faults else b"\x01"], [*faults])
     stage.dispatcher.handle(frame._replace(kind=Kind.MEMBER_RESULT, seconds=0.001, payload=payload))
+    if not stage.mpi[frame.chunk].waiting:
+        stage.dispatcher.handle(frame._replace(kind=Kind.CHECKED, size=0))
 
 
 def needing(folder: Path, needs: Needs, task: str | None = None, gpus: int = 0) -> Stage:

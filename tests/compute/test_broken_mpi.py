@@ -15,7 +15,7 @@ from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.cli.local.processes import PENSTOCK
 from penstock.client import connect
 from penstock.compute.pool.mpi_world import Cause, MpiWorld
-from penstock.compute.pool.output import Output
+from penstock.compute.process.places import Place
 from penstock.compute.protocol.frames import Frame, Kind, pack
 
 pytestmark = [pytest.mark.mpi, pytest.mark.slow]
@@ -89,14 +89,16 @@ def test_ranks_that_are_not_one_world_never_become_ready(ranks: tuple[int, ...],
         handlers.append(handle)
         return NoRanks()
 
-    def start(_size: int, _variables: Mapping[str, str]) -> subprocess.Popen[bytes]:
+    def start(_variables: Mapping[str, str]) -> subprocess.Popen[bytes]:
         return subprocess.Popen(["sleep", "60"], start_new_session=True)
 
     handled: list[Frame] = []
     with DefaultSelector() as selector:
-        world = MpiWorld(start, 2, connect_ranks, selector, Output(), handled.append)
+        world = MpiWorld(start, 2, connect_ranks, selector, handled.append)
         for rank in ranks:
-            handlers[0](Frame(Kind.READY, rank=rank, payload=pack((size, "Some MPI 5.0,\nbuilt yesterday"))))
+            handlers[0](
+                Frame(Kind.READY, rank=rank, payload=pack((size, "Some MPI 5.0,\nbuilt yesterday", Place.own())))
+            )
         assert (world.foreign_library, world.ready_s) == ("Some MPI 5.0", None)
         assert len(handled) == len(ranks) - 1
         world.end()

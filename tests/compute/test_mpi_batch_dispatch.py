@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 
 from penstock.compute.dispatch.job_times import CHUNK_MAX, mpi_batch_size
 from penstock.compute.protocol.frames import Fault, Frame, Kind, pack, pack_results, unpack, unpack_jobs
+from penstock.compute.protocol.leftovers import Leftovers
 from penstock.compute.protocol.shares import GatheredResults, share_of
 
 
@@ -41,10 +42,11 @@ def shares(frame: Frame) -> list[list[int]]:
     return [[job.offset for job in share.metadata.each()][: len(share.bodies)] for share in every]
 
 
-def finish(stage: Stage, frame: Frame, seconds: float = 0.001, raises: bool = False) -> None:
+def finish(stage: Stage, frame: Frame, seconds: float = 0.001, raises: bool = False, leftovers: int = 0) -> None:
     for rank in unpack(frame.payload)[0]:
         payload = pack([[Fault(frame.first, ERROR)] if raises else [], [0, 0, False], [None, None]])
         stage.dispatcher.handle(frame._replace(kind=Kind.SHARE_ENDED, rank=rank, seconds=seconds, payload=payload))
+    stage.dispatcher.handle(frame._replace(kind=Kind.CHECKED, size=leftovers))
     if not raises:
         stage.dispatcher.handle(frame._replace(kind=Kind.GATHERED, payload=pack_results([b"\x01"] * frame.size, [])))
     stage.turn()
@@ -177,8 +179,7 @@ def test_the_batch_that_waited_behind_a_crash_is_not_a_suspect(tmp_path: Path) -
     give(stage, [4])
     give(stage, range(5, 9))
     assert [frame.size for frame in batches(stage)] == [4, 1, 4]
-    assert stage.mpi.ranks_died(1, "it died", {})
-    stage.mpi.ranks = stage.ranks
+    assert stage.mpi.ranks_died(stage.ranks, 1, "it died", {})
     stage.turn()
     assert (stage.source.failed, shares(batches(stage)[3])) == ([4], [[5], [6], [7], [8]])
 
@@ -187,8 +188,7 @@ def test_the_batch_that_waited_behind_a_crash_is_not_a_suspect(tmp_path: Path) -
 def test_a_job_is_not_charged_if_the_ranks_ended_for_another_reason(tmp_path: Path, why: dict[str, bool]) -> None:
     stage = idle(tmp_path)
     give(stage, [50])
-    stage.mpi.ranks_died(None, "they were ended", {}, **why)
-    stage.mpi.ranks = stage.ranks
+    stage.mpi.ranks_died(stage.ranks, None, "they were ended", {}, **why)
     stage.turn()
     assert (stage.source.failed, len(batches(stage))) == ([], 2)
 
@@ -197,7 +197,37 @@ def test_batches_of_two_ranks_run_side_by_side_and_are_suspects_together(tmp_pat
     stage = idle(tmp_path)
     give(stage, range(4), "pairs")
     assert [(frame.rank, shares(frame)) for frame in batches(stage)] == [(0, [[0], [1]]), (2, [[2], [3]])]
-    stage.mpi.ranks_died(3, "it died", {})
-    stage.mpi.ranks = stage.ranks
+    stage.mpi.ranks_died(stage.ranks, 3, "it died", {})
     stage.turn()
     assert (stage.source.failed, [shares(frame) for frame in batches(stage)[2:]]) == ([], [[[0], []]])
+
+
+def test_a_batch_that_was_queued_in_a_world_with_leftovers_is_sent_again(tmp_path):
+    stage = idle(tmp_path)
+    give(stage, range(4))
+    finish(stage, batches(stage)[0])
+    give(stage, [4])
+    give(stage, range(5, 9))
+    finish(stage, batches(stage)[1], leftovers=Leftovers.MESSAGES)
+    assert [shares(frame) for frame in batches(stage)[2:]] == [[[5], [6], [7], [8]]] * 2
+    finish(stage, batches(stage)[3])
+    assert (stage.source.done, stage.source.failed, [*stage.mpi]) == ([*range(9)], [], [])
+
+
+@pytest.mark.parametrize("task", ["spread", "wide"])
+def test_a_stopping_pool_returns_a_job_that_waits_for_its_world(tmp_path, task):
+    stage = idle(tmp_path)
+    stage.ranks.is_ready = False
+    give(stage, [50], task)
+    stage.dispatcher.drain()
+    assert (stage.source.released, stage.dispatcher.running, stage.ranks.sent) == ([50], 0, [])
+
+
+def test_a_job_that_is_cancelled_while_its_world_starts_never_runs(tmp_path):
+    stage = idle(tmp_path)
+    stage.ranks.is_ready = False
+    stage.source.to_cancel = give(stage, [50], "wide")
+    stage.turn()
+    stage.ranks.is_ready = True
+    stage.turn()
+    assert (stage.dispatcher.counters.cancelled, stage.dispatcher.running, stage.ranks.sent) == (1, 0, [])

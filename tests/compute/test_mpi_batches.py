@@ -16,7 +16,6 @@ from kit.examples import write_files
 from kit.waiting import wait_until
 
 from penstock.cli.local.processes import PENSTOCK
-from penstock.compute.dispatch import mpi_calls
 from penstock.compute.forecast import forecast
 from penstock.peers.errors import JobFailed
 
@@ -218,19 +217,16 @@ def test_a_message_that_a_failed_call_has_left_never_reaches_the_next_call(spawn
         assert client.call("work", {"n": n, "fail": False}, task=task, timeout=60) == n
 
 
-def test_the_ranks_are_replaced_before_they_run_out_of_communicators(
-    start: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(mpi_calls, "ABANDONED_MAX", 30)
+def test_exceptions_that_leave_nothing_behind_start_no_new_processes(start: Any) -> None:
     run = start(numbered("alone", 80, {n: {"how": "raise"} for n in range(2, 60)}), tasks=TASKS).finish()
     assert sorted(failed(run)) == [*range(2, 60)]
-    assert run.outcomes[0][1]["pid"] != run.outcomes[78][1]["pid"]
+    assert len({value["pid"] for how, value in run.outcomes.values() if how == "done"}) == 2
     assert run.errors == [""]
 
 
-def test_sets_of_ranks_that_keep_no_communicators_run_batches_too(start: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(mpi_calls, "KEPT_MAX", 0)
-    run = start(numbered("pairs", 500, {250: {"how": "raise"}}), tasks=TASKS, ranks=4).finish()
+@pytest.mark.parametrize("launcher", [None, "{bin}/mpiexec -n 4"], ids=["own worlds", "shared world"])
+def test_batches_run_on_some_of_the_ranks(start: Any, launcher: str | None) -> None:
+    run = start(numbered("pairs", 500, {250: {"how": "raise"}}), tasks=TASKS, ranks=4, launcher=launcher).finish()
     assert [*failed(run)] == [250]
 
 

@@ -206,9 +206,9 @@ def test_a_collective_job_runs_on_all_ranks_and_rank_0_answers(start: Start) -> 
     assert squares_are_done(run.outcomes, 302)
 
 
-def test_a_module_of_tasks_may_import_mpi_which_begins_in_the_ranks_only(start: Start) -> None:
+def test_a_module_of_tasks_may_import_mpi_which_starts_in_workers_too(start: Start) -> None:
     run = start([("largest", {"n": 7}), ("began", {})], tasks="mpi_tasks").finish()
-    assert run.outcomes == {0: ("done", 7), 1: ("done", False)}
+    assert run.outcomes == {0: ("done", 7), 1: ("done", True)}
     assert run.state.restarts == 0
 
 
@@ -263,15 +263,18 @@ def test_a_collective_job_that_kills_a_rank_fails_with_rank_and_signal_and_no_ot
     assert run.state.restarts == 1
 
 
-def test_of_several_collective_jobs_only_the_one_that_kills_a_rank_fails(start: Start, tmp_path: Path) -> None:
+@pytest.mark.parametrize(("launcher", "restarts"), [(None, 1), ("{bin}/mpiexec -n 4", 2)], ids=["own", "shared"])
+def test_of_several_collective_jobs_only_the_one_that_kills_a_rank_fails(
+    start: Start, tmp_path: Path, launcher: str | None, restarts: int
+) -> None:
     release = tmp_path / "release"
     jobs = [("pair", {"release": str(release)}), ("pair", {"seconds": 0.1, "die": True}), ("pair", {"seconds": 0.1})]
-    run = start(jobs, ranks=4)
+    run = start(jobs, ranks=4, launcher=launcher)
     run.until(lambda: run.states and run.state.restarts, "the ranks to end while the first job runs")
     release.touch()
     run.finish()
     assert [run.outcomes[place][0] for place in range(3)] == ["done", "failed", "done"]
-    assert run.state.restarts == 2
+    assert run.state.restarts == restarts
 
 
 def test_jobs_in_worker_processes_go_on_while_the_mpi_ranks_start_anew(start: Start) -> None:

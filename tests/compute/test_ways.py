@@ -67,7 +67,6 @@ def test_a_collective_job_ends_with_its_last_member(tmp_path: Path) -> None:
     member(stage, 1, 3, [Fault(1, ERROR)])
     member(stage, 1, 2)
     assert stage.source.failed == [51]
-    assert [frame.rank for frame in stage.ranks.sent if frame.kind is Kind.ABANDON_COMMUNICATOR] == [2, 3]
 
 
 def test_a_look_at_other_jobs_does_not_forget_a_collective_one(tmp_path: Path) -> None:
@@ -79,28 +78,28 @@ def test_a_look_at_other_jobs_does_not_forget_a_collective_one(tmp_path: Path) -
 
 def test_collective_jobs_that_may_have_ended_the_ranks_run_one_after_the_other(tmp_path: Path) -> None:
     stage = wide_jobs(tmp_path)
-    assert stage.mpi.ranks_died(2, "it died", {})
+    assert stage.mpi.ranks_died(stage.ranks, 2, "it died", {})
     assert (stage.source.failed, stage.source.released) == ([], [])
+    stage.ranks.is_available = False
     stage.turn()
     assert len(stage.ranks.sent) == 4, "there are no ranks"
-    stage.mpi.ranks = stage.ranks
+    stage.ranks.is_available = True
     stage.turn()
     assert {frame.first for frame in stage.ranks.sent[4:]} == {0}
     member(stage, 0, 0)
     member(stage, 0, 1)
     stage.turn()
     assert {frame.first for frame in stage.ranks.sent[6:]} == {1}
-    assert stage.mpi.ranks_died(2, "it died", {})
+    assert stage.mpi.ranks_died(stage.ranks, 2, "it died", {})
     assert (stage.source.done, stage.source.failed) == ([50], [51])
 
 
 def test_collective_jobs_run_beside_each_other_again_when_the_last_suspect_was_cancelled(tmp_path: Path) -> None:
     stage = wide_jobs(tmp_path)
     suspects = [stage.dispatcher._jobs.in_flight.message(stage.ranks.sent[0].batch, place) for place in (0, 1)]
-    stage.mpi.ranks_died(2, "it died", {})
+    stage.mpi.ranks_died(stage.ranks, 2, "it died", {})
     stage.source.to_cancel = suspects
     stage.turn()
-    stage.mpi.ranks = stage.ranks
     stage.prefetcher.give([60, 61], "wide")
     stage.turn()
     assert {frame.first for frame in stage.ranks.sent[4:]} == {0, 1}
@@ -108,8 +107,7 @@ def test_collective_jobs_run_beside_each_other_again_when_the_last_suspect_was_c
 
 def test_collective_jobs_begin_again_together_if_their_ranks_have_lost_a_host(tmp_path: Path) -> None:
     stage = wide_jobs(tmp_path)
-    assert not stage.mpi.ranks_died(None, "a host is lost", {}, is_outside=True)
-    stage.mpi.ranks = stage.ranks
+    assert not stage.mpi.ranks_died(stage.ranks, None, "a host is lost", {}, is_outside=True)
     stage.turn()
     assert {frame.first for frame in stage.ranks.sent[4:]} == {0, 1}
     assert (stage.source.failed, stage.source.released) == ([], [])

@@ -7,9 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from penstock.compute.pool.hosts import check_hosts, placement
+from penstock.compute.pool.hosts import check_hosts, launcher_names, placement
+from penstock.compute.process.lone_mpi import ON_THIS_HOST
+from penstock.compute.process.places import Place
 from penstock.compute.process.resources import gpus_of_mpi_process, memory_of
-from penstock.compute.tasks.commands import NOT_INHERITED, ON_THIS_HOST
+from penstock.compute.tasks.commands import NOT_INHERITED
 from penstock.peers.errors import InvalidArgument
 
 STEP = {"CUDA_VISIBLE_DEVICES": "0,1,2,3", "SLURM_STEP_TASKS_PER_NODE": "4(x2),2"}
@@ -86,3 +88,17 @@ def test_open_mpi_gets_the_same_hosts_as_mpich(tmp_path: Path) -> None:
     assert placement("auto", tmp_path) == {}
     variables = placement("n1:4, n2", tmp_path)
     assert Path(variables["OMPI_MCA_orte_default_hostfile"]).read_text() == "n1 slots=4\nn2 slots=1\n"
+
+
+@pytest.mark.parametrize(
+    ("hosts", "names"),
+    [
+        ("b:2,a", ["a", "b"]),
+        ("10.0.0.1,10.0.0.2", ["10.0.0.1", "10.0.0.2"]),
+        ("fast-link,a", ["a", "fast-link"]),
+        ("auto", ["node1", "node2"]),
+    ],
+)
+def test_smaller_worlds_name_their_hosts_as_the_launcher_does(hosts, names):
+    places = [Place("a.example", "node1", (), ()), Place("b.example", "node2", (), ())] * 2
+    assert launcher_names(hosts, places, {}) == {"a.example": names[0], "b.example": names[1]}

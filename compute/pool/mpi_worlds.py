@@ -1,0 +1,259 @@
+"""Gives each MPI call a world of exactly its size, and keeps idle worlds for later calls.
+
+The first world has all ranks of the pool. It shows that MPI works, and reports the place of each rank (`places.py`).
+Smaller worlds start when calls need them. A world can serve any ranks of the pool that have the same places as its own.
+On one host without GPUs, only their number matters.
+
+If the launcher cannot start a smaller world, all calls **share** one world with all ranks (`rank/shared_world.py`).
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import time
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from selectors import BaseSelector
+from typing import Any
+
+from ...peers.system import system
+from ..dispatch.job_dispatcher import JobDispatcher
+from ..dispatch.processes import Team
+from ..process.places import Place
+from ..protocol.cancel_flags import CancelFlags
+from ..protocol.pool_settings import PoolSettings
+from .config import PoolPlan
+from .launcher import NoMpi
+from .mpi_ranks import MpiRanks
+from .parking import MEMORY_SHARE
+from .world_start import WorldStart
+
+log = logging.getLogger("penstock")
+
+CHECK_S = 0.5  # The interval between checks that the ranks of a quiet pool are alive.
+CHECK_MIN_S = 0.01  # A busy pool checks no more often than this.
+# Idle worlds may have this many processes for each rank of the pool, but at least IDLE_MIN in all.
+IDLE_EACH, IDLE_MIN = 3, 16
+# The first smaller world gets this many seconds to start, plus TRIAL_FACTOR times as long as the first world took.
+TRIAL_S, TRIAL_FACTOR = 10.0, 10
+
+
+@dataclass(slots=True, eq=False)
+class _World:
+    processes: MpiRanks
+    places: tuple[Place, ...]  # Empty if the world has all ranks.
+    ranks: tuple[int, ...]  # The ranks of the pool that it serves, or served last.
+    used_s: float
+    is_verified: bool = False
+
+
+class MpiWorlds:
+    """The MPI worlds of a pool. `variables` are added to the environment of their processes.
+
+    `failed` is set to the ranks that keep dying at their start. `restarts` counts the deaths of all worlds. `state`
+    describes the processes for the pool's state file.
+    """
+
+    def __init__(
+        self,
+        plan: PoolPlan,
+        settings: PoolSettings,
+        variables: Mapping[str, str],
+        cancel_flags: CancelFlags,
+        selector: BaseSelector,
+        dispatcher: JobDispatcher,
+    ) -> None:
+        self._plan, self._settings, self._variables, self._cancel_flags = plan, settings, variables, cancel_flags
+        self._selector, self._dispatcher, self._calls = selector, dispatcher, dispatcher.mpi
+        self._worlds: list[_World] = []
+        self._leaving: list[_World] = []  # These worlds finish their calls and exit.
+        self._places: list[Place] = []  # The place of each rank of the pool, once the first world is ready.
+        self._host_order: dict[str, int] = {}
+        self._sizes: set[int] = set()  # The sizes of the smaller worlds that the launcher has managed to start.
+        self._trial_s = math.inf
+        self._checked_s, self._is_due = 0.0, True
+        self.failed: MpiRanks | None = None
+        self.restarts = 0
+        self.state: dict[str, Any] = {}
+        self._calls.worlds = self
+        if plan.config.launcher and "{ranks}" not in plan.config.launcher and plan.config.ranks > 1:
+            self._share("the launcher has no {ranks}")
+
+    @property
+    def ready(self) -> bool:
+        """Return whether the pool's start or resizing is over. Running calls do not delay that."""
+        if not self._worlds:
+            return any(self._calls.on(each.processes) for each in self._leaving)
+        return all(each.is_verified for each in self._worlds)
+
+    @property
+    def is_available(self) -> bool:
+        return bool(self._places) and not (self._settings.why_shared and not self._worlds[0].processes.ready)
+
+    def take(self, ranks: tuple[int, ...]) -> Team | None:
+        if self._settings.why_shared:
+            shared = self._worlds[0].processes
+            if shared.knows_world_size and len(ranks) < len(self._places):
+                shared.is_spent = self._is_due = True
+            return Team(shared, {rank: rank for rank in ranks}) if shared.ready else None
+        world = self._find(ranks) or self._add(ranks)
+        world.ranks, world.used_s = ranks, time.monotonic()
+        is_ready = world.is_verified and world.processes.ready
+        return Team(world.processes, dict(enumerate(self._in_order(ranks)))) if is_ready else None
+
+    def resize(self, plan: PoolPlan) -> None:
+        """Start again with the ranks of this plan. Running calls finish in their old worlds."""
+        self._plan, self._places = plan, []
+        for world in [*self._worlds]:
+            self._dismiss(world)
+
+    def check(self) -> None:
+        """Start, replace and remove worlds. Raises NoMpi if MPI does not work."""
+        self._is_due = time.monotonic() < self._checked_s + CHECK_MIN_S
+        if self._is_due:
+            return
+        for world in [*self._leaving]:
+            world.processes.check()
+            if world.processes.world is None:
+                self._leaving.remove(world)
+                world.processes.close()
+        may_overlap = not self._settings.why_shared and (self._sizes or not self._plan.config.launcher)
+        if not self._worlds and (may_overlap or not self._leaving):
+            self._add(tuple(range(self._plan.config.ranks)))
+        for world in [*self._worlds]:
+            if reason := self._check(world):
+                self._share(f"the launcher cannot start a world of {len(world.ranks)} beside others ({reason})")
+                break
+        self._is_due |= any(each.processes.world is None for each in self._worlds)
+        self._checked_s, self.state = time.monotonic(), self._describe()
+
+    def wait_s(self) -> float:
+        """Return the number of seconds until `check` should be called again."""
+        return CHECK_MIN_S if self._is_due else CHECK_S
+
+    def end_surplus(self) -> None:
+        """Stop the idle worlds that were used longest ago, if there are too many or they use too much memory."""
+        ranks, count, room = self._plan.config.ranks, 0, self._plan.resources.memory_bytes // MEMORY_SHARE
+        for each in sorted(self._idle(), key=lambda each: -each.used_s):
+            count += len(each.ranks)
+            if count > ranks and each.processes.world is not None:  # The first process for each rank is always kept.
+                room -= sum(map(system.resident_bytes, each.processes.world.pids))
+            if room < 0 or count > max(IDLE_MIN, IDLE_EACH * ranks):
+                self._dismiss(each)
+
+    def close(self, at_once: bool) -> None:
+        every = [each.processes for each in (*self._worlds, *self._leaving)]
+        while not at_once and any(each.world is not None for each in every):
+            for each in every:
+                each.stop()
+            time.sleep(0.005)
+        for each in every:
+            each.close()
+        self.state = {}
+
+    def _in_order(self, ranks: tuple[int, ...]) -> list[int]:
+        """Return ranks of the pool in the order of their world. Launchers number a smaller world host by host."""
+        if len(self._host_order) < 2 or len(ranks) == len(self._places) or not self._places:
+            return [*ranks]
+        return sorted(ranks, key=lambda rank: self._host_order[self._places[rank].host])
+
+    def _places_of(self, ranks: tuple[int, ...]) -> tuple[Place, ...]:
+        is_all = len(ranks) == self._plan.config.ranks
+        return () if is_all else tuple(self._places[rank] for rank in self._in_order(ranks))
+
+    def _idle(self) -> list[_World]:
+        wanted = self._calls.wanted
+        return [each for each in self._worlds if each.ranks not in wanted and not self._calls.on(each.processes)]
+
+    def _find(self, ranks: tuple[int, ...]) -> _World | None:
+        """Return the world that these ranks already have, or an idle one that fits. A ready world is preferred."""
+        own = max((each for each in self._worlds if each.ranks == ranks), key=lambda each: each.used_s, default=None)
+        if own is not None and (own.processes.ready or self._calls.on(own.processes)):
+            return own
+        places, wanted = self._places_of(ranks), self._calls.wanted
+        fitting = [each for each in self._worlds if each.places == places and not self._calls.on(each.processes)]
+        ready = (each for each in fitting if each.processes.ready)
+        return next(ready, own) or next((each for each in fitting if each.ranks not in wanted), None)
+
+    def _add(self, ranks: tuple[int, ...]) -> _World:
+        places = self._places_of(ranks)
+        gpus = {gpu for place in places or self._places for gpu in place.gpus}
+        for each in self._idle() if gpus else ():  # A process keeps the memory of its GPUs until it exits.
+            if any(place.gpus & gpus for place in each.places or self._places):
+                self._dismiss(each)
+        self.end_surplus()
+        self._settings = replace(self._settings, world=self._settings.world + 1)
+        start = WorldStart(self._plan, self._settings, self._variables, self._cancel_flags, places, self._places)
+        trial_s = self._trial_s if places and not self._sizes else math.inf
+        processes = MpiRanks(start, self._selector, self._dispatcher, self._count_death, trial_s)
+        self._worlds.append(_World(processes, places, ranks, time.monotonic()))
+        self._is_due = True
+        return self._worlds[-1]
+
+    def _count_death(self) -> None:
+        self.restarts += 1
+
+    def _dismiss(self, world: _World) -> None:
+        world.processes.is_spent, world.processes.is_wanted, self._is_due = True, False, True
+        self._worlds.remove(world)
+        self._leaving.append(world)
+
+    def _check(self, world: _World) -> str:
+        """Check a world. If it shows that the launcher cannot start smaller worlds, return the reason."""
+        processes, is_trial = world.processes, bool(world.places) and len(world.ranks) not in self._sizes
+        if is_trial and processes.world is not None and processes.world.foreign_library:
+            return "it started another number of ranks"
+        try:
+            processes.check()
+        except NoMpi as error:
+            if not is_trial:
+                raise
+            return error.message
+        if processes.error and is_trial:
+            return processes.error
+        if processes.error:
+            self.failed = processes
+        if world.is_verified or processes.world is None or not processes.ready:
+            return ""
+        world.is_verified = True
+        found = [place for _, place in sorted(processes.world.places.items())]
+        if not self._places:
+            self._trial_s = TRIAL_S + TRIAL_FACTOR * (time.monotonic() - processes.world.started_s)
+            self._adopt(found)
+        elif world.places:
+            self._sizes.add(len(world.ranks))
+            if sorted(each.host for each in found) != sorted(each.host for each in world.places):
+                return "it chose other hosts than the pool"
+        return ""
+
+    def _adopt(self, places: list[Place]) -> None:
+        """Take over the places of the first world, and try at once whether a custom launcher starts a smaller one."""
+        self._places, hosts = places, [each.host for each in places]
+        self._host_order = {host: number for number, host in enumerate(dict.fromkeys(hosts))}
+        self._dispatcher.set_hosts(hosts if self._plan.config.hosts else [])
+        sizes = [task.ranks for task in self._plan.all_tasks.values() if isinstance(task.ranks, int)]
+        smallest = min(sizes, default=len(places))
+        if self._plan.config.launcher and not self._settings.why_shared and smallest < len(places):
+            self._add(tuple(range(smallest)))
+
+    def _share(self, reason: str) -> None:
+        log.warning(
+            "%s, so all MPI jobs share one world of %d ranks. A smaller job fails if it uses MPI.COMM_WORLD in Python. "
+            "The pool cannot check compiled code: with MPI_COMM_WORLD, such a job can hang or return a wrong result. "
+            "To give each job its own world, use a launcher such as 'mpiexec -n {ranks}'",
+            reason,
+            self._plan.config.ranks,
+        )
+        self._settings = replace(self._settings, why_shared=reason)
+        self.resize(self._plan)
+
+    def _describe(self) -> dict[str, Any]:
+        running = [(each, world) for each in (*self._worlds, *self._leaving) if (world := each.processes.world)]
+        return {
+            "launcher": running[0][1].pid if running else None,
+            "ranks": [pid for _, world in running for pid in world.pids],
+            "serving": [rank for each, world in running for rank in each.ranks[: len(world.pids)]],
+            "files": [file for _, world in running for file in world.files],
+            "hosts": [each.host for each in self._places] if self._plan.config.hosts else [],
+        }

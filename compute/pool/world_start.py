@@ -1,0 +1,72 @@
+"""Builds the command, the environment and the connections with which one MPI world starts."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from pathlib import Path
+from selectors import BaseSelector
+
+from ..process.lone_mpi import OVERLAP
+from ..process.places import Place, place_variables
+from ..protocol.cancel_flags import CancelFlags
+from ..protocol.frames import Frame
+from ..protocol.pool_settings import VARIABLE, PoolSettings
+from .config import PoolPlan
+from .hosts import launcher_names, placement, placement_on
+from .launcher import command_of, environment, start_mpi
+from .local_ranks import LocalRanks
+from .mpi_world import Connect, MpiWorld
+from .output import Output
+from .watched_ranks import WatchedRanks
+
+
+class WorldStart:
+    """Starts worlds whose ranks have `places`, which are some of `all_places`.
+
+    Without `places`, a world has all ranks of the pool, and the launcher places them.
+    """
+
+    def __init__(
+        self,
+        plan: PoolPlan,
+        settings: PoolSettings,
+        variables: Mapping[str, str],
+        cancel_flags: CancelFlags,
+        places: Sequence[Place],
+        all_places: Sequence[Place],
+    ) -> None:
+        config = plan.config
+        self.size = len(places) or config.ranks
+        self.command = command_of(config.launcher, self.size)
+        self._plan, self._settings, self._cancel_flags = plan, settings, cancel_flags
+        self._variables = {**variables, VARIABLE: settings.to_text(), **place_variables(places)}
+        if "SLURM_JOB_ID" in os.environ:
+            self._variables |= OVERLAP
+        self._folder = Path(settings.folder, f"hosts-{settings.world}")
+        if config.hosts:
+            self._folder.mkdir()
+            self._variables |= placement(config.hosts, self._folder)
+        if config.hosts and places:
+            names = launcher_names(config.hosts, all_places, os.environ)
+            self._variables |= placement_on([names[each.host] for each in places], self._folder, self.command)
+
+    def world(self, selector: BaseSelector, output: Output, handle: Callable[[Frame], None]) -> MpiWorld:
+        """Start a world. Raises OSError if the launcher cannot be run."""
+        plan, config = self._plan, self._plan.config
+
+        def start(variables: Mapping[str, str]) -> subprocess.Popen[bytes]:
+            env = environment({**self._variables, **variables}, None if config.hosts else config.ranks)
+            return start_mpi(self.command, env, output.write_end, bool(config.hosts))
+
+        connect: Connect = partial(LocalRanks, self._settings, selector, output)
+        if config.hosts:
+            address, code = plan.own_address, plan.code.pack()
+            connect = partial(WatchedRanks, address, config.host_timeout_s, code, self._cancel_flags, selector)
+        return MpiWorld(start, self.size, connect, selector, handle)
+
+    def close(self) -> None:
+        shutil.rmtree(self._folder, ignore_errors=True)

@@ -1,0 +1,119 @@
+"""Makes MPI a world of one rank in the processes that are not MPI ranks of a pool, as it is under plain `python`.
+
+MPI finds its launcher through environment variables. If srun or mpiexec has started the pool, a process that inherited
+them would try to join that launcher's world, and would hang or abort.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import itertools
+import logging
+import os
+import re
+import subprocess
+import sys
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+
+log = logging.getLogger("penstock")
+
+# Matches the variables through which launchers identify a rank. Similar variables that users set are kept, such as
+# OMPI_MCA_btl, HYDRA_LAUNCHER and PMIX_MCA_gds. Open MPI takes SLURM_STEP_ID as the sign that srun is its launcher.
+OF_A_RANK = re.compile(
+    "HYDI_|MPI_LOCAL|PMI_(?!DEBUG|MAX_|MMAP_|NO_)|PMIX_(?!MCA_|INSTALL_)|PRTE_LAUNCHED|SLURM_STEP_ID$|ORTE_SCHIZO_"
+    "|OMPI_(APP_CTX|ARGV|COMMAND|COMM_WORLD|FILE_LOCATION|FIRST_RANKS|NUM_APP_CTX|UNIVERSE)"
+    "|OMPI_MCA_(ess(_base_.*)?|initial_wdir|mpi_oversubscribe|pmix|shmem_RUNTIME_QUERY_hint)$"
+    "|OMPI_MCA_orte_(app_num|bound_at|ess_|hnp_uri|jobfam|launch|local_daemon|num_nodes|precondition|top_session)"
+)
+# These variables make mpiexec (MPICH, Open MPI 5 and Open MPI 4) start all processes on this host without asking Slurm.
+# Otherwise it would use srun, which hangs if srun started the pool, or it would assume that there is only one slot.
+ON_THIS_HOST = {"HYDRA_RMK": "user", "PRTE_MCA_ras": "^slurm", "OMPI_MCA_ras": "^slurm"}
+# Without this variable, srun waits for the CPUs that the pool's own step or another MPI world holds.
+OVERLAP = {"SLURM_OVERLAP": "1"}
+# The step id of an `salloc` shell. A lower id means that srun itself has started this process.
+INTERACTIVE_STEP = 0xFFFFFFFA
+TRIAL_S = 60.0
+_MODULE = "mpi4py.MPI"
+
+
+def is_in_step(environment: Mapping[str, str]) -> bool:
+    """Return whether srun has started the process with this environment, or one of its ancestors."""
+    step = environment.get("SLURM_STEP_ID") or environment.get("SLURM_STEPID", "")
+    return step.isdecimal() and int(step) < INTERACTIVE_STEP
+
+
+def outside_launcher(environment: Mapping[str, str]) -> dict[str, str]:
+    """Return an environment in which MPI starts alone, and in which mpiexec and srun can start new worlds."""
+    kept = {name: value for name, value in environment.items() if not OF_A_RANK.match(name)}
+    if not is_in_step(environment):
+        return kept
+    # A new srun would take the cores of the pool's own step as its --cpu-bind option.
+    return ON_THIS_HOST | OVERLAP | {name: kept[name] for name in kept if not name.startswith("SLURM_CPU_BIND")}
+
+
+def is_finalized() -> bool:
+    """Return whether MPI has been finalized in this process, so that any further MPI call would abort it."""
+    return _MODULE in sys.modules and bool(getattr(sys.modules[_MODULE], "Is_finalized", bool)())
+
+
+class LoneMpi:
+    """Imports tasks whose modules may start MPI.
+
+    On some machines, MPI aborts any process that no launcher has started. `works` is None until a child process has
+    tried it. If it is false, mpi4py is imported without starting MPI, which is enough for constants such as `MPI.SUM`.
+    """
+
+    def __init__(self) -> None:
+        self.works: bool | None = None
+
+    @contextmanager
+    def importing(self) -> Iterator[None]:
+        """Make MPI a world of one rank if it starts within the block."""
+        if _MODULE in sys.modules:
+            yield
+            return
+        hidden = {name: os.environ.pop(name) for name in [*os.environ] if OF_A_RANK.match(name)}
+        sys.meta_path.insert(0, self)
+        try:
+            yield
+        finally:
+            sys.meta_path.remove(self)
+            if _MODULE in sys.modules:
+                _unset_variables_of_mpi()
+            os.environ.update(hidden)
+
+    def find_spec(self, name: str, path: object = None, target: object = None) -> None:
+        """Decide whether MPI starts, just before the other finders import mpi4py's extension module."""
+        if name != _MODULE:
+            return
+        if self.works is None:
+            reason = _try_in_child()
+            self.works = not reason
+            if reason:
+                log.warning("MPI does not start without mpiexec, so only tasks with `ranks` can use it: %s", reason)
+        if not self.works:
+            sys.modules["mpi4py"].rc.initialize = False
+
+
+lone_mpi = LoneMpi()
+
+
+def _try_in_child() -> str:
+    """Start MPI in a new process, and return why that failed, or ""."""
+    command = [sys.executable, "-c", f"import sys; sys.path[:] = sys.argv[1:]; import {_MODULE}", *sys.path]
+    try:
+        done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, timeout=TRIAL_S, check=False)
+    except subprocess.TimeoutExpired:
+        return f"it did not start within {TRIAL_S:g} s"
+    lines = re.findall(r"(?m)^(?!Traceback| ).*[A-Za-z].*", done.stderr.decode(errors="replace"))
+    return "" if done.returncode == 0 else next(iter(lines), f"exit code {done.returncode}")
+
+
+def _unset_variables_of_mpi() -> None:
+    """Remove the variables that Open MPI has set in C. An mpiexec that inherits them fails without a message."""
+    entries = ctypes.POINTER(ctypes.c_char_p).in_dll(ctypes.CDLL(None), "environ")
+    texts = itertools.takewhile(bool, (entries[index] for index in itertools.count()))
+    for name in [os.fsdecode(text).partition("=")[0] for text in texts]:
+        if name not in os.environ and OF_A_RANK.match(name):
+            os.unsetenv(name)

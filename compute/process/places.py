@@ -1,0 +1,77 @@
+"""The host, cores, GPUs and threads of an MPI rank.
+
+A launcher assumes that a world has its hosts to itself, so it would give the same cores and GPUs to every small world.
+The pool therefore starts a world with all its ranks first, and those report their places. The ranks of a smaller world
+then take over the places of the pool's ranks that they stand for.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+from .resources import GPU_VARIABLES, gpus_of, gpus_of_mpi_process
+from .threads import NUMBA_VARIABLE, THREAD_VARIABLES
+
+VARIABLE = "PENSTOCK_PLACES"
+# Launchers give a process its rank in one of these variables. The later ones may be inherited from an outer srun.
+_RANK_VARIABLES = ("OMPI_COMM_WORLD_RANK", "PMI_RANK", "PMIX_RANK", "SLURM_PROCID")
+
+
+class Place(NamedTuple):
+    host: str
+    node: str  # Slurm's name for the host, or "".
+    cores: tuple[int, ...]
+    variables: tuple[tuple[str, str], ...]
+
+    @classmethod
+    def own(cls) -> Place:
+        cores = sorted(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else []
+        names = (*GPU_VARIABLES, *THREAD_VARIABLES, NUMBA_VARIABLE)
+        variables = tuple((name, os.environ[name]) for name in names if name in os.environ)
+        return cls(socket.gethostname(), os.environ.get("SLURMD_NODENAME", ""), tuple(cores), variables)
+
+    @classmethod
+    def unpack(cls, fields: Sequence[Any]) -> Place:
+        host, node, cores, variables = fields
+        return cls(host, node, tuple(cores), tuple(map(tuple, variables)))
+
+    @property
+    def gpus(self) -> set[tuple[str, str]]:
+        """Return the host and the id of each GPU."""
+        return {(self.host, gpu) for gpu in gpus_of(dict(self.variables))[1]}
+
+
+def place_variables(places: Sequence[Place]) -> dict[str, str]:
+    """Return the environment variable that gives each rank of a world its place. Equal places are listed once."""
+    numbers: dict[object, int] = {}
+    of_ranks = [numbers.setdefault((each.cores, each.variables), len(numbers)) for each in places]
+    return {VARIABLE: json.dumps([[*numbers], of_ranks])} if places else {}
+
+
+def prepare_place() -> None:
+    """Select this rank's GPUs and cores before MPI starts, because MPI may initialize CUDA."""
+    if VARIABLE not in os.environ:
+        os.environ.update(gpus_of_mpi_process(os.environ))
+    elif (rank := next(filter(None, map(os.environ.get, _RANK_VARIABLES)), "")).isdecimal():
+        _take(os.environ[VARIABLE], int(rank))
+
+
+def take_place(rank: int) -> None:
+    """Select this rank's GPUs and cores once MPI has started, and its rank is certain."""
+    if text := os.environ.pop(VARIABLE, ""):
+        _take(text, rank)
+
+
+def _take(text: str, rank: int) -> None:
+    places, of_ranks = json.loads(text)
+    if rank < len(of_ranks):  # Otherwise the launcher has ignored the size, which the supervisor notices.
+        cores, variables = places[of_ranks[rank]]
+        os.environ.update(variables)
+        if cores and hasattr(os, "sched_setaffinity"):
+            with suppress(OSError):  # The batch system confines the process to other cores, which it then keeps.
+                os.sched_setaffinity(0, cores)

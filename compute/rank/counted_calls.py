@@ -1,0 +1,141 @@
+"""Counts the calls that a task makes through mpi4py, so that the pool notices when the ranks disagree.
+
+A rank that skips a collective call leaves a message unread, and a receive that was never completed takes a message from
+the next job. MPI offers no way to find either of them.
+
+The methods are wrapped in mpi4py's own classes. A subclass would miss the communicators that libraries create, and
+`type(comm) is MPI.Intracomm` would be false.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import gc
+from collections.abc import Callable
+from functools import partial, wraps
+from typing import Any
+
+from ..protocol.shares import CommUse
+
+# The base names of the methods. Each has variants such as bcast, Bcast, Ibcast, Gatherv and Igatherv.
+COLLECTIVE = (
+    "allgather", "allreduce", "alltoall", "alltoallw", "barrier", "bcast", "exscan", "gather", "reduce",
+    "reduce_scatter", "reduce_scatter_block", "scan", "scatter", "neighbor_allgather", "neighbor_alltoall",
+)  # fmt: skip
+# For point-to-point methods, the positions of the arguments `dest` and `source`.
+PEERS = {
+    **dict.fromkeys(("send", "bsend", "ssend", "rsend"), (1, None)),
+    "recv": (None, 1), "mprobe": (None, 0), "sendrecv": (1, 4), "sendrecv_replace": (1, 3),
+}  # fmt: skip
+RECEIVES_KEPT = 64  # Completed receives are forgotten when there are this many more than before.
+
+Method = Callable[..., Any]
+
+
+def replace_attribute(owner: type, name: str, wrap: Callable[[Any], Any]) -> None:
+    """Wrap an attribute of a class, even of a compiled class that refuses `setattr`."""
+    (attributes,) = gc.get_referents(vars(owner))
+    attributes[name] = wrap(attributes[name])
+    ctypes.pythonapi.PyType_Modified(ctypes.py_object(owner))
+
+
+class CountedCalls:
+    """The account of a task's MPI calls on this rank. Create only one in a process.
+
+    If every message was received, and all ranks of each communicator made the same collective calls, then the sum of
+    `balance` over all ranks is 0.
+    """
+
+    def __init__(self, mpi: Any) -> None:
+        self.balance = 0
+        self._mpi = mpi
+        self._use: CommUse | None = None
+        self._comm: Any = None
+        self._receives: list[Any] = []
+        self._receives_max = RECEIVES_KEPT
+        wrappers: dict[str, Callable[[Method], Method]] = {
+            **{name: partial(self._collective, number) for number, name in enumerate(COLLECTIVE)},
+            **{name: partial(self._point_to_point, *positions) for name, positions in PEERS.items()},
+        }
+        for owner in (mpi.Comm, mpi.Intracomm, mpi.Topocomm):
+            for name, wrap in wrappers.items():
+                starts = name, name.capitalize(), f"i{name}", f"I{name}"
+                for spelling in {start + end for start in starts for end in ("", "v")} & vars(owner).keys():
+                    replace_attribute(owner, spelling, wrap)
+        replace_attribute(mpi.Comm, "Recv_init", partial(self._point_to_point, None, None))
+        for spelling in {"Cancel", "cancel"} & vars(mpi.Request).keys():
+            replace_attribute(mpi.Request, spelling, self._cancel)
+
+    def start(self, comm: Any) -> CommUse:
+        """Start counting the calls of a task that gets `comm`."""
+        self.balance, self._comm, self._use = 0, comm, CommUse()
+        return self._use
+
+    def stop(self) -> None:
+        self._use = None
+
+    def has_open_receives(self) -> bool:
+        """Return whether a task has started a receive without waiting for it."""
+        self._forget_completed()
+        return any(not isinstance(each, self._mpi.Prequest) or not each.Get_status() for each in self._receives)
+
+    def _forget_completed(self) -> None:
+        self._receives = [*filter(None, self._receives)]  # A request becomes false when it is completed or freed.
+        self._receives_max = 2 * len(self._receives) + RECEIVES_KEPT
+
+    def _collective(self, number: int, method: Method) -> Method:
+        intracomm = self._mpi.Intracomm
+
+        @wraps(method)
+        def call(comm: Any, /, *args: Any, **kwargs: Any) -> Any:
+            if (use := self._use) is None or not comm:
+                return method(comm, *args, **kwargs)
+            use.collectives += comm is self._comm
+            if isinstance(comm, intracomm):
+                # These differences cancel out only if every rank of the communicator makes a call of the same kind.
+                rank = comm.Get_rank()
+                self.balance += hash((number, rank)) - hash((number, (rank + 1) % comm.Get_size()))
+            use.calls += 1
+            use.is_inside = True
+            try:
+                return method(comm, *args, **kwargs)
+            finally:
+                use.is_inside = False
+
+        return call
+
+    def _point_to_point(self, dest: int | None, source: int | None, method: Method) -> Method:
+        nobody, request = self._mpi.PROC_NULL, self._mpi.Request
+        may_find_nothing, only_sends = method.__name__.lower() == "improbe", dest is not None and source is None
+
+        @wraps(method)
+        def call(comm: Any, /, *args: Any, **kwargs: Any) -> Any:
+            if (use := self._use) is None:
+                return method(comm, *args, **kwargs)
+            if dest is not None and (args[dest] if dest < len(args) else kwargs.get("dest")) != nobody:
+                self.balance += 1
+            if source is not None and (args[source] if source < len(args) else kwargs.get("source")) != nobody:
+                self.balance -= 1
+            use.calls += 1
+            use.is_inside = True
+            try:
+                result = method(comm, *args, **kwargs)
+            finally:
+                use.is_inside = False
+            if result is None:
+                self.balance += may_find_nothing
+            elif not only_sends and isinstance(result, request):
+                self._receives.append(result)
+                if len(self._receives) > self._receives_max:
+                    self._forget_completed()
+            return result
+
+        return call
+
+    def _cancel(self, method: Method) -> Method:
+        @wraps(method)
+        def call(request: Any) -> None:
+            method(request)
+            self.balance += type(request) is self._mpi.Request  # The receive was counted, but takes no message.
+
+        return call

@@ -1,0 +1,100 @@
+"""Finds what a call has left in MPI that `counted_calls.py` cannot see, because compiled code has caused it."""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import sys
+from contextlib import suppress
+from functools import cache
+from typing import Any
+
+from ...peers.system import system
+from .mpi_waiting import exchange, wait
+
+# MPICH has 2,048 communicators. A world is replaced once a job could not create this many.
+COMMUNICATORS_NEEDED = 1_000
+LEAKS_UNCHECKED = 32
+_NOTHING = bytearray()
+
+
+def has_unread_messages(mpi: Any, comm: Any, carrier: Any) -> bool:
+    """Return whether any rank has an unread message on `comm`. All ranks call this, after all have left the task.
+
+    A probe alone would miss a message that is still on its way, even after a barrier. But messages between two ranks
+    never overtake each other. So every rank sends an empty marker to every rank, and probes when all markers are there.
+    A marker that is delivered but does not arrive was taken by a receive that the task has left open.
+    """
+    tag, ranks = _marker_tag(mpi), range(comm.Get_size())
+    receives = [comm.Irecv(_NOTHING, rank, tag) for rank in ranks]
+    for send in [comm.Issend(_NOTHING, rank, tag) for rank in ranks]:
+        wait(send)
+    # Only after the first exchange is it certain that the markers of the other ranks have been delivered.
+    for _ in range(2):
+        (found,) = exchange(carrier, not mpi.Request.Testall(receives) or comm.Iprobe())
+        if not any(found):
+            return False
+    return True
+
+
+@cache
+def _marker_tag(mpi: Any) -> int:
+    return int(mpi.COMM_WORLD.Get_attr(mpi.TAG_UB)) - 7470
+
+
+class CommunicatorSupply:
+    """Notices when jobs use up MPI's communicators by not freeing them, which is harmless under mpiexec."""
+
+    def __init__(self, mpi: Any) -> None:
+        self._mpi = mpi
+        self._self = mpi.COMM_SELF.Dup()
+        self._self.Set_errhandler(mpi.ERRORS_RETURN)
+        self._handles: set[int] = set()
+
+    def is_low(self) -> bool:
+        # MPI reuses the handles of freed communicators, so a new handle is a cheap sign that one was not freed.
+        before = len(self._handles)
+        if not (handles := self._try(1)):
+            return True
+        self._handles.update(handles)
+        is_due = len(self._handles) > before > 0 and (before.bit_count() == 1 or before % LEAKS_UNCHECKED == 0)
+        return is_due and len(self._try(COMMUNICATORS_NEEDED)) < COMMUNICATORS_NEEDED
+
+    def _try(self, count: int) -> list[int]:
+        """Create and free up to `count` communicators, and return the handles that they had."""
+        made: list[Any] = []
+        with suppress(self._mpi.Exception):  # MPI has no more, which the length of the result shows.
+            while len(made) < count:
+                made.append(self._self.Dup())
+        handles = [each.py2f() for each in made]
+        for each in reversed(made):
+            each.Free()
+        return handles
+
+
+class CompiledCode:
+    """Tells whether this process can call MPI without mpi4py. Create it before the tasks are imported."""
+
+    def __init__(self, mpi: Any) -> None:
+        self._seen = system.open_paths(os.getpid())
+        # Some systems do not list the libraries of a process.
+        self._calls_mpi = os.path.realpath(mpi.__file__) not in self._seen
+        sys.addaudithook(self._note)
+
+    def may_call_mpi(self) -> bool:
+        if not self._calls_mpi:
+            new = {path for path in system.open_paths(os.getpid()) - self._seen if ".so" in path}
+            self._seen |= new
+            self._calls_mpi = any(map(_links_to_mpi, new))
+        return self._calls_mpi
+
+    def _note(self, event: str, about: tuple[Any, ...]) -> None:
+        if event == "ctypes.dlsym" and str(about[1]).startswith("MPI_"):
+            self._calls_mpi = True
+
+
+def _links_to_mpi(path: str) -> bool:
+    try:
+        return hasattr(ctypes.CDLL(path, os.RTLD_NOLOAD), "PMPI_Init")
+    except OSError:  # It is another kind of file, or a library that has been replaced since it was loaded.
+        return not os.path.exists(path)

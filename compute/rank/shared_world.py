@@ -1,0 +1,89 @@
+"""Keeps a job away from `MPI.COMM_WORLD` if that also contains the ranks of other jobs.
+
+This is needed only if the pool's launcher cannot start smaller worlds. Calls from compiled code are not seen.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from types import GetSetDescriptorType, ModuleType
+from typing import Any
+
+from ..process.process_state import is_importing
+from .counted_calls import replace_attribute
+
+
+class WorldGuard:
+    """Watches the uses of `MPI.COMM_WORLD`. `reason` says why the world is shared.
+
+    `place` is the first line that has used it in the latest call, or "".
+    """
+
+    def __init__(self, mpi: Any, reason: str) -> None:
+        self.place = ""
+        self._world, self._size, self._reason = mpi.COMM_WORLD, mpi.COMM_WORLD.Get_size(), reason
+        self._at_import = ""
+        self._job_size: int | None = None  # None while no code of the user is running.
+        for owner in (mpi.Comm, mpi.Intracomm):
+            for name, value in [*vars(owner).items()]:
+                if name.startswith("_") or name == "Abort":
+                    continue
+                if isinstance(value, GetSetDescriptorType):
+                    replace_attribute(owner, name, lambda field: property(self._watched(field.__get__), field.__set__))
+                elif callable(value) and getattr(owner, name) is value:  # This leaves out class methods.
+                    replace_attribute(owner, name, self._watched)
+        # A job may pass COMM_WORLD to a compiled library without calling any of its methods.
+        mpi.__class__ = type("module", (ModuleType,), {"COMM_WORLD": property(self._look_up, self._rebind)})
+
+    @contextmanager
+    def importing(self) -> Iterator[None]:
+        """Watch the import of the tasks. A rank that a module reads then would be wrong in every smaller job."""
+        with self.calling(self._size):
+            yield
+        self._at_import = self.place
+
+    @contextmanager
+    def calling(self, size: int) -> Iterator[None]:
+        """Watch a call on `size` ranks. It fails even if a library catches the exception and continues."""
+        self.place, self._job_size = self._at_import, size
+        try:
+            self._check()
+            yield
+            self._check()
+        finally:
+            self._job_size = None
+
+    def _look_up(self, module: ModuleType) -> Any:
+        found = vars(module)["COMM_WORLD"]
+        # A module may keep the object, for example as a default argument, and never use it.
+        if found is self._world and not is_importing():
+            self._used()
+        return found
+
+    def _rebind(self, module: ModuleType, comm: Any) -> None:
+        vars(module)["COMM_WORLD"] = comm
+
+    def _watched(self, method: Any) -> Any:
+        def call(comm: Any, /, *args: Any, **kwargs: Any) -> Any:
+            # A job on all ranks gets COMM_WORLD as its `comm`, so only the uses during an import count for it.
+            if self._job_size and comm == self._world and (self._job_size < self._size or is_importing()):
+                self._used()
+            return method(comm, *args, **kwargs)
+
+        return call
+
+    def _used(self) -> None:
+        if self._job_size:
+            caller = sys._getframe(2)
+            self.place = self.place or f"{caller.f_code.co_filename}, line {caller.f_lineno}"
+            self._check()
+
+    def _check(self) -> None:
+        if self.place and self._job_size != self._size:
+            raise RuntimeError(
+                f"{self.place} uses MPI.COMM_WORLD, which has all {self._size} ranks of the pool instead of the job's "
+                f"{self._job_size}, because {self._reason}. Use the task's `comm`, a pool of the job's size, or a "
+                "launcher such as 'mpiexec -n {ranks}'"
+            )

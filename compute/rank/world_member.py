@@ -1,0 +1,150 @@
+"""Gives each call on an MPI rank its communicator, and decides with the other ranks whether their world can be reused.
+
+A call normally has the whole world, so its `comm` is `MPI.COMM_WORLD`. In a shared world, a smaller call gets a
+communicator of its own ranks.
+"""
+
+from __future__ import annotations
+
+import atexit
+import math
+from collections.abc import Sequence
+from contextlib import AbstractContextManager, nullcontext
+from functools import reduce
+from operator import or_
+from typing import Any
+
+from ..protocol.frames import Frame, Kind
+from ..protocol.leftovers import Leftovers
+from ..protocol.pool_settings import PoolSettings
+from ..protocol.shares import CommUse
+from .counted_calls import CountedCalls
+from .leftover_check import CommunicatorSupply, CompiledCode, has_unread_messages
+from .mpi_waiting import exchange, wait
+from .shared_world import WorldGuard
+from .supervisor_link import SupervisorLink
+
+_GROUP_TAG = 2
+_MODULUS = 1 << 63
+
+
+class WorldMember:
+    """This rank's view of its world. For each call, all its ranks call `join`, `begin` and `end`.
+
+    Once `is_spent` is true, the rank must not run another call.
+    """
+
+    def __init__(self, mpi: Any, settings: PoolSettings, link: SupervisorLink) -> None:
+        self.is_spent = False
+        self.is_stopped = False  # Whether the supervisor has told all ranks to exit.
+        atexit.register(self._leave)  # This runs after the exit handlers of the tasks.
+        self._mpi, self._link = mpi, link
+        self._calls_left = settings.jobs_per_process or math.inf
+        self._buffers = 0  # How many more buffers the call has attached than detached.
+        self._private = mpi.COMM_WORLD.Dup()
+        self._comm, self._carrier = _prepared(mpi.COMM_WORLD), self._private
+        self._communicators = {tuple(range(self._comm.Get_size())): (self._comm, self._carrier)}
+        self._supply, self._compiled, self._counts = CommunicatorSupply(mpi), CompiledCode(mpi), CountedCalls(mpi)
+        self._guard = WorldGuard(mpi, settings.why_shared) if settings.why_shared else None
+        # Programs that start and end MPI themselves must be able to do so in every job.
+        mpi.Init = mpi.Finalize = lambda: None
+        mpi.Init_thread = lambda required=None: mpi.Query_thread()
+        mpi.Attach_buffer = self._counting(mpi.Attach_buffer, 1)
+        mpi.Detach_buffer = self._counting(mpi.Detach_buffer, -1)
+
+    def importing(self) -> AbstractContextManager[None]:
+        """Return the context in which the tasks are imported."""
+        return nullcontext() if self._guard is None else self._guard.importing()
+
+    def guarded(self) -> AbstractContextManager[None]:
+        """Return the context in which the task is called."""
+        return nullcontext() if self._guard is None else self._guard.calling(self._carrier.Get_size())
+
+    def join(self, members: tuple[int, ...]) -> tuple[Any, Any]:
+        """Return two communicators of these ranks: the task's `comm`, and a carrier for the pool's own messages.
+
+        Tasks never see the carrier. So a rank whose task has raised can still use it while the other ranks are blocked
+        in a collective call on `comm`.
+        """
+        if members not in self._communicators:
+            everyone = self._private.Get_group()
+            group = everyone.Incl(members)
+            carrier = self._private.Create_group(group, _GROUP_TAG)
+            group.Free()
+            everyone.Free()
+            self._communicators[members] = _prepared(carrier.Dup()), carrier
+        self._comm, self._carrier = self._communicators[members]
+        return self._comm, self._carrier
+
+    def begin(self) -> CommUse:
+        self._calls_left -= 1
+        self._buffers = 0
+        return self._counts.start(self._comm)
+
+    def end(self, reply: Frame, has_failed: bool, *numbers: int) -> list[Sequence[int]]:
+        """Send this rank's reply, wait for the other ranks, and tell the supervisor what the call has left behind.
+
+        Return the values that each of `numbers` has on all ranks.
+        """
+        self._counts.stop()
+        if self._mpi.Is_finalized():
+            self.is_spent = True
+            self._report(reply, Leftovers.FINALIZED)
+            self._link.send(reply)
+            return [[number] for number in numbers]
+        self._link.send(reply)
+        own = self._own_leftovers(), self._counts.balance % _MODULUS, has_failed
+        flags, balances, failures, *others = exchange(self._carrier, *own, *numbers)
+        found = Leftovers(reduce(or_, flags))
+        if sum(balances) % _MODULUS:
+            found |= Leftovers.MESSAGES
+        # After an exception, the ranks may have made different collective calls in compiled code.
+        if any(failures) and any(exchange(self._carrier, self._compiled.may_call_mpi())[0]):
+            found |= Leftovers.UNKNOWN
+        if not found.ends_world and has_unread_messages(self._mpi, self._comm, self._carrier):
+            found |= Leftovers.MESSAGES
+        self.is_spent = found.ends_world
+        if self._carrier.Get_rank() == 0:
+            self._report(reply, found)
+        return others
+
+    def _leave(self) -> None:
+        """Wait until all ranks have run their exit handlers, and discard the unread messages.
+
+        MPICH fails to finalize with unread messages, and its launcher then kills ranks that may be closing their files.
+        """
+        mpi = self._mpi
+        if not self.is_stopped or mpi.Is_finalized():
+            return
+        status = mpi.Status()
+        for _ in range(2):  # A message may still have been on its way the first time.
+            wait(self._private.Ibarrier())
+            for comm, _ in self._communicators.values():
+                while comm and (message := comm.Improbe(status=status)):
+                    message.Recv(bytearray(status.Get_count()))
+
+    def _own_leftovers(self) -> int:
+        return (
+            Leftovers.MESSAGES * self._counts.has_open_receives()
+            | Leftovers.COMMUNICATORS * self._supply.is_low()
+            | Leftovers.BUFFER * (self._buffers != 0)
+            | Leftovers.LAST_CALL * (self._calls_left <= 0 or not self._comm)  # A task may have freed its `comm`.
+            | Leftovers.WORLD_SIZE * bool(self._guard and self._guard.place and self._carrier is self._private)
+        )
+
+    def _report(self, reply: Frame, found: Leftovers) -> None:
+        self._link.send(Frame(Kind.CHECKED, reply.chunk, reply.batch, size=found, rank=reply.rank))
+
+    def _counting(self, function: Any, buffers: int) -> Any:
+        def call(*args: Any, **kwargs: Any) -> Any:
+            self._buffers += buffers
+            return function(*args, **kwargs)
+
+        return call
+
+
+def _prepared(comm: Any) -> Any:
+    # mpi4py duplicates a communicator in its first `allreduce`, and holds the GIL meanwhile. If that happened in a task
+    # that another rank has already left, this process could not even tell the supervisor that it is blocked.
+    comm.allreduce(0)
+    return comm

@@ -1,0 +1,124 @@
+"""Existing MPI programs give the same answers in a pool as under mpiexec or plain Python."""
+
+import os
+import subprocess
+import sys
+from contextlib import contextmanager
+from functools import partial
+
+import pytest
+from kit import mpi
+from kit.waiting import wait_until
+
+import penstock
+from penstock.cli.local.private_daemon import PrivateDaemon
+from penstock.cli.local.processes import PENSTOCK, stop
+
+pytestmark = [pytest.mark.mpi, pytest.mark.slow]
+MPIEXEC = mpi.BIN / "mpiexec"
+
+
+@pytest.fixture(scope="module")
+def home(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("programs")
+    mpi.install(directory)
+    return directory
+
+
+@pytest.fixture
+def shell(home):
+    return partial(subprocess.check_output, shell=True, cwd=home, text=True, timeout=120)
+
+
+@contextmanager
+def pool_in(directory, *options, **variables):
+    with PrivateDaemon() as daemon, penstock.connect(daemon.endpoint) as client:
+        command = [*PENSTOCK, "pool", "start", "--endpoint", daemon.endpoint, f"--state-dir={directory}", *options]
+        pool = subprocess.Popen(command, cwd=directory, env=os.environ | variables)
+        try:
+            wait_until(lambda: [each.phase for each in client.pools()] == ["ready"], "the pool", 90)
+            yield client
+        finally:
+            stop(pool)
+
+
+@pytest.fixture(scope="module")
+def client(home):
+    with pool_in(home, "--tasks=program_tasks", "--ranks=4") as client:
+        yield client
+
+
+def call(client, task, ranks=None, **arguments):
+    return client.submit("programs", arguments, task=task, **({"ranks": ranks} if ranks else {})).result(120)
+
+
+def test_concurrent_jobs_of_mixed_sizes_give_the_answers_of_mpiexec(client, shell):
+    assert mpi.in_pool(client) == mpi.under_mpiexec(shell, MPIEXEC)
+
+
+def test_programs_that_leave_nothing_behind_run_in_the_same_processes(client):
+    assert len({call(client, "run", name=name, x=1)[1] for name in [*mpi.CLEAN] * 2}) == 1
+
+
+@pytest.mark.parametrize("name", mpi.UNTIDY)
+def test_what_a_job_leaves_behind_does_not_reach_the_next_job(client, shell, name):
+    ranks = mpi.UNTIDY[name]
+    (_, first_pid), (answer, second_pid) = (call(client, "run", ranks, name=name, x=x) for x in (1, 2))
+    assert [answer] == [*mpi.under_mpiexec(shell, MPIEXEC, [(name, ranks, 2)]).values()]
+    assert first_pid != second_pid
+
+
+def test_a_batch_has_its_own_world_and_leaves_no_message_for_the_next_batch(client):
+    jobs = client.submit_many("programs", [{"name": "compiled", "x": x} for x in range(20)], task="run_batch")
+    assert jobs.results(120) == [3 * x + 3 for x in range(20)]
+    assert [call(client, "run_batch", name="compiled_first_answer", x=x) for x in (1, 2)] == [10, 20]
+
+
+def test_a_compiled_broadcast_of_a_failed_job_does_not_reach_the_next_job(client):
+    with pytest.raises(penstock.JobFailed, match="before the broadcast"):
+        call(client, "announce", x=-1)
+    assert call(client, "announce", x=7) == [7, 7]
+
+
+def test_a_plain_job_has_a_world_of_one_rank_even_after_another_job_has_finalized_mpi(client):
+    assert call(client, "plain", name="constants", x=7) == [[7, 0, 1, True, True]]
+    jobs = client.submit_many("programs", [{"name": "own_start_and_end", "x": x} for x in range(6)], task="plain")
+    assert jobs.results(120) == [*range(6)]
+
+
+SCRIPT = """
+import sys
+from concurrent.futures import ProcessPoolExecutor
+import penstock
+
+def work(x):
+    has_paid = "mpi4py" in sys.modules
+    import programs
+    return has_paid, programs.constants(x), programs.compiled(x)
+
+with (ProcessPoolExecutor if sys.argv[1] == "control" else penstock.Executor.local)(max_workers=1) as executor:
+    print(list(executor.map(work, [5, 15])))
+"""
+
+
+def test_an_executor_starts_mpi_only_when_a_call_uses_it_even_under_a_launcher(home, shell):
+    (home / "script.py").write_text(SCRIPT)
+    expected = shell(f"{sys.executable} script.py control")
+    assert expected.startswith("[(False, [[5, 0, 1,")
+    for launcher in ("", f"{MPIEXEC} -n 1"):
+        assert shell(f"{launcher} {sys.executable} script.py penstock") == expected
+
+
+def test_jobs_that_run_side_by_side_have_different_gpus(home, tmp_path):
+    with pool_in(home, "--tasks=program_tasks", "--ranks=4", CUDA_VISIBLE_DEVICES="4,5,6,7") as client:
+        jobs = client.submit_many("programs", [{"directory": str(tmp_path), "processes": 4}] * 2, task="meet")
+        assert sorted([gpus for _, gpus in result] for result in jobs.results(120)) == [["4", "5"], ["6", "7"]]
+
+
+def test_tasks_may_import_mpi_where_it_starts_only_under_a_launcher(tmp_path, capfd):
+    broken = "MPIR_CVAR_CH4_NETMOD"
+    options = "--tasks=mpi_tasks", "--ranks=2", f"--launcher=env -u {broken} {MPIEXEC} -n {{ranks}}"
+    with pool_in(tmp_path, *options, PYTHONPATH=os.path.dirname(__file__), **{broken: "missing"}) as client:
+        assert client.call("work", {"n": 7}, task="largest", timeout=60) == 7
+        assert client.call("work", {}, task="began", timeout=60) is False
+    assert "MPI does not start without mpiexec" in capfd.readouterr().err

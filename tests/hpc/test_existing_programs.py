@@ -1,0 +1,88 @@
+"""Existing MPI programs in pools on a real Slurm, with MPICH and with Debian's Open MPI."""
+
+import shutil
+import sys
+from contextlib import ExitStack, contextmanager
+
+import pytest
+from hpc.alloc_desk import Desk
+from kit import mpi
+from kit.waiting import wait_until
+
+import penstock
+
+pytestmark = pytest.mark.slow
+
+# The nodes claim more cores than the machine has, so waiting ranks must give way.
+OPEN_MPI = (
+    "MPI4PY_MPIABI=openmpi OMPI_ALLOW_RUN_AS_ROOT=1 OMPI_ALLOW_RUN_AS_ROOT_CONFIRM=1 "
+    "OMPI_MCA_rmaps_base_oversubscribe=1 OMPI_MCA_mpi_yield_when_idle=1 OMPI_MCA_pml=ob1 OMPI_MCA_btl=self,vader,tcp"
+)
+
+
+class User(Desk):
+    """A user who has compiled the programs with one MPI library."""
+
+    def __init__(self, site, stack, library):
+        super().__init__(site, stack, f"programs-{library}")
+        stack.callback(shutil.rmtree, self.home, ignore_errors=True)
+        self.is_open_mpi = library == "openmpi"
+        self.mpiexec, self.variables = ("mpiexec.openmpi", OPEN_MPI) if self.is_open_mpi else ("mpiexec", "")
+        self.srun = "srun --mpi=pmix" if self.is_open_mpi else "srun"
+        mpi.install(self.home, "mpicc.openmpi" if self.is_open_mpi else mpi.BIN / "mpicc")
+        self.type("penstock token add pools > pools.token")
+
+    @contextmanager
+    def pool(self, script, options, launcher=None):
+        """Submit one of the manual's batch scripts."""
+        options += f" --tasks program_tasks --launcher '{launcher or self.mpiexec} -n {{ranks}}'"
+        self.type(f"{self.variables} sbatch --output=pool.log {script} {options}")
+        try:
+            wait_until(lambda: "ready" in [pool.phase for pool in self.client.pools()], "the pool", 120)
+            yield
+        finally:
+            sys.stdout.write((self.home / "pool.log").read_text())
+            self.type("scancel --user=root")
+            wait_until(lambda: not self.type("squeue -h"), "the end of the allocation", 60)
+
+    def hosts_of_two_jobs(self):
+        arguments = {"directory": self.type("mktemp -d -p ."), "processes": 4}
+        results = self.client.submit_many("programs", [arguments] * 2, task="meet").results(120)
+        return sorted(host for result in results for host, _ in result)
+
+
+@pytest.fixture(params=["mpich", "openmpi"])
+def user(site, request):
+    if request.param == "openmpi" and not shutil.which("mpicc.openmpi"):
+        pytest.skip("needs the Debian packages openmpi-bin and libopenmpi-dev")
+    with ExitStack() as stack:
+        yield User(site, stack, request.param)
+
+
+def test_jobs_on_two_nodes_give_the_answers_of_mpiexec(user):
+    expected = mpi.under_mpiexec(user.type, f"{user.variables} {user.mpiexec}")
+    with user.pool("--nodes=2 wide.sh", "--hosts auto --ranks 4"):
+        assert user.hosts_of_two_jobs() == ["n1", "n1", "n2", "n2"]
+        assert mpi.in_pool(user.client) == expected
+
+
+def test_srun_as_the_launcher_starts_worlds_side_by_side(user):
+    with user.pool("--nodes=2 wide.sh", "--hosts auto --ranks 4", user.srun):
+        assert user.hosts_of_two_jobs() == ["n1", "n1", "n2", "n2"]
+
+
+def test_mpi_works_in_every_kind_of_job_of_a_pool_that_srun_has_started(user):
+    def command(line):
+        return user.client.submit_command(line.split(), queue="programs", cwd=str(user.home), max_failures=1).result(60)
+
+    with user.pool("--nodes=2 --cpus-per-task=2 pools.sh", "--queue programs --allow-commands"):
+        for task, size in (("plain", 1), ("run", 2)):
+            answer = user.client.call("programs", {"name": "constants", "x": 7}, task=task, timeout=60)
+            assert (answer if task == "plain" else answer[0]) == [[7, rank, size, True, True] for rank in range(size)]
+        for launcher, printed in (("", "1\n"), (f"{user.mpiexec} -n 2", "2\n"), (f"{user.srun} -n 2", "2\n")):
+            line = f"{launcher} ./solver"
+            assert command(line)["stdout"] == printed
+            assert user.client.call("programs", {"line": line}, task="launch", timeout=60) == printed
+        if user.is_open_mpi:
+            with pytest.raises(penstock.PenstockError, match="write `mpiexec -n 2 program`"):
+                command("srun -n 2 ./solver")
