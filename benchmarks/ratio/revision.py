@@ -40,6 +40,9 @@ class Revision:
         # Revisions up to 0.1.0 read their version from the metadata of a distribution called `penstock`.
         (own / "penstock-0.dist-info").mkdir()
         (own / "penstock-0.dist-info" / "METADATA").write_text("Name: penstock\nVersion: 0\n", encoding="utf-8")
+        # MPI from PyPI is outside site-packages, and is looked up beside the interpreter.
+        for file in (*Path(sys.prefix).glob("bin/mpiexec"), *Path(sys.prefix).glob("bin/hydra_*")):
+            (folder / "venv" / "bin" / file.name).symlink_to(file)
         self._python = str(folder / "venv" / "bin" / "python")
         self._check()
 
@@ -64,6 +67,8 @@ class Revision:
             command = [self._python, "-P", str(Path(__file__).with_name(case.program)), *case.arguments]
         quiet = {name: value for name, value in os.environ.items() if not name.startswith(("PENSTOCK_", "PYTHONPATH"))}
         quiet.pop("PYTHONDONTWRITEBYTECODE", None)  # Otherwise, only the working tree would have compiled modules.
+        for library in Path(sys.prefix).glob("lib/libmpi.*"):
+            quiet.setdefault("MPI4PY_LIBMPI", str(library))
         with subprocess.Popen(
             command, cwd=self._folder, env=quiet, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
         ) as process:
