@@ -67,7 +67,7 @@ class Revision:
             command = [self._python, "-P", str(Path(__file__).with_name(case.program)), *case.arguments]
         quiet = {name: value for name, value in os.environ.items() if not name.startswith(("PENSTOCK_", "PYTHONPATH"))}
         quiet.pop("PYTHONDONTWRITEBYTECODE", None)  # Otherwise, only the working tree would have compiled modules.
-        for library in Path(sys.prefix).glob("lib/libmpi.*"):
+        for library in Path(sys.prefix).glob("lib/libmpi.*[0-9]*"):
             quiet.setdefault("MPI4PY_LIBMPI", str(library))
         with subprocess.Popen(
             command, cwd=self._folder, env=quiet, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
