@@ -26,6 +26,7 @@ PROTOCOLS: Final = {
     2: Protocol("0.2.0", 9, 7),
     3: Protocol("0.3.0", 10, 8),
     4: Protocol("0.4.0", 11, 9),
+    5: Protocol("0.5.0", 12, 10),
 }
 PROTOCOL: Final = max(PROTOCOLS)
 RIGHTS_PROTOCOL: Final = 3  # Adds the `read` right, and makes schedules follow the rights of their owners.
@@ -33,3 +34,5 @@ RIGHTS_PROTOCOL: Final = 3  # Adds the `read` right, and makes schedules follow 
 STEPS_PROTOCOL: Final = 3
 # Adds task options, run records, the history of pools and fair queues, and lets a job replace another job.
 TASKS_PROTOCOL: Final = 4
+# Lets a pool reclaim its jobs after their lease has ended, and keeps the results of unfinished arrays.
+RESULTS_PROTOCOL: Final = 5

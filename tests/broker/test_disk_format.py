@@ -25,9 +25,10 @@ from penstock.testing.memory_disk import MemoryDisk
 # (peers/version.py): write that and the change here. Options of queues, commands and fields at their end need none, for
 # those who lack them have defaults.
 SHAPES = {
+    # 9 has fewer commands;
     # 8 has no options of tasks at the end of a queue's row; 7 has fewer commands and rights; 6 had no protocol; 5 had
     # no checksums of requests, in entries and in the answers and calls of a session
-    9: {
+    10: {
         "tables": "log extents outcomes steps state pins notes cells",
         "meta": "addresses applied clock_offset_ms disks last_event next_queue_id parent_ends protocol schedules "
         "shares skipped stamp_ms",

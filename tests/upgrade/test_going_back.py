@@ -1,4 +1,4 @@
-"""An earlier release opens today's data if it knows the disk format. Otherwise it says so, and changes nothing."""
+"""An earlier release that does not know today's disk format says so, and changes nothing."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from penstock.cli.local.processes import PENSTOCK
 from penstock.peers.version import PROTOCOL, PROTOCOLS
 
 from . import content
-from .old_release import FIRST, LAST, THIRD, unpack_release
+from .old_release import FIRST, LAST, unpack_release
 
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.long_except("0.3.0")
-@pytest.mark.parametrize(("release", "end"), [(FIRST, PrivateDaemon.stop), (THIRD, PrivateDaemon.kill)])
+@pytest.mark.long_except(LAST)
+@pytest.mark.parametrize(("release", "end"), [(FIRST, PrivateDaemon.stop), (LAST, PrivateDaemon.kill)])
 def test_rule_37_an_earlier_release_names_the_disk_format_that_it_lacks(
     release: str, end: object, tmp_path: Path
 ) -> None:
@@ -34,19 +34,4 @@ def test_rule_37_an_earlier_release_names_the_disk_format_that_it_lacks(
         daemon.program = PENSTOCK
         daemon.start()
         with penstock.connect(daemon.endpoint) as client:
-            content.go_on(client)
-
-
-def test_a_release_with_the_same_disk_format_goes_on_with_the_data(tmp_path: Path) -> None:
-    old = unpack_release(tmp_path / "old", LAST)
-    with PrivateDaemon(folder=tmp_path / "node") as daemon:
-        with penstock.connect(daemon.endpoint) as client:
-            content.fill(client)
-            client.snapshot_node()
-            content.fill_behind_checkpoint(client)
-        daemon.kill()
-        daemon.program = old.program
-        daemon.start()
-        with penstock.connect(daemon.endpoint) as client:
-            assert client.job("late/0").status() == "waiting"
             content.go_on(client)

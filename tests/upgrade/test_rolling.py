@@ -60,7 +60,6 @@ class MixedCluster(Cluster):
         return {info.protocol for node in NODES if (info := self.info(node)) is not None}
 
 
-# THIRD is the newest release whose upgrade raises the protocol.
 @pytest.fixture(params=[LAST, THIRD, *(pytest.param(older, marks=pytest.mark.long) for older in (SECOND, FIRST))])
 def old(request: pytest.FixtureRequest, tmp_path: Path) -> OldRelease:
     return unpack_release(tmp_path, request.param)
