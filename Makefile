@@ -150,6 +150,11 @@ drill-properties: $(READY) ## Run the property tests with new random examples in
 drill-soak: $(READY) ## Kill real brokers, pools and examples PENSTOCK_ROUNDS times, at moments chosen by PENSTOCK_SEED.
 	PENSTOCK_ROUNDS=$${PENSTOCK_ROUNDS:-50} $(BIN)/pytest -q -s $(ENDLESS) -m slow tests/faults tests/cli/test_bench_jobs.py tests/released examples
 
+OUTAGE_S ?= 150
+drill-results: $(READY) ## Check that no function returns twice through outages of up to OUTAGE_S, full disks and failovers.
+	PENSTOCK_SEED=$(SEED) PENSTOCK_ROUNDS=$(ROUNDS) PENSTOCK_OUTAGE_S=$(OUTAGE_S) \
+		$(BIN)/pytest -q $(ENDLESS) tests/faults/test_finished_work.py -k returns_once
+
 MIB ?= 1024
 drill-clone: $(READY) ## Let a new node copy MIB mebibytes from three others under load.
 	PYTHONPATH=tests $(BIN)/python -P -m faults.clone --mib $(MIB)

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 READY_S: Final = 1.0  # a node that takes more seconds than this to answer is not ready
+REFUSES_RESULTS: Final = "the storage is too full for more results, so pools hold theirs and start no further jobs"
 
 
 def problems_in(status: Mapping[str, Any]) -> list[str]:
@@ -13,6 +14,8 @@ def problems_in(status: Mapping[str, Any]) -> list[str]:
     found = []
     if status["primary"] is None:
         found.append(f"node {status['node']} knows no primary")
+    if status["storage"].get("refuses_results"):
+        found.append(REFUSES_RESULTS)
     if status["storage"]["full"]:
         found.append(f"the storage of node {status['node']} is full")
     if status["failed_entry"] is not None:

@@ -193,6 +193,15 @@ class Extend(NamedTuple):
     ranges: Ranges | None = None
 
 
+class Reclaim(NamedTuple):
+    """Give an ended lease back to its consumer, with the jobs that no other consumer has had since."""
+
+    queue: str
+    lease: int
+    jobs: tuple[tuple[int, int, int, int], ...]  # Each item is (first offset, count, attempt, failures), as delivered.
+    lease_ms: int
+
+
 class ExpireLease(NamedTuple):
     """End an expired lease, unless it was extended after the primary saw `ends_ms` as its deadline."""
 
@@ -779,6 +788,7 @@ KINDS: dict[int, type[Any]] = {
     98: NotePool,
     99: LosePool,
     100: SetWatch,
+    101: Reclaim,
     77: AllowPasswords,
     80: AddRecord,
 }

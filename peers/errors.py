@@ -139,7 +139,7 @@ class NoQuorum(PenstockError):
 
 
 class StorageFull(PenstockError):
-    """The broker's disk or database is nearly full. Publishing is refused, but acks and deletions still work."""
+    """The broker's disk or database is nearly full. Messages and results are refused, but acks and deletions work."""
 
     retryable = True
 

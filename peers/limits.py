@@ -52,6 +52,7 @@ SAVED_NAME_MAX = 100  # The maximum number of characters in the name of a saved 
 # Limits on a single request.
 # The maximum number of offset ranges in a request, lease or read. Looking up one range takes 20 microseconds or more.
 RANGES_MAX = 5_000
+RECLAIM_MAX = 5_000  # The most jobs in one `reclaim` request. A lease of a pool has fewer.
 LEASES_MAX = 100_000
 SOURCES_MAX = 100  # The maximum number of queues and groups from which one pull takes messages.
 WANTED_MAX = 1_000  # The maximum number of task names in a pull.

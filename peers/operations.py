@@ -87,6 +87,7 @@ class Effect(NamedTuple):
 
     - `settles` is not None if the operation acks or otherwise ends messages or leases, which frees disk space. It is
       then allowed even when the storage is full, unless one of the arguments named in `settles` has something to store.
+      `broker/node/full_storage.py` limits the results and errors that it stores.
     - `sweeps` is true if the operation may remove any number of messages.
     - `access` is true if the operation may end other clients' sessions or remove rights.
     """
@@ -340,6 +341,10 @@ OPERATIONS = {
         HOLDER, effect=SETTLES,
         leases=ListOf(LEASE, limits.LEASES_MAX), lease_ms=Integer(1, limits.DELAY_MAX_MS), ranges=Optional(Ranges()),
     ),
+    "reclaim": _counted(
+        may(PULL), effect=SETTLES, queue=NAME, lease=LEASE, lease_ms=Integer(1, limits.DELAY_MAX_MS),
+        jobs=ListOf(Row(first=POSITION, count=COUNT, attempt=COUNT, failures=NUMBER), limits.RECLAIM_MAX),
+    ),
     "complete": _counted(
         HOLDER, effect=Effect(settles=("outputs",)), lease=LEASE, ranges=Ranges(), payload=True,
         outputs=Optional(ListOf(Row(queue=QueueName(PUSH), count=COUNT), limits.OUTPUTS_MAX, 0)), runs=RUNS,
@@ -410,7 +415,7 @@ OPERATIONS = {
         runs=RUNS,
     ),
     "job_log": _counted(
-        HOLDER, lease=LEASE, offset=POSITION, lines=ListOf(Instance(str, "a string"), limits.LINES_MAX)
+        HOLDER, SETTLES, lease=LEASE, offset=POSITION, lines=ListOf(Instance(str, "a string"), limits.LINES_MAX)
     ),
     "job_save": _counted(
         may(PULL), queue=NAME, offset=POSITION, lease=LEASE, name=Optional(SAVED_NAME, ""), payload=True

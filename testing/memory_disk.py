@@ -22,6 +22,8 @@ TABLES = ("state", "extents", "outcomes", "steps", "job_records", "cells")
 class MemoryDisk:
     """One node's storage in memory. `commit` writes atomically. `room` is the free space that `room_bytes` reports."""
 
+    spare = 1 << 20  # The bytes that small results may use beyond `room`.
+
     fatal: tuple[type[Exception], ...] = (CorruptEntry, CorruptRow)
 
     def __init__(self, room: int = 1 << 40) -> None:
@@ -125,6 +127,9 @@ class MemoryDisk:
     def replace_entry(self, index: int, raw: bytes) -> None:
         assert index in self.log, index
         self.log[index] = raw
+
+    def spare_bytes(self) -> int:
+        return self.room + self.spare
 
     def room_bytes(self, next_bytes: int = 0) -> int:
         return self.room

@@ -34,6 +34,7 @@ from . import (
     move,
     pools,
     publish,
+    reclaim,
     redrive,
     replace,
     rerun,
@@ -53,6 +54,7 @@ HANDLERS: dict[type[Any], Handler] = {
     # Commands for publishing and consuming messages.
     cmd.AppendMessages: publish.append,
     cmd.Pull: delivery.pull,
+    cmd.Reclaim: reclaim.reclaim,
     cmd.Ack: delivery.ack,
     cmd.Complete: complete.complete,
     cmd.Nack: delivery.nack,

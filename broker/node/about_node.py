@@ -94,7 +94,8 @@ class AboutNode:
         counters = {**vars(context.counters), "internal_errors": context.errors.count}
         return {
             **about, "primary": primary, "role": self.raft.role.value, "term": self.raft.term,
-            "storage": context.disk.usage(), "applied": state.applied, "now_ms": context.wall_ms,
+            "storage": context.disk.usage() | {"refuses_results": context.refuses_results},
+            "applied": state.applied, "now_ms": context.wall_ms,
             "started_ms": context.wall_ms - uptime_ms, "uptime_ms": uptime_ms,
             "clock": {"ahead_ms": context.clock_ahead_ms, "offset_ms": state.clock.offset_ms},
             "sessions": len(state.sessions), "queues": len(state.queues) - state.queues.topic_count,

@@ -10,7 +10,7 @@ number of commands, because a primary that is busy for too long misses its heart
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterator
+from collections.abc import Callable, Generator, Iterator
 from heapq import heapify, heappop, heappush
 from itertools import islice
 
@@ -77,6 +77,7 @@ class Housekeeping:
         self.state = state
         self.schedule_runner = schedule_runner
         self.resume_ms = 0
+        self._schedules_ms = 0  # No schedule fires before this time, because the storage was full.
         self.last_request_ms = dict.fromkeys(
             state.sessions, now_ms
         )  # Under a new primary, every session starts with its full timeout.
@@ -126,7 +127,7 @@ class Housekeeping:
         if due_ms < self._grace_ms:
             due_ms = self._grace_ms
         if self.state.schedules.by_name:
-            due_ms = min(due_ms, self.schedule_runner.next_due_ms())
+            due_ms = min(due_ms, max(self._schedules_ms, self.schedule_runner.next_due_ms()))
         return due_ms if due_ms > self.resume_ms else self.resume_ms
 
     def next_timer_ms(self) -> int:
@@ -174,7 +175,7 @@ class Housekeeping:
             self.renew_timers()
         self._failed = waiting
 
-    def due(self, now_ms: int, session_timeout_ms: int) -> Iterator[Command]:
+    def due(self, now_ms: int, session_timeout_ms: int, spare_bytes: Callable[[], int]) -> Iterator[Command]:
         """Yield the commands that are due. The caller must apply each command before taking the next one."""
         if self.rates.since_ms is None:
             self.rates.begin(now_ms)
@@ -194,8 +195,11 @@ class Housekeeping:
             yield cmd.Sweep(table_id)
         if self.state.parent_ends:
             yield cmd.ResolveDependencies()
-        if self.state.schedules.by_name:
-            yield from self.schedule_runner.due(now_ms)
+        if self.state.schedules.by_name and now_ms >= self._schedules_ms:
+            if self.schedule_runner.next_due_ms() <= now_ms and not spare_bytes():
+                self._schedules_ms = now_ms + RESUME_MS  # The schedules treat this time like an outage of the broker.
+            else:
+                yield from self.schedule_runner.due(now_ms)
         if now_ms < self._grace_ms:
             return
         if self.away:

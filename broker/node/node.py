@@ -359,7 +359,9 @@ class Node:
             self.checkpoint_policy.is_overdue = True
         if self.raft.peers and (promotion := self._promotion(now_ms)) is not None:
             context.propose(0, 0, promotion)
-        for command in self.housekeeping.due(context.now_ms, context.limits.session_timeout_ms):
+        for command in self.housekeeping.due(
+            context.now_ms, context.limits.session_timeout_ms, context.disk.spare_bytes
+        ):
             if self.housekeeping.is_failed(command, context.now_ms):
                 continue
             try:

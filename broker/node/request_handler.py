@@ -42,6 +42,7 @@ from .about_node import OF_THIS_NODE, AboutNode
 from .audit_recorder import RECORDED, AuditRecorder
 from .blocking_requests import BlockingRequests
 from .client_connections import ClientConnections, check_hello
+from .full_storage import GROWING, check_growth
 from .limit_checks import CREATION_CHECKS
 from .pool_reports import PoolReports
 from .turn_context import LARGE_BYTES, SHARE_MAX, Frames, TurnContext
@@ -243,6 +244,8 @@ class RequestHandler:
                 context.state.work += SHARE_MAX
             if operation.always_stores or operation.stores(args, bool(payload or once)):
                 context.reserve_bytes(len(payload))
+            elif request.op in GROWING:
+                check_growth(context, request.op, command, len(payload))
             if type(command) in CREATION_CHECKS:
                 CREATION_CHECKS[type(command)](context.state, command, context.limits, caller)
             if caller is not None and request.op in RECORDED:
@@ -313,7 +316,9 @@ class RequestHandler:
             self.blocking.read(route, session, sequence, op, args)
         elif op == "job_explain":
             consumers = self.blocking.consumers(args["queue"], self.pools.serving(args["queue"], context.now_ms))
-            consumers = consumers._replace(may_read=only_of(caller, args["queue"]) is None)
+            consumers = consumers._replace(
+                may_read=only_of(caller, args["queue"]) is None, are_held_up=context.refuses_results
+            )
             reasons = job_explain.explain(context.state, args["queue"], args["offset"], context.now_ms, consumers)
             body: dict[str, Any] = {"reasons": reasons}
             if "jobs" in args:

@@ -45,6 +45,7 @@ LARGE_BYTES = 1 << 10
 REPLY_BYTES_MAX = 16 << 20
 # The disk space assumed for a command without a payload. Such commands are accepted even if storage is full.
 ACK_ROOM_BYTES = 4096
+REFUSING_MS = 8_000  # A pool offers a refused result again within this time.
 
 
 class Disk(CheckpointReader, SavedCheckpoint, Protocol):
@@ -60,6 +61,9 @@ class Disk(CheckpointReader, SavedCheckpoint, Protocol):
 
         Also reserve `next_bytes` on disk, so that other programs cannot take that space.
         """
+
+    def spare_bytes(self) -> int:
+        """Return how many bytes of small results can still be stored. They may use a part of the disk's reserve."""
 
     def usage(self) -> dict[str, Any]:
         """Return storage statistics for display: `used_bytes`, `map_bytes`, `room_bytes` and `full`."""
@@ -163,6 +167,8 @@ class TurnContext:
         self.full = False  # Whether a publish was refused in this loop iteration because storage is full.
         self.cluster_room = ClusterRoom(raft)
         self.room_bytes = 1 << 62  # An estimate of how many bytes can still be published.
+        self.overdrawn_bytes = 0  # See `full_storage.py`.
+        self.result_refused_ms: int | None = None  # When a result was last refused because the storage was full.
         self.full_node = raft.node  # The node with the least free space.
         self._aside_bytes = 0  # The bytes that may be published before the disk is checked again.
         self._room_ms = -ROOM_MS
@@ -178,6 +184,11 @@ class TurnContext:
         self.replies, self.greeted, self.reply_bytes, self.state.work = [], [], held_bytes, 0
         self.deliveries, self.last_deliveries = [], self.deliveries
         self.full = False
+
+    @property
+    def refuses_results(self) -> bool:
+        """Whether a result has lately been refused because the storage is full."""
+        return self.result_refused_ms is not None and self.now_ms < self.result_refused_ms + REFUSING_MS
 
     @property
     def clock_ahead_ms(self) -> int:

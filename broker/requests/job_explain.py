@@ -24,6 +24,10 @@ from ..state.state import State
 from ..state.tenants import name_of, shares_of
 
 UNTAKEN_WORK = 8_000  # The most work for `first_untaken`, in the units of `State.work`.
+STORAGE_FULL = (
+    "the broker's storage is full, so pools hold their results and start no further jobs: free some of its disk, or "
+    "delete results with `penstock job forget`"
+)
 NAMED_MAX = 10  # The most parent jobs or tasks that one sentence of an explanation lists.
 
 
@@ -36,6 +40,7 @@ class Consumers(NamedTuple):
     # limit.
     window: int
     may_read: bool = True  # Whether the caller may know about the jobs of other users.
+    are_held_up: bool = False  # Whether results are being refused because the storage is full.
 
 
 def explain(state: State, name: str, offset: int, now_ms: int, consumers: Consumers) -> list[dict[str, Any]]:
@@ -46,13 +51,14 @@ def explain(state: State, name: str, offset: int, now_ms: int, consumers: Consum
     status = info["status"]
     if status == JobStatus.UNKNOWN:
         return [_reason("unknown", f"there is no job {name}/{offset}: the next one will be {name}/{queue.next}")]
+    full = [_reason("storage_full", STORAGE_FULL)] if consumers.are_held_up else []
     if status in IN_HAND:
-        return [_leased_reason(jobs, offset, status)]
+        return [*full, _leased_reason(jobs, offset, status)]
     if status not in UNFINISHED:
         why = f": {info['reason']}" if info.get("reason") else ""
         again = f"; it was retried as {info['retried_as']}" if "retried_as" in info else ""
         return [_reason("ended", f"it has ended: {status_in(info)}{why}{again}")]
-    return list(_waiting(state, queue, jobs, offset, consumers))
+    return [*full, *_waiting(state, queue, jobs, offset, consumers)]
 
 
 def first_untaken(state: State, name: str, ranges: Ranges, consumers: Consumers) -> int | None:

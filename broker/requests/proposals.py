@@ -16,12 +16,12 @@ from ...peers import commands as cmd
 from ...peers.commands import Command, JobKinds
 from ...peers.errors import InvalidArgument, TooLarge, shown
 from ...peers.job_status import JobStatus
-from ...peers.limits import CHANGES_MAX, LINES_BYTES_MAX, NESTING_MAX, PARENTS_MAX, RANGES_MAX, SAVED_BYTES
+from ...peers.limits import CHANGES_MAX, LINES_BYTES_MAX, NESTING_MAX, PARENTS_MAX, RANGES_MAX, RECLAIM_MAX, SAVED_BYTES
 from ...peers.message_options import OF_TASKS
 from ...peers.notices import NOTICES
 from ...peers.operations import EARLIEST, LATEST, OPERATIONS
 from ...peers.queue_options import NEW_OPTIONS, QUEUE, check_options
-from ...peers.version import PROTOCOLS, RIGHTS_PROTOCOL, TASKS_PROTOCOL
+from ...peers.version import PROTOCOLS, RESULTS_PROTOCOL, RIGHTS_PROTOCOL, TASKS_PROTOCOL
 from ...peers.wire import Headers, pack_payload, unpack_payload
 from ..queues.queue import Queue
 from ..state.once import check_answer
@@ -371,6 +371,13 @@ def _extend(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
     return Proposal(cmd.Extend(leases, lease_ms(args, bounds), ranges), NO_PAYLOAD)
 
 
+def _reclaim(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
+    check_protocol(bounds.state, "accepts late results", RESULTS_PROTOCOL)
+    if (count := sum([job[1] for job in args["jobs"]])) > RECLAIM_MAX:
+        raise InvalidArgument(f"jobs has {count} jobs", f"give at most {RECLAIM_MAX}")
+    return Proposal(cmd.Reclaim(args["queue"], args["lease"], args["jobs"], lease_ms(args, bounds)), NO_PAYLOAD)
+
+
 def _hold(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
     return Proposal(cmd.Hold(lease_ms(args, bounds)), NO_PAYLOAD)
 
@@ -503,6 +510,7 @@ def _schedule_give(args: Args, payload: bytes | None, bounds: Bounds) -> Proposa
 
 PROPOSALS: Mapping[str, MakeProposal] = {
     "create": _create, "configure": _configure, "group_create": _group_create, "group_seek": _group_seek,
+    "reclaim": _reclaim,
     "append": append, "call": _call, "nack": _nack, "reject": _reject, "extend": _extend, "complete": _complete,
     "job_progress": _progress, "job_log": _log, "job_save": _save, "transact": _transact, "hold": _hold,
     "restore": _restore, "restore_answers": _restore_answers, "schedule_give": _schedule_give,

@@ -378,8 +378,8 @@ class State(Meter):
     # -- leases ------------------------------------------------------------------------------------------------------
 
     def leases_of(self, queue: Queue) -> list[Lease]:
-        """Return the leases of all groups of a queue or topic."""
-        return [lease for lease in self.leases.values() if lease.queue_id == queue.id]
+        """Return the leases of all groups of a queue or topic, sorted by id as they are after a restart."""
+        return sorted([lease for lease in self.leases.values() if lease.queue_id == queue.id], key=lambda it: it.id)
 
     def is_held_by(self, lease: Lease, session: int) -> bool:
         """Return whether this session may ack, fail or release the messages of a lease."""

@@ -472,6 +472,12 @@ class Store:
         free, reserve = self._disk_room()
         return max(0, min(int(self.limit_bytes * FULL) - self.used_bytes(), free - reserve))
 
+    def spare_bytes(self) -> int:
+        """Return how many bytes can be stored before a quarter of the reserve of `room_bytes` is used."""
+        free, reserve = self._disk_room()
+        in_map = int(self.limit_bytes * (FULL + (1 - FULL) / 4)) - self.used_bytes()
+        return max(0, min(in_map, free - reserve * 3 // 4))
+
     def has_room_for_log(self, size: int, had_room: bool) -> bool:
         """Return whether a replica has disk space for `size` more bytes of log.
 

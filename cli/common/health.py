@@ -13,7 +13,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
 from ...client import alerts
-from ...client.health import READY_S, problems_in
+from ...client.health import READY_S, REFUSES_RESULTS, problems_in
 from ...peers.errors import Closed, LimitReached, NotFound, PenstockError, PermissionDenied, Unauthenticated
 from .options import Options
 
@@ -70,6 +70,8 @@ def _line(alert: alerts.Alert) -> str:
 
 def _alerts(client: Client) -> Iterator[alerts.Alert]:
     status, pools = client.status(), client.pools()
+    if status["storage"].get("refuses_results"):
+        yield alerts.Alert(alerts.CLUSTER, "Storage", REFUSES_RESULTS, True, "penstock job forget --help")
     yield from alerts.of_cluster(client.cluster())
     yield from alerts.of_schedules(status["stopped_schedules"])
     with suppress(PermissionDenied):  # Only admins may list the connected clients.

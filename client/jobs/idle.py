@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 NO_CONSUMER = "no_consumer"
 # reason codes of `Job.explain` that persist until someone acts
-NOT_TAKEN = {NO_CONSUMER, "no_taker", "no_room", "paused"}
+NOT_TAKEN = {NO_CONSUMER, "no_taker", "no_room", "paused", "storage_full"}
 # reason codes of a job that may just be waiting for a free worker
 FOR_A_RANK = {NO_CONSUMER, "turn", "behind", "next"}
 # Warn after this many seconds in which no job has finished. Restarting a pool takes less time than that.

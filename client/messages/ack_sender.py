@@ -69,6 +69,8 @@ def release_args(delay: Duration | None, interrupted: str) -> dict[str, Any]:
 class AckSender:
     """Sends one consumer's acks, nacks and other settlements. `on_lost` is called with the id of a lease that ended."""
 
+    REQUEST = Request
+
     def __init__(
         self, connection: BaseConnection, queue: str, group: str, lease_ms: int, on_lost: Callable[[int], None]
     ) -> None:
@@ -87,6 +89,10 @@ class AckSender:
     def is_answered(self) -> bool:
         """Whether the broker has answered every ack and other settlement."""
         return not self._acks.requests_open and not self._acks.gathered
+
+    def needs(self, delivery: Delivery) -> bool:
+        """Return whether a lease must still be renewed although all its messages are settled."""
+        return False
 
     def loss(self) -> str:
         """Return a warning about unconfirmed acks for when the program exits, or "" if there are none."""
@@ -157,7 +163,7 @@ class AckSender:
             settlement.end(delivery.why_lost(message._index))
             return settlement
         asked = {"lease": delivery.lease, "offset": message.offset, **args}
-        self.connection.ask(Request(op, asked, then=lambda request: settlement.end(request.error)))
+        self.connection.ask(self.REQUEST(op, asked, then=lambda request: settlement.end(request.error)))
         return settlement
 
     def release(self, lease: int, ranges: Sequence[Range]) -> None:
@@ -250,7 +256,7 @@ class AckSender:
     def _send(self, settlement: Settlement) -> None:
         payload = None if settlement.bodies is None else wire.pack_payload(settlement.bodies)
         self.connection.ask(
-            Request(
+            self.REQUEST(
                 settlement.op,
                 settlement.request_args(),
                 payload,

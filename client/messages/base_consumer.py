@@ -41,6 +41,8 @@ class BaseConsumer(Generic[M, R]):
 
     MESSAGE: type[M]
     RECEIPT: type[R]
+    _SENDER = AckSender
+    _PREFETCHER = Prefetcher
 
     def __init__(
         self,
@@ -67,8 +69,10 @@ class BaseConsumer(Generic[M, R]):
         self._lock = connection.lock
         self._stopped = False
         self._closed = False
-        self._ack_sender = AckSender(connection, self.queue, group, lease_ms, self._lose_lease)
-        self._prefetcher = Prefetcher(self, connection, self._ack_sender, self._source_args, lease_ms, prefetch, renew)
+        self._ack_sender = self._SENDER(connection, self.queue, group, lease_ms, self._lose_lease)
+        self._prefetcher = self._PREFETCHER(
+            self, connection, self._ack_sender, self._source_args, lease_ms, prefetch, renew
+        )
 
     @property
     def queue(self) -> str:
@@ -292,7 +296,7 @@ class BaseConsumer(Generic[M, R]):
                 self._check_mine(delivery)
                 count = end - first
                 settlements += ack_sender.settle(op, run, args, None if bodies is None else bodies[at : at + count])
-                if delivery.left == 0:
+                if delivery.left == 0 and not delivery.lost_why and not ack_sender.needs(delivery):
                     leases.pop(delivery.lease, None)
                 at += count
             ack_sender.push_if_due()

@@ -73,3 +73,9 @@ class PatientRequest(Request):
     """A request that waits as long as the broker is reachable, like the messages of a producer."""
 
     __slots__ = ()
+
+
+class KeptRequest(Request):
+    """A request about a lease that waits through any outage of the broker, but is never sent in a later session."""
+
+    __slots__ = ()

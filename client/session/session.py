@@ -40,7 +40,7 @@ from .error_messages import with_python_names
 from .failure_detector import SILENCE_MS, FailureDetector, Next
 from .known_nodes import KnownNodes
 from .node_selection import NodeSelection
-from .request import ELSEWHERE, TEMPORARY, Request
+from .request import ELSEWHERE, TEMPORARY, KeptRequest, Request
 from .window import Window
 
 DROPPED_MS = 3 * SILENCE_MS  # a reply that is overdue by this long counts as lost, even if other replies still arrive
@@ -371,7 +371,7 @@ class Session:
     def _elsewhere(self, request: Request, error: PenstockError, now_ms: int) -> None:
         if request.refused_ms is None:
             request.refused_ms = now_ms
-        if now_ms - request.refused_ms >= self._retry_for_ms:
+        if now_ms - request.refused_ms >= self._retry_for_ms and type(request) is not KeptRequest:
             self._give_up(request, self._never_served(request, error, now_ms))
         self._why = str(error)
         self._follow(error)
@@ -407,6 +407,9 @@ class Session:
         )
         for request in self._window.expire(refused, self.link):
             self._finish(request, gone)
+        for request in self._window.unanswered():
+            if type(request) is KeptRequest:
+                self._give_up(request, gone)
         self.id = None
 
     # -- timeouts --------------------------------------------------------------------------------------------------
@@ -443,7 +446,8 @@ class Session:
     def _end_unserved(self, now_ms: int) -> None:
         """Fail the requests that have been without a connection for `retry_for`."""
         for request in self._window.unanswered():
-            if now_ms - max(self._lost_ms, request.asked_ms) >= self._retry_for_ms and not request.done:
+            is_late = now_ms - max(self._lost_ms, request.asked_ms) >= self._retry_for_ms
+            if is_late and not request.done and type(request) is not KeptRequest:
                 self._give_up(request, self._not_served(request.op))
 
     @property

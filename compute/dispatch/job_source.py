@@ -107,6 +107,10 @@ class JobSource(Protocol):
         oldest unconfirmed completion.
         """
 
+    @property
+    def has_undelivered(self) -> bool:
+        """Return whether the pool holds an outcome that the broker has not confirmed."""
+
     def has_pending(self) -> bool:
         """Return whether the broker has yet to confirm any results, or any progress or log lines are still unsent."""
 

@@ -10,6 +10,7 @@
 | `local_ranks.py` | MPI processes on this host |
 | `watched_ranks.py`, `hosts.py` | MPI processes on several hosts |
 | `queue_source.py`, `prefetch.py`, `progress_sender.py`, `cancel_watch.py` | communication with the broker |
+| `kept_results.py` | keeping outcomes until the broker has them |
 | `launcher.py`, `output.py` | starting processes and forwarding their output |
 | `registry.py` | the state files that `penstock pool status` reads |
 | `source_files.py`, `reloading.py` | detecting changes to the task code, and restarting the pool |

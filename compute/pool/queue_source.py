@@ -10,16 +10,15 @@ import time
 from bisect import insort
 from collections import deque
 from collections.abc import Callable, Collection, Mapping, Sequence
-from contextlib import suppress
 from math import ceil, inf
 from operator import itemgetter
 from types import MappingProxyType
 from typing import Any
 
-from ...client import AckReceipt, Client, Consumer, Message
+from ...client import Client, Consumer, Message
 from ...client.connection.background import Background
 from ...client.messages.message import places_of, runs_of
-from ...peers.errors import LeaseLost, PenstockError, TooLarge
+from ...peers.errors import Timeout, TooLarge
 from ...peers.headers import CHECKED, FOR_POOLS, ONLY_TASK, TARGET, TASK, TIME_LIMIT, client_header
 from ...peers.job_needs import Room
 from ...peers.runs import RUNS_REVISION, Run
@@ -30,6 +29,7 @@ from ..tasks.functions import bundle_to_enter
 from ..tasks.job_metadata import BatchMetadata, needs_of
 from ..tasks.progress import JobReport
 from .cancel_watch import watch_cancels
+from .kept_results import PoolConsumer, unstorable
 from .progress_sender import ProgressSender
 from .stand_ins import StandIns
 
@@ -59,9 +59,9 @@ class QueueSource:
         self._queues = list(tasks)  # The queues, in order of preference.
         self._lease = lease
         self._room, self._until_s = Room(), inf
-        self._opened: Consumer | None = None
+        self._opened: PoolConsumer | None = None
         self._wanted: object = None  # The queues, tasks and resources that the consumer was last given.
-        self._completions: deque[AckReceipt] = deque()
+        self._without_room: set[str] = set()
         self._confirmed = 0
         self._reports = ProgressSender()
         self._cancelled: deque[Message] = deque()
@@ -86,11 +86,17 @@ class QueueSource:
         # Create the consumer lazily, because a pool whose ranks never start must not lease any job.
         if self._opened is None:
             # Disable the consumer's prefetching, because the dispatcher decides how many jobs to lease.
-            consumer = self._client.consumer(queues, tasks=tasks, lease=self._lease, prefetch=0, renew=True)
+            consumer = PoolConsumer(
+                self._client._connection, queues, tasks=tasks, lease=self._lease, prefetch=0, renew=True
+            )
             consumer.on_cancelled = self._add_cancelled
             self._opened = consumer
             if self._wake is not None:
                 self._watch = watch_cancels(self._client, consumer)
+        self._without_room = self._opened.without_room(queues)
+        if not (queues := [queue for queue in queues if queue not in self._without_room]):
+            time.sleep(timeout_s)
+            return []
         left_ms = None if self._until_s == inf else max(0, int(1000 * (self._until_s - time.monotonic())))
         if (wanted := (queues, tasks, self._room, left_ms)) != self._wanted:
             self._wanted = wanted
@@ -165,16 +171,16 @@ class QueueSource:
             if not messages:
                 return
         try:
-            self._completions.append(self._consumer.complete_packed_many(messages, results))
+            self._consumer.complete_packed_many(messages, results)
         except TooLarge:  # The ranks also check the size, but the broker may have restarted with a lower limit.
             self._complete_each(messages, results)
 
     def _complete_each(self, messages: Sequence[Message], results: Sequence[bytes]) -> None:
         for message, result in zip(messages, results, strict=True):
             try:
-                self._completions.append(self._consumer.complete_packed_many([message], [result]))
+                self._consumer.complete_packed_many([message], [result])
             except TooLarge as error:
-                self._consumer.nack_many([message], error=error)
+                self._consumer.reject_many([message], error=unstorable(error))
 
     def fail(self, messages: Sequence[Message], errors: Sequence[bytes]) -> None:
         self._reports.flush(messages)
@@ -199,28 +205,29 @@ class QueueSource:
 
     def take_confirmed(self, timeout_s: float = 0.0) -> int:
         self._reports.send_waiting()
-        while self._completions and (timeout_s > 0 or self._completions[0].done()):
-            receipt = self._completions[0]
-            try:
-                receipt.wait(timeout_s)
-            except PenstockError:
-                if not receipt.done():
-                    break  # The timeout has expired.
-                # The receipt is done, so the error means that the broker refused some results. The consumer has logged
-                # why.
-            self._completions.popleft()
+        if timeout_s > 0 and self._opened is not None:
+            self._opened.wait(timeout_s)
         before, self._confirmed = self._confirmed, self._opened.completed if self._opened is not None else 0
         return self._confirmed - before
 
+    @property
+    def has_undelivered(self) -> bool:
+        return self._opened is not None and self._opened.has_undelivered
+
     def has_pending(self) -> bool:
-        return bool(self._completions) or self._reports.waiting
+        if self._opened is not None and self._opened.completed != self._confirmed:
+            return True
+        return (self._reports.waiting or self.has_undelivered) and not (self.outage or self._without_room)
 
     def close(self) -> None:
         if self._watch is not None:
             self._watch.cancel()
-        if self._opened is not None:
-            with suppress(LeaseLost):  # If the lease was lost, the jobs already belong to another consumer.
-                self._opened.close()
+        if self._opened is not None and (count := self._opened.leave()):
+            why = self.outage or ("the broker has no room" if self._without_room else "the broker does not answer")
+            raise Timeout(
+                f"{count} result{'s' * (count > 1)} could not be delivered ({why})",
+                "a job without a result runs again; a pool that keeps running delivers its results however late",
+            )
 
     def _add_cancelled(self, message: Message) -> None:
         """Record a cancelled job, and wake the supervisor.

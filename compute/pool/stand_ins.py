@@ -57,7 +57,7 @@ class StandIns:
 
         These are the names in `tasks`, plus the unknown task names whose jobs this pool runs with its own task.
         """
-        if self.own and time.monotonic() >= self._look_s:
+        if self.own and time.monotonic() >= self._look_s and self._client._connection.stands:
             self._look_s = time.monotonic() + LOOK_S
             try:
                 self._look()

@@ -199,6 +199,7 @@ class Supervisor:
                 self._dispatcher.dispatch()
                 self._write_state()
             self._finish_running()
+            self._deliver()
         except Exception as error:
             if self._phase != "starting" or isinstance(error, PenstockError):
                 raise
@@ -215,7 +216,7 @@ class Supervisor:
         return self._dispatcher.leaves_all or time.monotonic() >= self._ending.save_s or self._is_idle()
 
     def _is_idle(self) -> bool:
-        if self._phase != "ready" or self._dispatcher.in_hand:
+        if self._phase != "ready" or self._dispatcher.in_hand or self._source.has_undelivered:
             self._idle_since_s = math.inf
             return False
         now_s, idle_s = time.monotonic(), self._plan.config.idle_s
@@ -346,6 +347,15 @@ class Supervisor:
             self._dispatcher.dispatch()
             self._write_state()
 
+    def _deliver(self) -> None:
+        """Wait for the broker to confirm the last results, for as long as running jobs would have been given."""
+        while (
+            self._source.has_undelivered and time.monotonic() < self._deadline_s and self._stops < 2 and not self._error
+        ):
+            self._turn()
+            self._dispatcher.dispatch()
+            self._write_state()
+
     def _close(self) -> None:
         at_once = bool(self._dispatcher.running or self._error)
         if self._worlds is not None:
@@ -359,7 +369,7 @@ class Supervisor:
             self._dispatcher.count_confirmed(LAST_CONFIRM_S)
             self._source.close()
         except PenstockError as error:
-            self._error = self._error or f"{error.code}: {error}"
+            self._error = "\n".join(filter(None, (self._error, f"{error.code}: {error}")))
         self._write_state(now=True)
         self._output.close()
         self._prefetcher.close()

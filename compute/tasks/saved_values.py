@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
-from ...peers.errors import InvalidArgument, StorageFull, shown
+from ...peers.errors import InvalidArgument, LeaseLost, SessionExpired, StorageFull, shown
 from ...peers.headers import FIRST_JOB
 from ...peers.limits import SAVED_BYTES, SAVED_NAME_MAX
 from ...peers.values import pack
@@ -26,7 +26,8 @@ if TYPE_CHECKING:
     from ...client.tracing import Tracing
 
 # How long to retry saving a value during a broker outage. Giving up would make the job repeat finished work.
-RETRY_FOR = "1h"
+RETRY_FOR = "365d"
+RECLAIM_S = 15.0  # After an outage, the pool gets this long to reclaim the job's lease.
 FULL_PAUSE_S = 1.0
 
 
@@ -141,13 +142,20 @@ class SavedValues:
             return data
         from ...client.connection.operations import save_value  # Imported late to keep startup fast.
 
-        job = self._job
+        job, patience_s = self._job, 0.0
         while True:
+            asked_s = time.monotonic()
             try:
                 self._origin.client._run(save_value(job.queue, job.offset, job.lease, name, data))
                 return data
             # The broker's disk is full. Keep trying, because failing would make the job repeat finished work.
             except StorageFull:
+                time.sleep(FULL_PAUSE_S)
+            except (LeaseLost, SessionExpired) as error:
+                if isinstance(error, SessionExpired) or time.monotonic() - asked_s > FULL_PAUSE_S:
+                    patience_s = time.monotonic() + RECLAIM_S
+                if time.monotonic() >= patience_s:
+                    raise
                 time.sleep(FULL_PAUSE_S)
 
     def _on_first_rank(self, act: Callable[[], Any]) -> Any:

@@ -75,6 +75,7 @@ class MemorySource:
 
     result_max = 2**20
     outage = ""
+    has_undelivered = False
 
     def __init__(self, jobs: Sequence[tuple[Any, ...]], queue: str = "work") -> None:
         self._queue = queue

@@ -113,6 +113,7 @@ EXAMPLES: dict[type[Any], st.SearchStrategy[Any]] = {
     cmd.DeclareTasks: st.builds(cmd.DeclareTasks, text, st.tuples(st.tuples(text, options))),
     cmd.NotePool: st.builds(cmd.NotePool, numbers, text, text, numbers, texts, numbers),
     cmd.LosePool: st.builds(cmd.LosePool, numbers, numbers),
+    cmd.Reclaim: st.builds(cmd.Reclaim, text, st.just(7), st.just(((0, 2, 1, 0),)), st.just(1_000)),
     cmd.SetWatch: st.builds(cmd.SetWatch, text, st.booleans()),
     cmd.GiveSchedule: st.builds(cmd.GiveSchedule, text, text),
     cmd.DiscardEntries: st.builds(cmd.DiscardEntries, st.lists(numbers, max_size=3).map(tuple)),

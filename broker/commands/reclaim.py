@@ -1,0 +1,98 @@
+"""The `Reclaim` command, with which a pool continues after its lease has expired, and delivers late results.
+
+The lease comes back under its old id, because the running jobs name that id when they save a value. A job's record
+shows who has held the job since, so a consumer can never take a job that another consumer has had.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from ...peers import commands as cmd
+from ...peers.entry import Entry
+from ...peers.limits import OWNER_MAX
+from ..queues.job_records import EXPIRED
+from ..queues.leases import Lease
+from ..queues.message_ranges import JobRecord, Span
+from ..queues.queue import Queue
+from ..queues.ranges import RangeSet
+from ..state.job_status import job_queue
+from ..state.sessions import Body, Session
+from ..state.state import State, Timer
+from .delivery import RANGE_WORK
+
+
+def reclaim(state: State, entry: Entry, command: cmd.Reclaim) -> Body:
+    """Restore a lease unless it still exists, and return the ranges of jobs that the session holds under it."""
+    queue, lease = job_queue(state, command.queue), state.leases.get(command.lease)
+    if command.lease < entry.index and state.lease_end_ms(command.lease) is None:
+        lease = _restore(state, entry, queue, command)
+    spans = lease.spans if lease is not None and (lease.session, lease.queue_id) == (entry.session, queue.id) else []
+    ranges = [(first, end - first) for first, end in RangeSet(span[:2] for span in spans)]
+    return {"ranges": ranges, "cancelled": state.sessions[entry.session].take_cancelled((command.lease,))}
+
+
+def _restore(state: State, entry: Entry, queue: Queue, command: cmd.Reclaim) -> Lease | None:
+    group, session, taken = queue.groups[""], state.sessions[entry.session], []
+    # A pull that was under way when the lease ended may have brought the consumer its own jobs again.
+    newer = {
+        offset: (lease, span)
+        for lease in state.leases_of(queue)
+        if lease.session == session.id and lease.id > command.lease
+        for span in lease.spans
+        if span.attempt > 1
+        for offset in range(span.first, span.end)
+    }
+    state.work += len(newer) + (len(state.leases) >> 4)
+    for first, count, attempt, failures in command.jobs:
+        for start, stop, record in [*queue.job_records.along(first, first + count)]:
+            if last := _last_expired(record, session, attempt):
+                found = _take(state, queue, range(start, stop), last, command.lease, newer)
+                # The consumer has survived, so the end of its lease was no failure of the job.
+                taken += [span._replace(failures=min(span.failures, failures)) for span in found]
+    if not taken:
+        return None
+    taken.sort()
+    for span in taken:
+        group.leased += span.end - span.first
+        if group.suspects is not None:
+            group.suspects.forget(span.first, span.end)
+        state.emit("job.leased", queue.name, span.first, span.end - span.first, attempt=span.attempt)
+    group.suspects = group.suspects or None
+    group.pending.shares = None  # A fair queue counts its tenants' jobs again.
+    ends_ms = entry.stamp_ms + command.lease_ms
+    lease = Lease(command.lease, queue.id, group, session.id, entry.sequence, taken, ends_ms, entry.stamp_ms)
+    state.add_lease(lease)
+    state.timers.append(Timer(ends_ms, lease.id, queue.name, group.name))
+    state.touched_queues.add(queue.id)
+    return lease
+
+
+def _last_expired(record: JobRecord | None, session: Session, attempt: int) -> int:
+    """Return the last recorded attempt if every attempt from `attempt` on expired with this consumer, and else 0."""
+    since = [each for each in record.failures if each.attempt >= attempt] if record else []
+    attempts = {each.attempt for each in since}
+    is_own = all((each.how, each.owner) == (EXPIRED, session.client[:OWNER_MAX]) for each in since)
+    return max(attempts) if since and is_own and len(attempts) == max(attempts) - attempt + 1 else 0
+
+
+def _take(
+    state: State, queue: Queue, offsets: range, attempt: int, lease_id: int, newer: dict[int, tuple[Lease, Span]]
+) -> Iterator[Span]:
+    """Take the jobs that have waited since this attempt, or whose next attempt is in one of the `newer` leases."""
+    pending, offset = queue.groups[""].pending, offsets.start
+    while offset < offsets.stop:
+        state.work += RANGE_WORK
+        item, (lease, span) = pending.at(offset), newer.get(offset, (None, None))
+        end = min(offsets.stop, item.end if item else span.end if span else offset + 1)
+        # A job that is younger than the lease belongs to a new queue with the same name.
+        if (item or span) and queue.extents.at(offset).entry_index < lease_id:
+            if item and item.attempt == attempt:
+                pending.cut(item, offset, end)
+                yield Span(offset, end, item.attempt, item.failures)
+            elif lease and span and span.attempt == attempt + 1 and (spans := lease.take(((offset, end - offset),))):
+                state.count_returned(lease, spans, None)
+                if not lease.spans:
+                    state.remove_lease(lease)
+                yield from spans
+        offset = end

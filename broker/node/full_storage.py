@@ -1,0 +1,79 @@
+"""Decides which of the commands that are no publishes may still store something when the storage is full.
+
+Publishing stops while a reserve is left on the disk. Acks and deletions need that reserve, and so does the next start.
+But consumers should be able to work off a backlog, so:
+
+- small results, errors, log lines and retries may use the first quarter of the reserve (`Disk.spare_bytes`);
+- a result that is much smaller than its job is always accepted, because it frees space, as an ack does;
+- everything else waits for room, like a publish.
+
+The remaining commands either free space, or create objects whose number is limited, such as sessions and queues.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ...peers import commands as cmd
+from ...peers.errors import StorageFull
+from ..state.state import State
+from .turn_context import TurnContext
+
+OF_OUTCOMES: Final = frozenset({"complete", "nack", "reject", "transact"})
+GROWING: Final = OF_OUTCOMES | {
+    "job_log", "job_progress", "job_retry", "job_retry_dead", "group_retry", "move", "schedule_run",
+}  # fmt: skip
+SMALL_BYTES: Final = 8 << 10  # A command is small if it stores at most this much for each job.
+RECORD_BYTES: Final = 256  # An estimate of the rows that a job's outcome or failure adds.
+FREEING: Final = 8  # A result frees space if its job is this many times as large.
+# Other nodes do not report their reserve. This much may be stored while one of them has no room.
+OVERDRAFT_BYTES: Final = 4 << 20
+
+
+def check_growth(context: TurnContext, op: str, command: cmd.Command, size: int) -> None:
+    """Reserve space for an operation in GROWING, whose payload has `size` bytes. Raises StorageFull."""
+    if type(command) is cmd.Transact and not command.completes:
+        return
+    try:
+        context.reserve_bytes(size)
+    except StorageFull as error:
+        count, freed_bytes = _settled(context.state, command)
+        needed = size + RECORD_BYTES * count
+        if FREEING * needed <= freed_bytes or (size <= SMALL_BYTES * count and _take_spare(context, needed)):
+            return
+        if op not in OF_OUTCOMES:
+            raise
+        context.result_refused_ms = context.now_ms
+        raise StorageFull(
+            f"{error.message.partition(':')[0]}: no results are stored until there is room again",
+            "delete results with `penstock job forget`, free some of its disk, or give a larger [storage] map_size",
+        ) from None
+    context.overdrawn_bytes = 0
+
+
+def _take_spare(context: TurnContext, size: int) -> bool:
+    if size + sum([len(entry.payload) for entry in context.raft.log.unwritten]) > context.disk.spare_bytes():
+        return False
+    if context.full_node != context.raft.node:
+        if context.overdrawn_bytes + size > OVERDRAFT_BYTES:
+            return False
+        context.overdrawn_bytes += size
+    return True
+
+
+def _settled(state: State, command: cmd.Command) -> tuple[int, int]:
+    """Return how many jobs a command settles (at least 1), and the bytes of the jobs that it completes."""
+    if isinstance(command, cmd.Transact):
+        parts = [each[:2] for each in command.completes]
+    elif isinstance(command, (cmd.Complete, cmd.Nack, cmd.Reject)):
+        parts = [(command.lease, command.ranges)]
+    else:
+        return 1, 0
+    count = size = 0
+    for lease_id, ranges in parts:
+        if (lease := state.leases.get(lease_id)) is not None and (spans := lease.split(ranges)) is not None:
+            for span in spans[0]:
+                for extent, first, end in state.queues.of(lease).extents.between(span.first, span.end):
+                    count += end - first
+                    size += extent.size * (end - first) // extent.count
+    return max(1, count), 0 if isinstance(command, (cmd.Nack, cmd.Reject)) else size

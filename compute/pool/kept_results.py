@@ -1,0 +1,303 @@
+"""The consumer of a pool, which keeps each outcome until the broker has it, because it may have taken hours.
+
+It differs from an ordinary consumer in three ways:
+
+- Its settlements wait through an outage of any length.
+- If the broker has no room for a settlement, the consumer holds it, renews its lease, and offers it again.
+- If a lease has ended, the consumer reclaims it (`broker/commands/reclaim.py`). An outcome is given up only if its job
+  has finished, or another consumer has had it.
+
+Unless noted, the methods run with the connection's lock held.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
+
+from ...client import Consumer
+from ...client.connection.base_connection import BaseConnection
+from ...client.messages import at_exit
+from ...client.messages.ack_batcher import Settlement
+from ...client.messages.ack_sender import AckSender, reject_args
+from ...client.messages.delivery import Delivery
+from ...client.messages.prefetch import Prefetcher
+from ...client.session.request import KeptRequest, Request
+from ...client.session.session import NEVER_MS
+from ...peers.errors import InvalidArgument, LeaseLost, PenstockError, QueueFull, SessionExpired, StorageFull, TooLarge
+from ...peers.version import PROTOCOLS, RESULTS_PROTOCOL
+
+log = logging.getLogger("penstock")
+
+# A held settlement is offered again after RETRY_MS, plus 1 ms for each BYTES_PER_MS of its results.
+RETRY_MS, RETRY_MAX_MS, BYTES_PER_MS = 500, 5_000, 10_000
+LOG_MS = 60_000
+TAKEN_AWAY = "the job was cancelled or has finished, or another consumer has had it since the lease ended"
+
+
+def unstorable(error: PenstockError) -> dict[str, str]:
+    """Return the final error of a job whose result the broker will never accept."""
+    return {"type": error.code, "message": f"the function did run, but the broker refused its result: {error}"}
+
+
+class KeepingSender(AckSender):
+    """Sends settlements until the broker has accepted them, or never will."""
+
+    REQUEST = KeptRequest
+
+    def __init__(
+        self, connection: BaseConnection, queue: str, group: str, lease_ms: int, on_lost: Callable[[int], None]
+    ) -> None:
+        super().__init__(connection, queue, group, lease_ms, on_lost)
+        self.due_ms = NEVER_MS
+        # The settlements that the broker has not confirmed. A settlement that was split is replaced by its halves.
+        self.unconfirmed: dict[Settlement, Delivery] = {}
+        self.refusals: dict[Settlement, PenstockError] = {}  # Why the broker has put off some of them.
+        self._counts: Counter[Delivery] = Counter()
+        self._held: list[Settlement] = []
+        self._reclaiming: dict[Delivery, list[Settlement]] = {}  # These settlements wait for their lease.
+        self._log_ms = 0
+        self._is_abandoned = False
+        connection.timers.append(self)
+
+    @property
+    def can_reclaim(self) -> bool:
+        return self.connection.session.revision >= PROTOCOLS[RESULTS_PROTOCOL].revision
+
+    def tick(self, now_ms: int) -> None:
+        """Offer one held settlement again. Each acceptance makes the next one due."""
+        if now_ms >= self.due_ms:
+            self.due_ms = NEVER_MS
+            if self._held:
+                self._send(self._held.pop(0))
+
+    def reclaim(self, delivery: Delivery) -> list[Settlement]:
+        """Ask for a lease that may have ended, and return the list of the settlements that wait for the answer."""
+        if delivery not in self._reclaiming:
+            self._reclaiming[delivery] = []
+            self._ask_back(delivery)
+        return self._reclaiming.get(delivery, [])
+
+    def abandon(self) -> int:
+        """Stop waiting for the broker, and return the number of results that it has not confirmed."""
+        count = sum(each.count for each in self.unconfirmed if each.op == "complete")
+        at_exit.unfinished.discard(self)
+        self._is_abandoned = True
+        self._held.clear()
+        self._reclaiming.clear()
+        return count
+
+    def _gather(
+        self, op: str, delivery: Delivery, first: int, end: int, args: Mapping[str, Any], bodies: Sequence[bytes] | None
+    ) -> list[Settlement]:
+        settlements = super()._gather(op, delivery, first, end, args, bodies)
+        for each in settlements:
+            if each not in self.unconfirmed:
+                self.unconfirmed[each] = delivery
+                self._counts[delivery] += 1
+        return settlements
+
+    def _send(self, settlement: Settlement) -> None:
+        delivery = self.unconfirmed.get(settlement)
+        if delivery is None:
+            super()._send(settlement)
+        elif delivery.lost_why:
+            self._end(settlement, LeaseLost(TAKEN_AWAY))
+        elif delivery in self._reclaiming:
+            self._reclaiming[delivery].append(settlement)
+            self._offer_in(0)
+        elif self.connection.session.id is None:  # The next session has to reclaim the lease first.
+            self._hold(settlement)
+        else:
+            super()._send(settlement)
+
+    def _answered(self, settlement: Settlement, error: PenstockError | None) -> None:
+        if self._is_abandoned:
+            return
+        delivery = self.unconfirmed.get(settlement)
+        if error is None or delivery is None or delivery.lost_why or self.connection.dead is not None:
+            self._end(settlement, error)
+        elif isinstance(error, (LeaseLost, SessionExpired)):
+            if self.can_reclaim:
+                self.reclaim(delivery).append(settlement)
+            else:
+                super()._answered(settlement, error)
+        elif isinstance(error, (TooLarge, InvalidArgument)) and settlement.op == "complete":
+            if isinstance(error, TooLarge) and settlement.count > 1:
+                self._split(settlement)
+                return
+            log.error("the broker refused %d results of %r: %s", settlement.count, delivery.queue, error)
+            settlement.op, settlement.args, settlement.bodies = "reject", reject_args("", unstorable(error)), None
+            self._send(settlement)
+        elif error.retryable or isinstance(error, QueueFull):
+            if (now_ms := self.connection.now_ms()) >= self._log_ms:
+                self._log_ms = now_ms + LOG_MS
+                log.warning("the pool holds its results of %r, and leases no further jobs: %s", delivery.queue, error)
+            for part in self._halves(settlement) if settlement.count > 1 else (settlement,):  # A part may fit.
+                self.refusals[part] = error
+                self._hold(part)
+        else:
+            self._end(settlement, error)
+
+    def _hold(self, settlement: Settlement) -> None:
+        self._held.append(settlement)
+        self._offer_in(min(RETRY_MAX_MS, RETRY_MS + sum(map(len, settlement.bodies or ())) // BYTES_PER_MS))
+
+    def _offer_in(self, delay_ms: int) -> None:
+        if self._held:
+            self.due_ms = min(self.due_ms, self.connection.now_ms() + delay_ms)
+            self.connection.hurry(self.due_ms)
+
+    def _ask_back(self, delivery: Delivery) -> None:
+        jobs = [(first, count, attempt, failures) for first, count, attempt, _, failures in delivery.ranges]
+        args = {"queue": delivery.queue, "lease": delivery.lease, "jobs": jobs, "lease_ms": self._lease_ms}
+        self.connection.ask(KeptRequest("reclaim", args, then=lambda request: self._reclaimed(delivery, request)))
+
+    def _reclaimed(self, delivery: Delivery, request: Request) -> None:
+        if isinstance(request.error, SessionExpired):
+            self._ask_back(delivery)
+            return
+        held = {at for first, count in request.body.get("ranges", ()) for at in range(first, first + count)}
+        for lease, first, count in request.body.get("cancelled", ()):
+            if lease == delivery.lease:
+                delivery.consumer.cancel(delivery, first, count)
+        if not held and not delivery.lost_why:
+            self._on_lost(delivery.lease)
+        # The broker has taken the other jobs away, so a new delivery of them is no longer a duplicate.
+        for index in range(len(delivery.settled)) if held and delivery.left else ():
+            if delivery.offset_of(index) not in held and delivery.settle(index, index + 1):
+                log.warning("job %s/%d is lost: %s", delivery.queue, delivery.offset_of(index), TAKEN_AWAY)
+        if not delivery.left and not delivery.lost_why:
+            delivery.consumer.drop(delivery)
+        waiting = self._reclaiming.pop(delivery, [])
+        while waiting:
+            settlement = waiting.pop()
+            offsets = [at for first, count in settlement.ranges for at in range(first, first + count)]
+            if held.issuperset(offsets):
+                self._send(settlement)
+            elif held.isdisjoint(offsets):
+                self._end(settlement, request.error or LeaseLost(TAKEN_AWAY))
+            else:
+                waiting += self._halves(settlement)
+
+    def _split(self, settlement: Settlement) -> None:
+        for half in self._halves(settlement):
+            self._send(half)
+
+    def _halves(self, settlement: Settlement) -> Sequence[Settlement]:
+        halves, delivery = settlement.halves(), self.unconfirmed.pop(settlement)
+        self.refusals.pop(settlement, None)
+        self.unconfirmed |= dict.fromkeys(halves, delivery)
+        self._counts[delivery] += 1
+        self._acks.requests_open += 1
+        return halves
+
+    def push_if_due(self) -> None:
+        if self._held:  # Held settlements count as requests in flight, but must not delay the others.
+            self.send_open()
+        else:
+            super().push_if_due()
+
+    def _end(self, settlement: Settlement, error: PenstockError | None) -> None:
+        if (delivery := self.unconfirmed.pop(settlement, None)) is not None:
+            self._counts[delivery] -= 1
+            if not self._counts[delivery]:
+                del self._counts[delivery]
+                if not delivery.left and not delivery.lost_why:
+                    delivery.consumer.drop(delivery)
+        was_refused = self.refusals.pop(settlement, None) is not None
+        self._offer_in(0 if was_refused else RETRY_MS)
+        super()._end(settlement, error)
+        self._refused.clear()  # Each refusal has been logged, and a pool never flushes.
+
+    def needs(self, delivery: Delivery) -> bool:
+        return delivery in self._counts
+
+
+class KeepingPrefetcher(Prefetcher):
+    """Renews a lease until its settlements are confirmed, and reclaims it if it has ended."""
+
+    _ack_sender: KeepingSender
+
+    def lose(self, delivery: Delivery, why: str) -> None:
+        if self._ack_sender.can_reclaim:
+            self._ack_sender.reclaim(delivery)
+        else:
+            super().lose(delivery, why)
+
+    def drop(self, delivery: Delivery) -> None:
+        if not self._ack_sender.needs(delivery):
+            super().drop(delivery)
+
+    def give_up(self, lease: int) -> None:
+        if lease in self.open:
+            super().lose(self.open[lease], TAKEN_AWAY)
+
+    def _pulled(self, request: Request, credit: int, asked_ms: int) -> None:
+        if (lease := request.body.get("lease")) is not None:
+            self.give_up(lease)  # Only a broker with other data, such as a restored one, grants the same id again.
+            if earlier := self._earlier_deliveries(request.body):
+                for delivery in earlier:
+                    self._ack_sender.reclaim(delivery)
+                self._connection.ask(KeptRequest("release", {"lease": lease}))  # This returns any other jobs in it.
+                request.body = {"lease": None}
+        super()._pulled(request, credit, asked_ms)
+
+    def _earlier_deliveries(self, body: Mapping[str, Any]) -> list[Delivery]:
+        """Return the deliveries with jobs that have come again although the pool is running or holding them."""
+        again = {
+            at for first, count, attempt, *_ in body["ranges"] if attempt > 1 for at in range(first, first + count)
+        }
+        if not again or not self._ack_sender.can_reclaim:
+            return []
+        found = [
+            delivery
+            for settlement, delivery in self._ack_sender.unconfirmed.items()
+            if settlement.op in ("complete", "reject")
+            and any(not again.isdisjoint(range(first, first + count)) for first, count in settlement.ranges)
+        ]
+        for delivery in self.open.values():
+            for start, (first, count, *_) in zip(delivery.starts, delivery.ranges, strict=True):
+                if any(
+                    not delivery.settled[start + at - first] for at in again.intersection(range(first, first + count))
+                ):
+                    found.append(delivery)
+        return [each for each in found if each.queue == body.get("queue", each.queue) and not each.lost_why]
+
+
+class PoolConsumer(Consumer):
+    """The methods of this class may be called from any thread."""
+
+    _SENDER, _PREFETCHER = KeepingSender, KeepingPrefetcher
+    _ack_sender: KeepingSender
+    _prefetcher: KeepingPrefetcher
+
+    @property
+    def has_undelivered(self) -> bool:
+        """Whether the broker has yet to confirm the outcome of a job."""
+        with self._lock:
+            return any(each.op != "release" for each in self._ack_sender.unconfirmed)
+
+    def without_room(self, queues: Sequence[str]) -> set[str]:
+        """Return the queues for whose results the broker has no room at present."""
+        with self._lock:
+            refusals = self._ack_sender.refusals
+            if any(isinstance(error, StorageFull) for error in refusals.values()):
+                return {*queues}
+            return {self._ack_sender.unconfirmed[each].queue for each in refusals}
+
+    def wait(self, timeout_s: float) -> None:
+        """Wait until the broker has confirmed all settlements, or the timeout has passed."""
+        if self._connection.dead is None:
+            self._run(self.settle_until(lambda: self._ack_sender.is_answered, timeout_s))
+
+    def leave(self) -> int:
+        """Close the consumer without waiting, and return the number of undelivered results."""
+        self.retire()
+        with self._lock:
+            return self._ack_sender.abandon()
+
+    def _lose_lease(self, lease: int) -> None:
+        self._prefetcher.give_up(lease)
