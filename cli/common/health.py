@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ...client import alerts
 from ...client.health import READY_S, REFUSES_RESULTS, problems_in
-from ...peers.errors import Closed, LimitReached, NotFound, PenstockError, PermissionDenied, Unauthenticated
+from ...peers.errors import Closed, LimitReached, NoQuorum, NotFound, PenstockError, PermissionDenied, Unauthenticated
+from . import output
 from .options import Options
 
 if TYPE_CHECKING:
@@ -36,7 +37,10 @@ App = Callable[[dict[str, Any], Callable[..., Any]], Iterable[bytes]]  # A WSGI 
 def answers(options: Options) -> list[str]:
     """Return the reason why the node does not answer, or an empty list if it answers."""
     try:
-        options.connect(read_only=True).close()
+        # A restart would not help against a full storage, so that is only a note. Not every user may read the status.
+        with options.connect(read_only=True) as client, suppress(PermissionDenied, NoQuorum):
+            if client.status()["storage"].get("refuses_results"):
+                output.note(f"The broker answers, but {REFUSES_RESULTS}.")
     except (Unauthenticated, LimitReached):
         pass  # A node that refuses the login, or has too many clients, is still answering.
     except Closed as error:
