@@ -10,7 +10,7 @@ class Leftovers(IntFlag):
     MESSAGES = auto()
     UNKNOWN = auto()
     COMMUNICATORS = auto()
-    BUFFER = auto()
+    SETTINGS = auto()
     FINALIZED = auto()
     LAST_CALL = auto()  # The world has reached `jobs_per_process`.
     # A call on all ranks of a shared world has used COMM_WORLD, and may have remembered its rank or size.
@@ -31,6 +31,6 @@ _TEXTS = {
     Leftovers.MESSAGES: "has left an unread message or an unfinished MPI call",
     Leftovers.UNKNOWN: "has failed, and its compiled code may have left unread messages",
     Leftovers.COMMUNICATORS: "has created many communicators without freeing them",
-    Leftovers.BUFFER: "has not detached its MPI buffer",
+    Leftovers.SETTINGS: "has changed a setting of MPI, such as an error handler or the attached buffer",
     Leftovers.FINALIZED: "has finalized MPI in compiled code",
 }

@@ -11,8 +11,9 @@ from __future__ import annotations
 
 import ctypes
 import gc
+import hashlib
 from collections.abc import Callable
-from functools import partial, wraps
+from functools import lru_cache, partial, wraps
 from typing import Any
 
 from ..protocol.shares import CommUse
@@ -22,6 +23,8 @@ COLLECTIVE = (
     "allgather", "allreduce", "alltoall", "alltoallw", "barrier", "bcast", "exscan", "gather", "reduce",
     "reduce_scatter", "reduce_scatter_block", "scan", "scatter", "neighbor_allgather", "neighbor_alltoall",
 )  # fmt: skip
+# The position of the argument `root` in the variant for objects, and in the variants for buffers.
+ROOTS = {"bcast": (1, 1), "gather": (1, 2), "scatter": (1, 2), "reduce": (2, 3)}
 # For point-to-point methods, the positions of the arguments `dest` and `source`.
 PEERS = {
     **dict.fromkeys(("send", "bsend", "ssend", "rsend"), (1, None)),
@@ -39,6 +42,16 @@ def replace_attribute(owner: type, name: str, wrap: Callable[[Any], Any]) -> Non
     ctypes.pythonapi.PyType_Modified(ctypes.py_object(owner))
 
 
+@lru_cache(maxsize=4096)
+def _weight(method: str, root: int, rank: int, size: int) -> int:
+    """Return a rank's part of a sum that is 0 only if all ranks make this collective call with this root."""
+    own, following = (
+        int.from_bytes(hashlib.blake2b(f"{method} {root} {each}".encode(), digest_size=8).digest())
+        for each in (rank, (rank + 1) % size)
+    )
+    return own - following
+
+
 class CountedCalls:
     """The account of a task's MPI calls on this rank. Create only one in a process.
 
@@ -54,7 +67,7 @@ class CountedCalls:
         self._receives: list[Any] = []
         self._receives_max = RECEIVES_KEPT
         wrappers: dict[str, Callable[[Method], Method]] = {
-            **{name: partial(self._collective, number) for number, name in enumerate(COLLECTIVE)},
+            **{name: partial(self._collective, name) for name in COLLECTIVE},
             **{name: partial(self._point_to_point, *positions) for name, positions in PEERS.items()},
         }
         for owner in (mpi.Comm, mpi.Intracomm, mpi.Topocomm):
@@ -83,8 +96,9 @@ class CountedCalls:
         self._receives = [*filter(None, self._receives)]  # A request becomes false when it is completed or freed.
         self._receives_max = 2 * len(self._receives) + RECEIVES_KEPT
 
-    def _collective(self, number: int, method: Method) -> Method:
-        intracomm = self._mpi.Intracomm
+    def _collective(self, name: str, method: Method) -> Method:
+        intracomm, spelling = self._mpi.Intracomm, method.__name__
+        position = ROOTS[name][spelling != name] if name in ROOTS else None
 
         @wraps(method)
         def call(comm: Any, /, *args: Any, **kwargs: Any) -> Any:
@@ -92,9 +106,8 @@ class CountedCalls:
                 return method(comm, *args, **kwargs)
             use.collectives += comm is self._comm
             if isinstance(comm, intracomm):
-                # These differences cancel out only if every rank of the communicator makes a call of the same kind.
-                rank = comm.Get_rank()
-                self.balance += hash((number, rank)) - hash((number, (rank + 1) % comm.Get_size()))
+                root = args[position] if position is not None and position < len(args) else kwargs.get("root", 0)
+                self.balance += _weight(spelling, int(root), comm.Get_rank(), comm.Get_size())
             use.calls += 1
             use.is_inside = True
             try:

@@ -1,15 +1,17 @@
-"""Finds what a call has left in MPI that `counted_calls.py` cannot see, because compiled code has caused it."""
+"""Finds what a call has left in MPI that `counted_calls.py` cannot see."""
 
 from __future__ import annotations
 
 import ctypes
+import gc
 import os
 import sys
 from contextlib import suppress
-from functools import cache
+from functools import cache, partial
 from typing import Any
 
 from ...peers.system import system
+from .counted_calls import replace_attribute
 from .mpi_waiting import exchange, wait
 
 # MPICH has 2,048 communicators. A world is replaced once a job could not create this many.
@@ -70,6 +72,35 @@ class CommunicatorSupply:
         for each in reversed(made):
             each.Free()
         return handles
+
+
+class MpiSettings:
+    """Reads the settings of MPI that would outlast a job. Create only one in a process."""
+
+    def __init__(self, mpi: Any) -> None:
+        self._mpi, self._lasting = mpi, (mpi.COMM_WORLD, mpi.COMM_SELF)
+        self._calls = {"buffers": 0, "hints": 0}  # These settings cannot be read cheaply, so their changes are counted.
+        mpi.Attach_buffer = self._counting("buffers", 1, mpi.Attach_buffer)
+        mpi.Detach_buffer = self._counting("buffers", -1, mpi.Detach_buffer)
+        replace_attribute(mpi.Comm, "Set_info", partial(self._counting, "hints", 1))
+
+    def read(self, comm: Any) -> list[Any]:
+        """Return a value that differs if a setting has changed."""
+        mpi = self._mpi
+        # The referents of `MPI.pickle` are its functions, its protocol and its threshold.
+        found = [*self._calls.values(), *gc.get_referents(mpi.pickle), mpi.pickle.PROTOCOL, id(mpi.COMM_WORLD)]
+        for each in filter(None, (*self._lasting, comm)):
+            handler = each.Get_errhandler()
+            found += handler.py2f(), each.Get_name()
+            handler.Free()
+        return found
+
+    def _counting(self, name: str, change: int, function: Any) -> Any:
+        def call(*args: Any, **kwargs: Any) -> Any:
+            self._calls[name] += change
+            return function(*args, **kwargs)
+
+        return call
 
 
 class CompiledCode:

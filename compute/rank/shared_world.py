@@ -34,6 +34,9 @@ class WorldGuard:
                     replace_attribute(owner, name, lambda field: property(self._watched(field.__get__), field.__set__))
                 elif callable(value) and getattr(owner, name) is value:  # This leaves out class methods.
                     replace_attribute(owner, name, self._watched)
+        creators = [(mpi.Win, name) for name in ("Create", "Create_dynamic", "Allocate", "Allocate_shared")]
+        for owner, name in (*creators, (mpi.File, "Open")):
+            replace_attribute(owner, name, self._watched_creator)
         # A job may pass COMM_WORLD to a compiled library without calling any of its methods.
         mpi.__class__ = type("module", (ModuleType,), {"COMM_WORLD": property(self._look_up, self._rebind)})
 
@@ -73,6 +76,14 @@ class WorldGuard:
             return method(comm, *args, **kwargs)
 
         return call
+
+    def _watched_creator(self, creator: Any) -> Any:
+        def call(owner: type, /, *args: Any, **kwargs: Any) -> Any:
+            if self._job_size != self._size and any(each is self._world for each in (*args, *kwargs.values())):
+                self._used()
+            return creator.__get__(None, owner)(*args, **kwargs)
+
+        return classmethod(call)
 
     def _used(self) -> None:
         if self._job_size:

@@ -8,18 +8,20 @@ from __future__ import annotations
 
 import atexit
 import math
-from collections.abc import Sequence
-from contextlib import AbstractContextManager, nullcontext
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import reduce
 from operator import or_
 from typing import Any
 
+from ..process.unflushed import OpenFiles
 from ..protocol.frames import Frame, Kind
 from ..protocol.leftovers import Leftovers
 from ..protocol.pool_settings import PoolSettings
 from ..protocol.shares import CommUse
 from .counted_calls import CountedCalls
-from .leftover_check import CommunicatorSupply, CompiledCode, has_unread_messages
+from .leftover_check import CommunicatorSupply, CompiledCode, MpiSettings, has_unread_messages
 from .mpi_waiting import exchange, wait
 from .shared_world import WorldGuard
 from .supervisor_link import SupervisorLink
@@ -40,7 +42,8 @@ class WorldMember:
         atexit.register(self._leave)  # This runs after the exit handlers of the tasks.
         self._mpi, self._link = mpi, link
         self._calls_left = settings.jobs_per_process or math.inf
-        self._buffers = 0  # How many more buffers the call has attached than detached.
+        self._settings, self._files = MpiSettings(mpi), OpenFiles()
+        self._before: list[Any] = []
         self._private = mpi.COMM_WORLD.Dup()
         self._comm, self._carrier = _prepared(mpi.COMM_WORLD), self._private
         self._communicators = {tuple(range(self._comm.Get_size())): (self._comm, self._carrier)}
@@ -49,16 +52,21 @@ class WorldMember:
         # Programs that start and end MPI themselves must be able to do so in every job.
         mpi.Init = mpi.Finalize = lambda: None
         mpi.Init_thread = lambda required=None: mpi.Query_thread()
-        mpi.Attach_buffer = self._counting(mpi.Attach_buffer, 1)
-        mpi.Detach_buffer = self._counting(mpi.Detach_buffer, -1)
 
     def importing(self) -> AbstractContextManager[None]:
         """Return the context in which the tasks are imported."""
         return nullcontext() if self._guard is None else self._guard.importing()
 
-    def guarded(self) -> AbstractContextManager[None]:
-        """Return the context in which the task is called."""
-        return nullcontext() if self._guard is None else self._guard.calling(self._carrier.Get_size())
+    @contextmanager
+    def guarded(self) -> Iterator[None]:
+        """Call the task in this block. MPI programs often redirect their output, and leave their files open."""
+        before = sys.stdin, sys.stdout, sys.stderr, sys.argv[:]
+        try:
+            with nullcontext() if self._guard is None else self._guard.calling(self._carrier.Get_size()):
+                yield
+        finally:
+            sys.stdin, sys.stdout, sys.stderr, sys.argv = before
+            self._files.flush()
 
     def join(self, members: tuple[int, ...]) -> tuple[Any, Any]:
         """Return two communicators of these ranks: the task's `comm`, and a carrier for the pool's own messages.
@@ -78,7 +86,7 @@ class WorldMember:
 
     def begin(self) -> CommUse:
         self._calls_left -= 1
-        self._buffers = 0
+        self._before = self._settings.read(self._comm)
         return self._counts.start(self._comm)
 
     def end(self, reply: Frame, has_failed: bool, *numbers: int) -> list[Sequence[int]]:
@@ -127,20 +135,13 @@ class WorldMember:
         return (
             Leftovers.MESSAGES * self._counts.has_open_receives()
             | Leftovers.COMMUNICATORS * self._supply.is_low()
-            | Leftovers.BUFFER * (self._buffers != 0)
+            | Leftovers.SETTINGS * (self._settings.read(self._comm) != self._before)
             | Leftovers.LAST_CALL * (self._calls_left <= 0 or not self._comm)  # A task may have freed its `comm`.
             | Leftovers.WORLD_SIZE * bool(self._guard and self._guard.place and self._carrier is self._private)
         )
 
     def _report(self, reply: Frame, found: Leftovers) -> None:
         self._link.send(Frame(Kind.CHECKED, reply.chunk, reply.batch, size=found, rank=reply.rank))
-
-    def _counting(self, function: Any, buffers: int) -> Any:
-        def call(*args: Any, **kwargs: Any) -> Any:
-            self._buffers += buffers
-            return function(*args, **kwargs)
-
-        return call
 
 
 def _prepared(comm: Any) -> Any:

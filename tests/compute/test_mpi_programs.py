@@ -68,6 +68,13 @@ def test_what_a_job_leaves_behind_does_not_reach_the_next_job(client, shell, nam
     assert first_pid != second_pid
 
 
+def test_files_that_a_job_leaves_open_are_complete_when_it_is_done(client, home):
+    for x in (1, 2):
+        assert call(client, "run", name="open_files", x=x)[0] is False
+        files = [home / f"{name}-{rank}" for name in ("script", "printed", "compiled") for rank in (0, 1)]
+        assert [file.read_text() for file in files] == [str(x)] * 6
+
+
 def test_a_batch_has_its_own_world_and_leaves_no_message_for_the_next_batch(client):
     jobs = client.submit_many("programs", [{"name": "compiled", "x": x} for x in range(20)], task="run_batch")
     assert jobs.results(120) == [3 * x + 3 for x in range(20)]

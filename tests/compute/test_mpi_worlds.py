@@ -69,13 +69,14 @@ def test_without_smaller_worlds_only_jobs_that_use_comm_world_fail(pool, script,
         monkeypatch.setattr(mpi_worlds, "TRIAL_FACTOR", 0)
     (tmp_path / "launch").write_text(f'{script}\nshift\nexec {BIN}/mpiexec -n 3 "$@"\n')
     jobs = [("3", "remembered"), ("2", "remembered"), ("2", "kept"), ("1", "caught"), ("2", "comm"), ("3", "kept")]
+    jobs += [("2", "window"), ("3", "window")]
     launcher = f"sh {tmp_path}/launch {{ranks}}" if script else FIXED
     run = pool([(name, {"how": how}) for name, how in jobs], launcher=launcher)
     run.until(lambda: run.source.taken, "the pool to start")
     assert "The pool cannot check compiled code" in caplog.text
     run.finish()
-    assert [run.outcomes[index][1]["size"] for index in (0, 4, 5)] == [3, 2, 3]
-    for index in (1, 2, 3):
+    assert [run.outcomes[index][1]["size"] for index in (0, 4, 5, 7)] == [3, 2, 3, 3]
+    for index in (1, 2, 3, 6):
         for words in ("world_tasks.py, line ", "uses MPI.COMM_WORLD", reason):
             assert words in run.outcomes[index][1]["message"]
 

@@ -26,6 +26,8 @@ def work(comm, how="comm"):
     elif how == "caught":
         with contextlib.suppress(Exception):
             size = MPI.COMM_WORLD.Get_size()
+    elif how == "window":
+        MPI.Win.Allocate(8, comm=KEPT).Free()
     elif how == "leak":
         for _ in range(300):
             MPI.COMM_SELF.Dup()

@@ -118,6 +118,48 @@ def unheard_collective(x):
     return every[1]
 
 
+def unequal_roots(x):
+    heard = world.bcast(x, 1)
+    world.bcast(-1, rank)
+    return heard
+
+
+def unequal_collectives(x):
+    own, every = array("q", [x]), array("q", [0] * size)
+    world.Gather(own, every)
+    world.Gather(own, None) if rank else world.Scatter(every, own)
+    return every[1]
+
+
+def other_serializer(x):
+    kind = type(world.allgather((x,))[1]).__name__
+    MPI.pickle.__init__(
+        lambda value, *_: json.dumps(value).encode(), lambda data: json.loads(bytes(data)), MPI.pickle.PROTOCOL
+    )
+    return kind
+
+
+def fatal_errors(x):
+    was_fatal = world.Get_errhandler() == MPI.ERRORS_ARE_FATAL
+    world.Set_errhandler(MPI.ERRORS_ARE_FATAL)
+    return was_fatal
+
+
+def message_to_itself(x):
+    message_to_itself.requests = [world.isend(each, rank) for each in (x, -1)]
+    return world.recv()
+
+
+def open_files(x):
+    was_redirected = getattr(sys.stdout, "name", "") == f"printed-{rank}"
+    script = {"open": open}
+    exec(f"file = open('script-{rank}', 'w')\ndef write(): file.write('{x}')\nwrite()", script)
+    open_files.kept = sys.stdout = open(f"printed-{rank}", "w")  # noqa: SIM115
+    sys.stdout.write(str(x))
+    solver().write_file(f"compiled-{rank}".encode(), x)
+    return was_redirected
+
+
 def attached_buffer(x):
     MPI.Attach_buffer(bytearray(10_000))
     return world.bsend(x, 0) if rank else world.recv()

@@ -32,6 +32,8 @@ void keep_listening(void) {
     MPI_Irecv(buffer, sizeof buffer, MPI_BYTE, MPI_ANY_SOURCE, MPI_ANY_TAG, MPI_COMM_WORLD, &request);
 }
 
+void write_file(const char *path, int x) { fprintf(fopen(path, "w"), "%d", x); }
+
 void finish(void) { MPI_Finalize(); }
 
 int main(void) {

@@ -1,0 +1,55 @@
+"""Flushes the files that an MPI job has left open, as the end of its processes would under mpiexec.
+
+Otherwise its output would be missing when the job is done, and lost if a later job gets the processes killed.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import gc
+import io
+import os
+import sys
+from contextlib import suppress
+from typing import Any
+from weakref import WeakSet
+
+from ...peers.system import system
+
+
+class OpenFiles:
+    """The files that tasks have opened for writing. Create it before the tasks are imported."""
+
+    def __init__(self) -> None:
+        self._own = {*system.descriptors()}
+        self._files: WeakSet[io.IOBase] = WeakSet()
+        self._has_opened = False
+        self._flush_c = ctypes.CDLL(None).fflush
+        self._writing = os.O_WRONLY | os.O_RDWR
+        sys.addaudithook(self._note)
+
+    def flush(self) -> None:
+        """Flush the open files of Python and C. Raises OSError if that fails, for example on a full disk."""
+        has_opened, self._has_opened = self._has_opened, False
+        # Searching all objects takes many milliseconds, so a job that has closed its files is spared that.
+        if is_new := has_opened and any(map(os.path.isfile, {*system.descriptors()} - self._own)):
+            self._search()
+        self._flush_python()
+        self._flush_c(None)
+        if is_new:
+            gc.collect()  # This closes the files of a script that has ended. Compressed files are complete only then.
+
+    def _search(self) -> None:
+        objects = gc.get_objects()
+        kinds = {kind for kind in {*map(type, objects)} if issubclass(kind, io.IOBase) and kind.__hash__ is not None}
+        self._files.update(each for each in objects if type(each) in kinds)
+
+    def _flush_python(self) -> None:
+        for file in [*self._files]:
+            with suppress(ValueError):  # The file is closed or detached, or has no descriptor.
+                if file.writable() and os.path.isfile(file.fileno()):
+                    file.flush()
+
+    def _note(self, event: str, about: tuple[Any, ...]) -> None:
+        if event == "open" and about[2] & self._writing:
+            self._has_opened = True
