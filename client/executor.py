@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack
 from ..peers import values
 from ..peers.errors import Closed, InvalidArgument, PenstockError, shown
 from ..peers.headers import FUNCTION, PICKLED
+from ..peers.reuse import DISCARD, SAVED_VALUES
 from ..peers.units import Duration
 from .client import Client
 from .code.calls import NO_HEADER, CallMaker, CallOptions, Prepared
@@ -126,6 +127,7 @@ class Executor(futures.Executor):
     """
 
     _broker: LocalBroker | None = None
+    _is_study = False
 
     def __init__(
         self,
@@ -197,7 +199,8 @@ class Executor(futures.Executor):
         Args:
             directory: A directory in which results are kept for later runs, even after a crash or a reboot. It is
                 created if needed, and only one program can use it at a time. It implies `reuse=True`, and with
-                `reuse=False` all calls run again. Results stay until you run `penstock study prune`.
+                `reuse=False` all calls run again. Results stay until you run `penstock study prune`. A call that did
+                not finish continues with the values and steps that it has saved.
             max_workers: The number of worker processes, by default one for each core.
             initializer: A function that each worker process calls before its first call.
             initargs: The arguments of `initializer`.
@@ -224,7 +227,7 @@ class Executor(futures.Executor):
         broker = LocalBroker(
             max_workers and index(max_workers), max_tasks_per_child and index(max_tasks_per_child), study
         )
-        executor._broker = broker
+        executor._broker, executor._is_study = broker, study is not None
         try:
             options = {"pickled_results": True, "bundle": True, **options}
             Executor.__init__(executor, broker.endpoint, initializer=initializer, initargs=initargs, **options)
@@ -332,6 +335,9 @@ class Executor(futures.Executor):
                         send(arguments, prepared=prepared, is_lazy=not _is_ready(iterable), reports=True)
                     calls = (send([each]) for each in arguments)
                 deque(islice(calls, buffersize), maxlen=0)
+                # The results in a private broker are read only by this program, as soon as they exist.
+                if buffersize is None and len(begun) > 1 and self._broker is None:
+                    begun[0]._reader.keep(begun)
         finally:
             if prepared is not None and self._maker is not None:
                 self._maker.release(prepared.used)
@@ -423,7 +429,10 @@ class Executor(futures.Executor):
         maker = self._call_maker()
         task, body, header, used = maker.make(function, args, kwargs, prepared)
         if self._latest is None or self._latest[0] != task or self._latest[1] is not header or self._latest[2] != more:
-            self._latest = task, header, more, pack_job(None, task, with_headers(self._options, {**header, **more}))
+            job = pack_job(None, task, with_headers(self._options, {**header, **more}))
+            if self._is_study:
+                job = job._replace(args={**job.args, SAVED_VALUES: DISCARD})
+            self._latest = task, header, more, job
         same = self._latest[3]
         return PackedJob(values.pack(body), same.header, same.args), partial(_release, maker, used) if used else None
 

@@ -379,6 +379,25 @@ class ForgetJobs(NamedTuple):
     count: int = 1  # type: ignore[assignment]
 
 
+class KeepArray(NamedTuple):
+    """Add jobs to the array with the id `array`, or to a new array, so that their outcomes expire together.
+
+    `ended_ms` is given only for an imported array. It is the wall-clock time of its end, or 0 if it is unfinished.
+    """
+
+    queue: str
+    jobs: Ranges
+    array: int = 0
+    ended_ms: int | None = None
+
+
+class ForgetArrays(NamedTuple):
+    """Forget the next portion of these expired arrays, and count the next portion of purged jobs as finished."""
+
+    queue_id: int
+    ids: tuple[int, ...]
+
+
 class DiscardEntries(NamedTuple):
     """Give up the messages and results in these log entries, which are damaged on all nodes."""
 
@@ -790,6 +809,8 @@ KINDS: dict[int, type[Any]] = {
     100: SetWatch,
     101: Reclaim,
     77: AllowPasswords,
+    102: KeepArray,
+    103: ForgetArrays,
     80: AddRecord,
 }
 CODES: dict[type[Any], int] = {kind: code for code, kind in KINDS.items()}

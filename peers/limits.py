@@ -53,6 +53,8 @@ SAVED_NAME_MAX = 100  # The maximum number of characters in the name of a saved 
 # The maximum number of offset ranges in a request, lease or read. Looking up one range takes 20 microseconds or more.
 RANGES_MAX = 5_000
 RECLAIM_MAX = 5_000  # The most jobs in one `reclaim` request. A lease of a pool has fewer.
+ARRAY_RANGES_MAX = 500  # The maximum number of ranges of jobs that one request adds to an array.
+ARRAYS_OF_JOB_MAX = 64  # The maximum number of unfinished arrays that keep the result of one job.
 LEASES_MAX = 100_000
 SOURCES_MAX = 100  # The maximum number of queues and groups from which one pull takes messages.
 WANTED_MAX = 1_000  # The maximum number of task names in a pull.

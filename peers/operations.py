@@ -52,6 +52,7 @@ from .kinds import (
 )
 from .message_options import PROPERTIES
 from .queue_options import OPTIONS, QUEUE, TABLE, TOPIC
+from .reuse import CONTINUE, DISCARD
 from .runs import Runs
 from .wire import Request
 
@@ -315,7 +316,7 @@ OPERATIONS = {
     # messages
     "append": _counted(
         may(PUSH), queue=NAME, count=COUNT, **MESSAGE, jobs=Optional(FLAG), join=Optional(FLAG),
-        replacing=Optional(FLAG), payload=True,
+        replacing=Optional(FLAG), array=Optional(FLAG), saved_values=Optional(OneOf(CONTINUE, DISCARD)), payload=True,
     ),
     "pull": _uncounted(
         may(PULL), queue=Optional(NAME), group=GROUP, tasks=Optional(WANTED), queues=Optional(SOURCES),
@@ -440,6 +441,10 @@ OPERATIONS = {
         may(PUSH), queue=NAME, count=_limit(1, 1), **MESSAGE, jobs=Optional(FLAG), wait_ms=WAIT_MS, payload=True
     ),
     "job_forget": _counted(JOB_OWNER, queue=NAME, offset=POSITION, count=_limit(limits.CANCEL_MAX, 1)),
+    "job_keep": _counted(
+        may(PUSH), queue=NAME, jobs=ListOf(Row(first_offset=PLACE, count=Integer(1, 2**40)), limits.ARRAY_RANGES_MAX),
+        array=Optional(POSITION), ended_ms=Optional(MOMENT),
+    ),
     # notices
     "destinations": _uncounted(ANYONE),
     "job_notify": _counted(JOB_READER, queue=NAME, jobs=Ranges(), to=OTHER_NAME, off=Optional(FLAG, False)),

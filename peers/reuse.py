@@ -8,6 +8,9 @@ from typing import Final
 # A worker saves a value with this name if its code differs from the fingerprint in the job's header REUSE.
 OTHER_CODE: Final = "penstock.other-code"
 TESTING_WORKER: Final = "penstock-testing"  # The worker of `penstock.testing` compares fingerprints as a pool does.
+# The argument of `append` for the calls of a study. It says what becomes of the values that earlier jobs have saved.
+SAVED_VALUES: Final = "saved_values"
+CONTINUE, DISCARD = "continue", "discard"
 FOUND_MAX: Final = 2_000  # The most fingerprints that one request looks up.
 
 

@@ -129,6 +129,9 @@ def purge(state: State, entry: Entry, command: cmd.Purge) -> Body:
         queue.job_records.drop(first, end)
         # Jobs that depend on a purged job treat it as failed.
         state.parent_ends += queue.dependents.ended(first, end, "purged")
+    for first, end in waiting_ranges(state, queue, 0, queue.next) if queue.arrays.unfinished else ():
+        queue.arrays.purged.add(first, end)
+    queue.arrays.finish_purged(state.stamp_ms)
     queue.waiting_batches.clear()
     count = queue.groups[""].take_all_waiting(queue.next, leased)
     state.queues_with_ended_jobs[queue.name] = None

@@ -17,7 +17,8 @@ from ..queues.leases import Lease
 from ..queues.message_ranges import Span
 from ..queues.queue import Queue
 from ..state.sessions import Body
-from ..state.state import State
+from ..state.state import SAVED, State
+from .continued_calls import drop_saved
 from .delivery import finish, take_from_lease
 from .endings import check_room, holder_of, record_outcome
 from .publish import Bodies, add, add_all
@@ -96,6 +97,8 @@ def end_jobs(state: State, entry: Entry, jobs: Taken, results: Bodies, size: int
     queue, group, taken = jobs
     if queue.options.result_queue is not None:
         _append_results(state, entry, queue, taken, results, size, plain)
+    if queue.has_properties and queue.job_records.rows and SAVED in state.tables:
+        drop_saved(state, queue, taken)
     finish(state, queue, group, taken, "job.done")
 
 

@@ -8,6 +8,7 @@ from ...peers.errors import InvalidArgument, LeaseLost, LimitReached, NotFound
 from ...peers.limits import SAVED_MAX
 from ...peers.notices import NOTICES
 from ...peers.queue_options import QUEUE, Options
+from ...peers.reuse import SAVED_VALUES
 from ...peers.wire import unpack_payload
 from ..queues import job_records
 from ..queues.message_ranges import SavedValues
@@ -85,6 +86,8 @@ def save(state: State, entry: Entry, command: cmd.SaveValue) -> Body:
                 f"job {queue.name}/{offset} has saved {SAVED_MAX} values", "combine several values into one"
             )
         saved = saved._replace(names=(*saved.names, name))
+    if queue.has_properties and SAVED_VALUES in (queue.extents.at(offset).properties or ()):
+        saved = saved._replace(stamp_ms=state.stamp_ms)
     if record is None or record.saved != saved or record.interruptions:
         queue.job_records.change(offset, offset + 1, job_records.with_saved(saved))
         state.touched_queues.add(queue.id)

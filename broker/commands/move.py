@@ -126,6 +126,8 @@ def _record_retry(
         if outcome.dead_offset >= 0 and outcome.dead_offset - outcome.first == first - job:
             taken: dict[int, SavedValues] | None = {} if target is queue and not is_fresh else None
             queue.job_records.change(start, stop, with_retry(target.name, place - job, taken))
+            if target is queue:
+                queue.arrays.add_retries(start, stop, place - job, state.stamp_ms, queue.groups[""].unfinished_between)
             for offset, saved in (taken or {}).items():
                 offset += place - job
                 queue.job_records.change(offset, offset + 1, with_saved(saved))

@@ -9,6 +9,7 @@ from ...peers import commands as cmd
 from ...peers.entry import Entry
 from ...peers.errors import AlreadyExists, InvalidArgument
 from ...peers.queue_options import DROP_OLDEST, QUEUE
+from ...peers.reuse import SAVED_VALUES
 from ..queues.message_ids import KnownId
 from ..queues.message_ranges import AWAITING_PARENTS, NEVER, READY, Extent, PendingRange, Span
 from ..queues.queue import Queue
@@ -16,12 +17,14 @@ from ..queues.submitters import Submitter, user_of
 from ..queues.wall_clock import MOMENT
 from ..state.sessions import Body
 from ..state.state import State
+from .continued_calls import take_over
 from .dependencies import check_parents, wait_for_parents
 from .endings import drop_oldest, make_room
+from .job_arrays import keep_sent
 from .task_options import with_priority
 
 RECHECK_MS = 60_000  # How long to wait before checking a deduplication id again if its job has not finished.
-OF_QUEUES = ("priority", "delay_ms", "due_ms", "ttl_ms", "ids", "after", "tenant")
+OF_QUEUES = ("priority", "delay_ms", "due_ms", "ttl_ms", "ids", "after", "tenant", "array", SAVED_VALUES)
 KEPT = (
     "tenant",
     "priority",
@@ -31,6 +34,7 @@ KEPT = (
     "retry_delay_max_ms",
     "retry_jitter",
     "ids",
+    SAVED_VALUES,
 )
 
 
@@ -65,6 +69,8 @@ def append(
         queue.groups[""].check_kinds(queue.next, command.kinds, user, state.protocol)
     bodies = Bodies(entry_index or entry.index, 0, command.count)
     first = add(state, entry, queue, command, bodies, headers, submitter)
+    if command.properties is not None and "array" in command.properties:
+        keep_sent(state, entry, [command], [first])
     return {"offset": first, "count": command.count, "index": entry.index}
 
 
@@ -89,6 +95,8 @@ def add(
     if queue.task_options:
         asked = with_priority(queue, batch.kinds, asked)
     kept = None if asked is None else kept_properties(asked, state.stamp_ms) or None
+    if asked is not None and SAVED_VALUES in asked:
+        headers = take_over(state, queue, asked, state.user_in(entry.session)) or headers
     keys = batch.keys if options.ordered_by else None
     first, (index, start, total) = queue.next, bodies
     extent = Extent(first, count, index, start, total, size, entry.stamp_ms, batch.plain, headers, kept, keys)

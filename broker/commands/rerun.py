@@ -37,6 +37,9 @@ def rerun(state: State, entry: Entry, command: cmd.Rerun) -> Body:
     new = publish.append(state, entry, batch, None, headers, submitter)["offset"]
     taken: dict[int, SavedValues] | None = None if letter is None or command.fresh else {}
     queue.job_records.change(first, first + batch.count, with_retry(letter and queue.name, new - first, taken))
+    queue.arrays.add_retries(
+        first, first + batch.count, new - first, state.stamp_ms, queue.groups[""].unfinished_between
+    )
     for saved in (taken or {}).values():
         queue.job_records.change(new, new + 1, with_saved(saved))
     if letter is not None:

@@ -187,6 +187,8 @@ def _skip_to(state: State, queue: Queue, end: int, status: str = JobStatus.DONE)
     # Discard the cached counts of unfinished jobs, which never included the skipped offsets.
     group.kinds.unfinished = group.pending.shares = None
     group.finish(first, end)
+    if queue.arrays.unfinished:
+        queue.arrays.finish(first, end, state.stamp_ms)
     state.queues_with_ended_jobs[queue.name] = None
     if queue.dependents:
         state.parent_ends += queue.dependents.ended(first, end, status)

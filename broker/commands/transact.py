@@ -24,6 +24,7 @@ from ..tables.table import Row, Table, size_of
 from .admin import check_bound
 from .complete import Wanted, end_jobs, take_jobs
 from .delivery import ack, not_held, own_lease
+from .job_arrays import keep_sent
 from .publish import Bodies, add_all, check
 
 ABSENT: Final = 0  # If a transaction expects this version of a row, the row must not exist.
@@ -231,7 +232,11 @@ def _carry_out(state: State, entry: Entry, command: cmd.Transact, writes: list[W
         taken = take_jobs(state, entry, lease_id, ranges, bodies.start)
         end_jobs(state, entry, taken, bodies, size, command.plain)
         bodies = bodies._replace(start=bodies.start + sum([count for _, count in ranges]))
-    return add_all(state, entry, [cmd.AppendMessages(*fields) for fields in command.sends], bodies)
+    batches = [cmd.AppendMessages(*fields) for fields in command.sends]
+    offsets = add_all(state, entry, batches, bodies)
+    if total - bodies.start > 1:
+        keep_sent(state, entry, batches, offsets)
+    return offsets
 
 
 # -- row expiry ------------------------------------------------------------------------------------------------------

@@ -11,6 +11,7 @@ number of commands, because a primary that is busy for too long misses its heart
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator
+from dataclasses import dataclass, field
 from heapq import heapify, heappop, heappush
 from itertools import islice
 
@@ -42,6 +43,7 @@ PARENTS_STEP_MS = 12  # The pause between two portions of the search for finishe
 # The retention scan stops for this loop iteration after this many queues that have more to delete than one command can
 # handle.
 BEHIND_MAX = 4
+ARRAYS_MAX = 100  # The most job arrays that one command forgets.
 IDS_MAX = 200  # The most deduplication ids that one command forgets.
 # One command forgets the job outcomes of at most this many log entries. This must not exceed `FORGET_MAX` in
 # `state.py`.
@@ -350,12 +352,24 @@ class Housekeeping:
         return group is not None and group.timer_ms == timer.due_ms
 
 
+@dataclass
+class Passed:
+    """The outcomes of one queue that the retention scan has kept beyond their TTL. None is after the entry `index`."""
+
+    review_ms: int
+    index: int = 0
+    needed: RangeSet = field(default_factory=RangeSet)  # The jobs to check again at the time `review_ms`.
+    again: RangeSet = field(default_factory=RangeSet)  # The jobs to check again now.
+
+
 class RetentionScan:
     """Scans all queues, a few per loop iteration, for expired job outcomes, deduplication ids and topic messages.
 
     Some outcomes are kept beyond their TTL. A dead job's outcome is kept while its dead letter exists. A parent's
     outcome is kept while an unfinished job waits for it or uses its result. The expired outcomes in between are
     forgotten range by range with `ForgetJobs`, the command that clients use, so nodes of all releases behave the same.
+
+    The outcomes of an array are kept until the array expires. The scan passes them once, and returns only then.
     """
 
     def __init__(self, state: State, due_ms: int, rates: RateHistory) -> None:
@@ -366,10 +380,7 @@ class RetentionScan:
         # The ids of the queues that this scan has yet to visit. They are taken from the end of the list.
         self._left: list[int] = []
         self._parents = Parents(state, due_ms)
-        # For each queue id, the log index up to which job outcomes have been checked. The outcomes left before that
-        # index are still needed.
-        self._passed: dict[int, int] = {}
-        self._review_ms = due_ms
+        self._passed: dict[int, Passed] = {}  # The keys are queue ids.
 
     def due(self, now_ms: int) -> Iterator[Command]:
         """Check the next few queues, and yield the commands that delete their expired data."""
@@ -380,8 +391,7 @@ class RetentionScan:
             self._start_ms = now_ms
             self._rates.forget_deleted()
             self._left = self.state.queues.ids()[::-1]
-            if now_ms >= self._review_ms:
-                self._passed, self._review_ms = {}, now_ms + REVIEW_MS
+            self._passed = {id: passed for id, passed in self._passed.items() if id in self.state.queues.loaded}
         behind: list[int] = []
         scanned = 0
         while self._left and scanned < SCANNED_MAX and len(behind) < BEHIND_MAX:
@@ -414,38 +424,91 @@ class RetentionScan:
             if excess.before > queue.trimmed:
                 yield cmd.TrimTopic(queue.name, excess.before)
             return excess.more
-        is_behind = yield from self._outcomes_of(queue)
+        # Forget the arrays first, so that their outcomes can usually be forgotten in bulk.
+        is_behind = bool(queue.arrays.count or queue.arrays.purged) and (yield from self._arrays_of(queue))
+        if queue.id in self._passed:
+            is_behind = (yield from self._review(queue, self._passed[queue.id])) or is_behind
+        is_behind = (yield from self._outcomes_of(queue)) or is_behind
         ids = queue.message_ids.overdue(now_ms, IDS_MAX)
         if ids:
             yield cmd.ForgetIds(queue.id, tuple(ids))
         return is_behind or len(ids) == IDS_MAX
 
+    def _arrays_of(self, queue: Queue) -> Generator[Command, None, bool]:
+        """Yield a command that forgets some expired arrays, and return whether there may be more."""
+        arrays, until_ms = queue.arrays, self._parents.since_ms
+        # Arrays of acked messages have no outcomes to keep. But a paused queue may be about to import the outcomes.
+        if queue.paused or any(queue.outcomes.counts.totals.values()):
+            until_ms -= queue.options.result_ttl_ms
+        expired = {id: arrays[id].jobs for id in arrays.ended_by(until_ms, ARRAYS_MAX)[0]}
+        if not expired and not arrays.purged:
+            return False
+        yield cmd.ForgetArrays(queue.id, tuple(expired))
+        is_behind = bool(arrays.purged) or len(expired) == ARRAYS_MAX
+        for id, jobs in expired.items():
+            if (rest := arrays.get(id)) is not None:
+                jobs, is_behind = jobs[: len(jobs) - len(rest.jobs) + 1], True
+            for first, end in jobs if queue.id in self._passed else ():
+                self._passed[queue.id].again.include(first, end)
+        return is_behind
+
     def _outcomes_of(self, queue: Queue) -> Generator[Command, None, bool]:
-        passed, steps = self._passed.get(queue.id, 0), 0
-        over: list[tuple[int, int]] = []  # Ranges of jobs whose outcomes are no longer needed.
-        is_needed = False
-        last = passed
-        for step_index, step in islice(queue.outcomes.after(passed), STEPS_MAX):
+        """Yield commands that forget the outcomes that have newly expired, and return whether there may be more."""
+        passed = self._passed.get(queue.id) or Passed(self._start_ms + REVIEW_MS)
+        expired: list[Outcome] = []
+        last, steps = passed.index, 0
+        for step_index, step in islice(queue.outcomes.after(passed.index), STEPS_MAX):
             # Imported outcomes share a log entry but can have different finish times.
             ended_ms = max([outcome.stamp_ms for outcome in step], default=0)
             if ended_ms + queue.options.result_ttl_ms > self._parents.since_ms:
                 break
             last, steps = step_index, steps + 1
-            for outcome in step:
-                free = list(self._not_needed(queue, outcome))
-                is_needed = is_needed or sum([end - first for first, end in free]) < outcome.count
-                over += free
+            expired += step
         if not steps:
             return False
-        if not is_needed and not passed:
+        over = self._unneeded(queue, expired, passed)
+        if not passed.index and over.total == sum([outcome.count for outcome in expired]):
             yield cmd.ForgetOutcomes(queue.name, last)
             return steps == STEPS_MAX
-        ranges = list(RangeSet(over))
-        for first, end in ranges[:RANGES_MAX]:
+        if (yield from self._forget(queue, over)):
+            return True
+        passed.index, self._passed[queue.id] = last, passed
+        return steps == STEPS_MAX
+
+    def _review(self, queue: Queue, passed: Passed) -> Generator[Command, None, bool]:
+        """Yield commands that forget outcomes which were kept beyond their TTL. Return whether there may be more."""
+        if next(queue.outcomes.steps_after(0), (NEVER_MS,))[0] > passed.index:
+            del self._passed[queue.id]
+            return False
+        if not passed.again and self._start_ms >= passed.review_ms:
+            passed.again, passed.needed, passed.review_ms = passed.needed, RangeSet(), self._start_ms + REVIEW_MS
+        if not (ranges := [*islice(passed.again, STEPS_MAX)]):
+            return False
+        some = [*islice((outcome for jobs in ranges for outcome in queue.outcomes.between(*jobs)), STEPS_MAX)]
+        over = self._unneeded(queue, [outcome for outcome in some if outcome.entry_index <= passed.index], passed)
+        if not (yield from self._forget(queue, over)):
+            passed.again.cut_below(some[-1].first + some[-1].count if len(some) == STEPS_MAX else ranges[-1][1])
+        return True
+
+    def _forget(self, queue: Queue, jobs: RangeSet) -> Generator[Command, None, bool]:
+        """Yield commands that forget the first few ranges of jobs, and return whether there are more."""
+        for first, end in islice(jobs, RANGES_MAX):
             yield cmd.ForgetJobs(queue.name, first, end - first)
-        if len(ranges) <= RANGES_MAX:
-            self._passed[queue.id] = last
-        return steps == STEPS_MAX or len(ranges) > RANGES_MAX
+        return len(jobs) > RANGES_MAX
+
+    def _unneeded(self, queue: Queue, outcomes: list[Outcome], passed: Passed) -> RangeSet:
+        """Return the jobs whose outcomes can be forgotten, and note in `passed` which jobs need another review."""
+        over = RangeSet()
+        for outcome in outcomes:
+            # The TTL may have been raised since the scan passed this outcome.
+            is_expired = outcome.stamp_ms + queue.options.result_ttl_ms <= self._parents.since_ms
+            for first, end, arrays in queue.arrays.along(outcome.first, outcome.first + outcome.count):
+                if not arrays:
+                    for free in self._not_needed(queue, outcome.part(first, end)) if is_expired else ():
+                        over.add(*free)
+                    for needed in over.gaps(first, end):
+                        passed.needed.include(*needed)
+        return over
 
     def _not_needed(self, queue: Queue, outcome: Outcome) -> Iterator[tuple[int, int]]:
         """Yield the ranges of jobs in `outcome` that neither a dependent job nor a dead letter still needs."""

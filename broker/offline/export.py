@@ -25,6 +25,7 @@ from ...peers.limits import MOMENT_MAX_MS, RANGES_MAX
 from ...peers.queue_options import OPTIONS, QUEUE, TABLE, options_of
 from ...peers.raft.core import Timing
 from ...peers.raft.messages import Members
+from ...peers.reuse import SAVED_VALUES
 from ...peers.version import VERSION
 from ..commands.dependencies import resolve_dependencies
 from ..queues.consumer_group import Group
@@ -45,7 +46,7 @@ Record: TypeAlias = dict[str, Any]
 FORMAT: Final = 2
 CACHE_BYTES: Final = 32 << 20
 # Stored message properties that are left out of the exported `options`, because the export has them in another form.
-NOT_ASKED: Final = ("ids", "expires_ms", "after")
+NOT_ASKED: Final = ("ids", "expires_ms", "after", SAVED_VALUES)
 
 
 def read_all(data: Path, map_size_bytes: int) -> Iterator[Record]:
@@ -115,7 +116,7 @@ class Reader:
                 "create": queue.kind,
                 "name": queue.name,
                 "options": _non_default_options(queue.options, queue.kind),
-            } | ({"paused": True} if queue.paused else {})
+            } | _non_empty(paused=queue.paused, arrays=self._arrays(queue))
         for name, table in self._tables():
             yield {"create": TABLE, "name": name, "options": _non_default_options(table.options, TABLE)}
         for name in sorted(self.state.schedules.by_name):
@@ -174,6 +175,16 @@ class Reader:
                     yield {"saved": f"{queue.name}/{record.saved.first}", "name": name, "body": value}
         for id, known in queue.message_ids.all():
             yield {"id": id, "job": f"{queue.name}/{known.offset}", "until_ms": self.at(known.until_ms)}
+
+    def _arrays(self, queue: Queue) -> list[Record]:
+        """Describe the job arrays of a queue. They precede its jobs, so that no result expires during an import."""
+        return [
+            {
+                "jobs": [[first, end - first] for first, end in it.jobs],
+                "ended_ms": 0 if it.left else self.at(it.ended_ms),
+            }
+            for it in queue.arrays.all()
+        ]
 
     def _topic(self, topic: Queue) -> Iterator[Record]:
         for part in topic.extents.between(topic.trimmed, topic.next):
@@ -299,7 +310,7 @@ class Reader:
                 count=record.end - record.first, failures=failures, body=record.error,
                 progress=None if progress is None else [*progress[:2], at(progress[2])], lines=list(record.lines),
                 dropped=record.dropped, again=record.again, start=None if start is None else [start[0], at(start[1])],
-                saved=record.saved, interruptions=record.interruptions,
+                saved=record.saved and record.saved[:2], interruptions=record.interruptions,
             ),
         }  # fmt: skip
 

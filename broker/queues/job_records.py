@@ -33,7 +33,9 @@ def job_record_of(fields: Any) -> JobRecord:
 
 
 def _packed(record: JobRecord) -> bytes:
-    """Pack a record. The last field is omitted if it is unused, so that earlier releases can read the row."""
+    """Pack a record. Later fields are omitted if they are unused, so that earlier releases can read the row."""
+    if record.saved is not None and not record.saved.stamp_ms:
+        record = record._replace(saved=record.saved[:-1])  # type: ignore[arg-type]
     packed: bytes = msgpack.packb(record if record.runs else record[:-1])
     return packed
 
@@ -212,7 +214,7 @@ def with_retry(queue: str | None, by: int, taken: dict[int, SavedValues] | None 
     return change
 
 
-def with_saved(saved: SavedValues) -> Change:
+def with_saved(saved: SavedValues | None) -> Change:
     """Return a function that notes a job's saved values in its record and resets its interruption count."""
     return lambda record: record._replace(saved=saved, interruptions=0)
 

@@ -161,6 +161,7 @@ class SavedValues(NamedTuple):
 
     first: int
     names: tuple[str, ...]
+    stamp_ms: int = 0  # For the call of a study, when it last saved a value. From disk format 10 on.
 
 
 class JobRecord(NamedTuple):

@@ -20,6 +20,7 @@ from ..rows.row_store import END, RowStore
 from .consumer_group import Group
 from .dependents import Dependents, WaitingBatch
 from .extents import Extents
+from .job_arrays import JobArrays
 from .job_records import JobRecords
 from .key_order import KeyOrder
 from .message_ids import MessageIds
@@ -117,6 +118,7 @@ class Queue:
         # The options that pools have declared for their tasks, keyed by task name.
         self.task_options: dict[str, dict[str, Any]] = {}
         self.outcomes = Outcomes(id, store)
+        self.arrays = JobArrays(id, store)
         self.job_records = JobRecords(id, store)
         self.message_ids = MessageIds(id, store)
         self.dependents = Dependents(store, id)  # The batches, in any queue, that wait for jobs of this queue.

@@ -70,6 +70,7 @@ class QueueRow(NamedTuple):
     # The options that pools have declared for their tasks. They are stored from disk format 9 on, and only if there are
     # any.
     task_options: Sequence[tuple[str, dict[str, Any]]] = ()
+    arrays: Sequence[Any] = ()  # The counts of job arrays. They are stored from disk format 10 on, if there are any.
 
     def is_quiet(self) -> bool:
         """Return whether the queue has no leases and no data waiting to be deleted."""
@@ -96,10 +97,10 @@ def row_of(queue: Queue, leases: list[Lease]) -> tuple[Any, ...]:
         queue.job_records.pack(), queue.holes.pack(), queue.next_group_id, queue.has_properties,
         queue.message_ids.count, queue.rate_limiter.next_us,
         [_group_row(group, of_group.get(group.name, [])) for group in queue.groups.values()], queue.user,
-        [*queue.task_options.items()],
+        [*queue.task_options.items()], queue.arrays.pack(),
     )  # fmt: skip
     # Omit unused trailing fields, so that earlier releases can read the row.
-    return row if queue.task_options else row[:-1] if queue.user else row[:-2]
+    return row if row.arrays else row[:-1] if queue.task_options else row[:-2] if queue.user else row[:-3]
 
 
 def _group_row(group: Group, leases: list[Lease]) -> tuple[Any, ...]:
@@ -144,6 +145,7 @@ def queue_of(row: QueueRow, store: RowStore, clock: WallClock) -> Queue:
     queue.holes = RangeSet.unpack(row.holes)
     queue.rate_limiter.next_us = row.rate_us
     queue.outcomes.restore(row.outcomes)
+    queue.arrays.restore(row.arrays)
     queue.job_records.restore(row.job_records)
     queue.message_ids.count = row.message_ids
     queue.next_group_id, queue.user = row.next_group_id, row.user

@@ -13,6 +13,7 @@ from typing import final
 from ...peers.queue_options import TOPIC, Options
 from ..rows.row_store import RowStore
 from .extents import Extents
+from .job_arrays import JobArrays
 from .leases import Lease
 from .message_ids import MessageIds
 from .outcomes import Outcomes
@@ -42,7 +43,11 @@ class IdleQueue:
         return self._rests_until_ms
 
     def _retention_ends(self, store: RowStore) -> Iterator[int]:
-        options = Options(**stored_row(store, self.id).options)
+        row = stored_row(store, self.id)
+        options = Options(**row.options)
+        if row.arrays:
+            (arrays := JobArrays(self.id, store)).restore(row.arrays)
+            yield 0 if arrays.purged else arrays.ended_by(-1, 1)[1] + options.result_ttl_ms
         for _, step in islice(Outcomes(self.id, store).steps_after(0), 1):
             yield step[0].stamp_ms + options.result_ttl_ms
         yield MessageIds(self.id, store).next_recheck_ms()

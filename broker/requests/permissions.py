@@ -160,6 +160,13 @@ def _check_parents(state: State, caller: Caller, op: str, parents: Iterable[tupl
             raise _denied(state, caller, op, NamedQueue(name, frozenset([READ, PULL, MANAGE]), PUSH))
 
 
+def _check_array(state: State, caller: Caller, op: str, args: Args) -> None:
+    """Check that the caller may read the results that it wants to keep. Only admins may import an array."""
+    if "ended_ms" in args and not caller.is_admin:
+        raise _denied_everywhere(caller, OPERATIONS["restore"].rule, f"{op} with ended_ms")
+    _check_parents(state, caller, op, [(args["queue"], first, count) for first, count in args["jobs"]])
+
+
 def _check_ids(state: State, caller: Caller, name: str, ids: Iterable[str]) -> None:
     """Refuse a deduplication id held by another user's job, before the handler's error could reveal that job."""
     queue = state.queues.get(name)
@@ -281,6 +288,7 @@ OTHERS: Mapping[str, Callable[[State, Caller, str, Args], None]] = {
     **dict.fromkeys(
         ("schedule", "schedule_remove", "schedule_pause", "schedule_resume", "schedule_run"), _check_schedule
     ),
+    "job_keep": _check_array,
     "schedule_add": _check_replaced,
     "transact": _check_transaction,
     **dict.fromkeys(("keys", "key_add", "key_remove"), check_keys),

@@ -21,6 +21,7 @@ from ...peers.message_options import OF_TASKS
 from ...peers.notices import NOTICES
 from ...peers.operations import EARLIEST, LATEST, OPERATIONS
 from ...peers.queue_options import NEW_OPTIONS, QUEUE, check_options
+from ...peers.reuse import CONTINUE, SAVED_VALUES
 from ...peers.version import PROTOCOLS, RESULTS_PROTOCOL, RIGHTS_PROTOCOL, TASKS_PROTOCOL
 from ...peers.wire import Headers, pack_payload, unpack_payload
 from ..queues.queue import Queue
@@ -172,6 +173,8 @@ def _batch(state: State, args: Args, some: list[bytes], headers: Headers, size: 
     queue, properties = state.queues.get(name), None
     if len(args) > 2:
         properties = properties_of(args, count)
+        if "array" in args or SAVED_VALUES in args:
+            properties = {**(properties or {}), **_of_studies(state, args)} or None
         if "tenant" in args:
             check_protocol(state, "has tenants", TASKS_PROTOCOL)
         if queue is not None and queue.options.fair_by is not None:
@@ -186,6 +189,14 @@ def _batch(state: State, args: Args, some: list[bytes], headers: Headers, size: 
     size = sum(map(len, some)) if size < 0 else size
     keys, kinds = (None, None) if headers is None else _keys_and_kinds(state, queue, headers)
     return cmd.AppendMessages(name, count, size, headers is None, properties, keys, kinds)
+
+
+def _of_studies(state: State, args: Args) -> dict[str, Any]:
+    """Return the properties for the arguments `array` and `saved_values`. Raises InvalidArgument."""
+    check_protocol(state, "keeps arrays and the saved values of studies", RESULTS_PROTOCOL)
+    if args.get(SAVED_VALUES) == CONTINUE and args["count"] > 1:
+        raise InvalidArgument(f"saved_values is {CONTINUE} for {args['count']} jobs", "send each job by itself")
+    return {name: args[name] for name in ("array", SAVED_VALUES) if args.get(name)}
 
 
 def _check_takes_jobs(queue: Queue | None) -> None:
@@ -420,6 +431,11 @@ def _tasks_declare(args: Args, payload: bytes | None, bounds: Bounds) -> Proposa
     return Proposal(cmd.DeclareTasks(args["queue"], args["tasks"]), NO_PAYLOAD)
 
 
+def _keep(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
+    check_protocol(bounds.state, "keeps the results of arrays", RESULTS_PROTOCOL)
+    return Proposal(cmd.KeepArray(**args), NO_PAYLOAD)
+
+
 def _progress(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
     progress, text = args.get("progress"), args["text"]
     if progress is None and text:
@@ -513,6 +529,7 @@ PROPOSALS: Mapping[str, MakeProposal] = {
     "reclaim": _reclaim,
     "append": append, "call": _call, "nack": _nack, "reject": _reject, "extend": _extend, "complete": _complete,
     "job_progress": _progress, "job_log": _log, "job_save": _save, "transact": _transact, "hold": _hold,
+    "job_keep": _keep,
     "restore": _restore, "restore_answers": _restore_answers, "schedule_give": _schedule_give,
     "tasks_declare": _tasks_declare, "release": _release,
 }  # fmt: skip

@@ -9,6 +9,7 @@ from ...peers.bundles import code_of_owner
 from ...peers.errors import InvalidArgument
 from ...peers.job_status import JobStatus
 from ...peers.reuse import FOUND_MAX, OTHER_CODE, TESTING_WORKER, Stored
+from ..commands.continued_calls import left_by
 from ..commands.publish import holder_of
 from ..queues.message_ranges import Outcome
 from ..queues.queue import Queue
@@ -22,6 +23,8 @@ def find_reusable(
 ) -> dict[str, Any]:
     """Return the offset and the `Stored` state for each id. `since_ms` is the earliest log time of a result.
 
+    `saved` in the reply lists the failed jobs that have saved a value since that time.
+
     Jobs of other users count as missing, even for an admin. Otherwise anyone who may push could plant a result.
     """
     if len(ids) > FOUND_MAX:
@@ -29,6 +32,7 @@ def find_reusable(
     state.work += len(ids)
     offsets, group = [holder_of(state, queue, id) for id in ids], queue.groups[""]
     states: dict[int | None, str] = {}
+    with_values: list[int] = []
     outcome, of_outcome = None, Stored.GONE
     for offset in sorted({at for at in offsets if at is not None}):  # Adjacent jobs usually share one outcome.
         if caller is not None and not is_of(queue, caller.user, offset):
@@ -40,6 +44,8 @@ def find_reusable(
             outcome = queue.outcomes.at(offset)
             of_outcome = _state_of(outcome, since_ms)
         states[offset] = of_outcome
+        if of_outcome == Stored.FAILED and (saved := left_by(queue, offset)) and saved.stamp_ms >= since_ms:
+            with_values.append(offset)
         if of_outcome == Stored.DONE and (record := queue.job_records.at(offset)) is not None:
             if record.again is not None:
                 states[offset] = Stored.RETRIED
@@ -48,6 +54,7 @@ def find_reusable(
     return {
         "offsets": [at if at in states else None for at in offsets],
         "stored": [states.get(at, Stored.NOTHING) for at in offsets],
+        **({"saved": with_values} if with_values else {}),
     }
 
 

@@ -332,14 +332,18 @@ class State(Meter):
         row = table.stored(_saved_key(queue, record.saved, name))
         return None if row is None else row.value
 
+    def delete_values(self, queue: Queue, saved: SavedValues) -> None:
+        """Delete the values that a job has saved."""
+        if (table := self.tables.get(SAVED)) is not None:
+            for name in saved.names:
+                key = _saved_key(queue, saved, name)
+                self.replace_row(table, key, table.stored(key), None)
+
     def _sweep_job_records(self, queue: Queue) -> bool:
         """Delete a batch of obsolete job records and their saved values. Return whether more remain."""
         more = queue.job_records.sweep()
-        if queue.job_records.dropped_values and (table := self.tables.get(SAVED)) is not None:
-            for saved in queue.job_records.dropped_values:
-                for name in saved.names:
-                    key = _saved_key(queue, saved, name)
-                    self.replace_row(table, key, table.stored(key), None)
+        for saved in queue.job_records.dropped_values:
+            self.delete_values(queue, saved)
         return more
 
     # -- messages ----------------------------------------------------------------------------------------------------
@@ -457,6 +461,8 @@ class State(Meter):
         if queue.kind != QUEUE:
             return
         self.queues_with_ended_jobs[queue.name] = None
+        if queue.arrays.unfinished:
+            queue.arrays.finish(first, end, self.stamp_ms)
         if (figures := self.job_figures.counting(queue, self.applied)) is not None:
             figures.count_end(status, end - first)
         # An older message is still unfinished, so free these messages here. `drop_unneeded` frees only the messages
@@ -479,7 +485,7 @@ class State(Meter):
         if queue.job_records.to_drop:
             more = self._sweep_job_records(queue) or more
         if queue.deleted and not more:
-            more = self.forget(queue, self.applied) or self._sweep_ids(queue)
+            more = self.forget(queue, self.applied) or self._sweep_ids(queue) or queue.arrays.sweep()
             if not more:
                 queue.submitters.clear()
                 self.rows.write("state", key_of(queue.id), None)

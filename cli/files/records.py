@@ -18,8 +18,9 @@ from ...client.session.request import Request
 from ...peers import wire
 from ...peers.access import ADMIN
 from ...peers.errors import AlreadyExists, InvalidArgument, PenstockError, PermissionDenied, shown
-from ...peers.limits import RESTORED_MAX
+from ...peers.limits import ARRAY_RANGES_MAX, RESTORED_MAX
 from ...peers.queue_options import TABLE
+from ...peers.version import PROTOCOLS, RESULTS_PROTOCOL
 from .first_format import from_first_format
 from .rows import parse_row, parts
 from .stored import Line, Record, body_of, headers_of, requests
@@ -166,7 +167,18 @@ class Importer:
                 if kind != TABLE:
                     self._change("pause", {"name": name})
                     self._to_resume += [] if record.get("paused") else [name]
+                    self._keep_arrays(name, record.get("arrays", []), id)
             self._counts[f"{kind}s"] += 1
+
+    def _keep_arrays(self, queue: str, arrays: list[Record], id: str) -> None:
+        """Declare the job arrays of a new queue, unless the broker is too old to have arrays."""
+        if self._client._connection.session.revision < PROTOCOLS[RESULTS_PROTOCOL].revision:
+            return
+        for number, array in enumerate(arrays):
+            args = {"queue": queue, "ended_ms": array["ended_ms"]}
+            for at in range(0, len(array["jobs"]), ARRAY_RANGES_MAX):
+                args["jobs"] = array["jobs"][at : at + ARRAY_RANGES_MAX]
+                args["array"] = self._change("job_keep", args, id=f"{id}/{number}/{at}")["array"]
 
     def _check_free(self, wanted: dict[str, Record]) -> None:
         """Raise AlreadyExists if a name in `wanted` is taken by an object that this import did not create."""

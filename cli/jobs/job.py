@@ -22,7 +22,7 @@ from .idle import explain_if_idle
 from .ids import id_argument, id_or_queue, ids_argument
 from .notify import notify
 from .results import COLUMNS as OUTCOME_COLUMNS
-from .results import note_mixed_code, note_retries, row_of, wait_for
+from .results import note_mixed_code, note_retries, outcomes_of, row_of, wait_for
 from .retry import retry
 from .run import run
 from .search import ids_or_queue, list_jobs, searched_queue, times_of
@@ -119,7 +119,7 @@ def wait(options: Options, ids: tuple[str, ...], latest: bool) -> int:
         wait_for(client, arrays, " ".join(ids), options)
         code = OK
         for array in arrays:
-            row, done = row_of(next(array.iter_outcomes())) if len(array) == 1 else _outcome_of_all(array)
+            row, done = row_of(next(outcomes_of(array))) if len(array) == 1 else _outcome_of_all(array)
             code = code if done else FAILED
             row.pop("result", None)  # Results are printed by `job result`, not by this command.
             output.rows([row], OUTCOME_COLUMNS, options.json)
@@ -189,7 +189,7 @@ def result(options: Options, id: str, wait: float, latest: bool, csv: str | None
             ) from late
         note_mixed_code(jobs, options)
         code = OK
-        for outcome in jobs.iter_outcomes():
+        for outcome in outcomes_of(jobs):
             output.print_json(outcome.value)
             error = outcome.error
             if error is not None:

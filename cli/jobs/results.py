@@ -24,9 +24,15 @@ def print_results(client: Client, jobs: JobArray, options: Options) -> int:
     """Wait for the submitted jobs and print their results in order. Return FAILED if any job did not succeed."""
     wait_for_submitted(client, jobs, options)
     note_mixed_code(jobs, options)
-    code = OK
-    for outcome in jobs.iter_outcomes():
-        row, done = row_of(outcome)
+    code, lost = OK, None
+    for outcome in outcomes_of(jobs):
+        try:
+            row, done = row_of(outcome)
+        except NotFound as error:  # The other results must still be printed.
+            lost = lost or error
+            if error is not lost:
+                output.warn(error.message, options.json)
+            continue
         code = code if done else FAILED
         if options.json:
             output.print_json(row)
@@ -34,7 +40,16 @@ def print_results(client: Client, jobs: JobArray, options: Options) -> int:
             output.print_json(row["result"])
         else:
             output.note(f"error: {row['error']}")
+    if lost is not None:
+        raise lost
     return code
+
+
+def outcomes_of(jobs: JobArray) -> Iterator[JobOutcome]:
+    """Yield the outcomes in order without logging a warning, because commands report each missing result themselves."""
+    reading = jobs._in_order(None)
+    while not reading.over:
+        yield from jobs._run(reading.more())
 
 
 def row_of(outcome: JobOutcome) -> tuple[dict[str, Any], bool]:

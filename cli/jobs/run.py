@@ -22,9 +22,9 @@ from .from_table import SHOWN_MAX, Source, opened, print_dry_run, table_flags
 from .notify import check_notify, notify_option, watch_submitted
 from .packed_jobs import PackedJobs
 from .placeholders import LIST, PARALLEL, check_columns, command_for_row, commands_for_lists, listed_in, split_lists
-from .results import wait_for_submitted
+from .results import outcomes_of, wait_for_submitted
 from .submit import ARRAY_MAX, INDEX, job_flags, options_for
-from .submitted import NUMBER, print_ids, stored_jobs
+from .submitted import NUMBER, note_retention, print_ids, stored_jobs
 
 if TYPE_CHECKING:
     from ...client import Client, JobArray
@@ -155,6 +155,7 @@ def run(
             with stored_jobs(options, values["once"], array or range(1, len(packed) + 1), NUMBER):
                 jobs = client._run(client._submit_packed(queue, packed, COMMAND, chosen))
             watch_submitted(client, jobs.id, notify)
+            note_retention(client, jobs, options)
             if wait:
                 wait_for_submitted(client, jobs, options)
             if meant is not None and (warning := _other_executable(client, jobs, command[0], meant, wait)):
@@ -218,7 +219,7 @@ def _other_executable(client: Client, jobs: JobArray, name: str, meant: str, has
 def _print_outputs(jobs: JobArray, options: Options) -> int:
     """Print the output of each finished command. Return the first nonzero exit code, or 0."""
     codes = []
-    for outcome in jobs.iter_outcomes():
+    for outcome in outcomes_of(jobs):
         error = outcome.error
         result = outcome.value
         if isinstance(error, CommandFailed):

@@ -33,7 +33,7 @@ from .from_table import SHOWN_MAX, Source, print_dry_run, table_flags
 from .notify import check_notify, notify_option, watch_submitted
 from .packed_jobs import PackedJobs
 from .results import print_results
-from .submitted import LINE, NUMBER, ids_in, print_ids, stored_jobs
+from .submitted import LINE, NUMBER, ids_in, note_retention, print_ids, stored_jobs
 
 if TYPE_CHECKING:
     from ...compute.tasks.task import Task
@@ -201,6 +201,7 @@ def submit(
             with stored_jobs(options, values["once"], array or lines, LINE if lines else NUMBER):
                 jobs = client._run(client._submit_packed(queue, packed, task, chosen))
             watch_submitted(client, jobs.id, notify)
+            note_retention(client, jobs, options)
             if wait:
                 return print_results(client, jobs, options)
     print_ids([jobs.id] if array is not None or source is not None else ids_in(jobs.id), options)

@@ -4,11 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from typing import TYPE_CHECKING
 
 from ...peers.errors import InvalidArgument, PenstockError, QueueFull
+from ...peers.units import duration_text
 from ..common import output
 from ..common.once import go_on
 from ..common.options import Options
+
+if TYPE_CHECKING:
+    from ...client import Client, JobArray
 
 LINE = "line"  # The word for a job's position in hints, when the jobs come from the lines of stdin.
 NUMBER = "number"  # The word for a job's position in hints, when the jobs come from the numbers of --array.
@@ -28,6 +33,21 @@ def print_ids(ids: Iterable[str], options: Options) -> None:
             output.print_json({"id": id})
         else:
             output.print_line(id)
+
+
+def note_retention(client: Client, jobs: JobArray, options: Options) -> None:
+    """Say how long the results of an array are kept. With --json, say nothing, because stderr is only for errors."""
+    from ...client.jobs.keeping import keep_longer, keeps_arrays  # Imported late to keep startup fast.
+
+    if len(jobs) < 2 or options.json:
+        return
+    try:
+        kept_ms = client.describe(jobs.queue).options["result_ttl_ms"]
+        kept = duration_text(kept_ms)
+    except PenstockError:  # The jobs are stored, so their ids must be printed in any case.
+        kept_ms, kept = 0, "the queue's --result-ttl"
+    since = "the last job" if keeps_arrays(client._connection) else "each job"
+    output.note(f"results are kept for {kept} after {since} ends; for longer: {keep_longer(jobs.queue, kept_ms)}")
 
 
 @contextmanager

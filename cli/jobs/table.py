@@ -68,8 +68,8 @@ def _rows(jobs: JobArray, target: str, counts: Counter[str]) -> Iterator[dict[st
         raise NotFound(f"the results of all these jobs have expired, so {target} stays as it is", hint)
     if counts[RETRIED]:
         note_retried(counts[RETRIED])
-    if table.warning:
-        output.note(f"warning: {table.warning}")
+    for warning in filter(None, (table.missing, table.warning)):
+        output.note(f"warning: {warning}")
 
 
 def _write(target: str, write: Callable[[BinaryIO], None], counts: Counter[str]) -> int:

@@ -35,6 +35,7 @@ START_LOOK_S: Final = 0.005
 DIRECTORY_BYTES_MAX: Final = 30
 STOP_S: Final = 15.0  # How long the broker of a study may take for its last checkpoint.
 KEPT: Final = "36500d"  # How long a study keeps results.
+ABANDONED_S: Final = 90 * 86_400  # How long a study keeps an interrupted call that no program submits again.
 OPENED: Final = "opened"  # The file that shows that a study is ready for new calls.
 RESULT_BYTES_MAX: Final = 1_000 << 20
 _ENDS: Final = {signal.SIGTERM, signal.SIGHUP, signal.SIGINT, signal.SIGCHLD}
@@ -159,6 +160,10 @@ def _open_study(endpoint: str) -> None:
 
     with connect(endpoint, name="penstock study") as client:
         client.create_queue(FUNCTIONS_QUEUE, exist_ok=True, result_ttl=KEPT, unique=KEPT)
+        # Count back from the latest call instead of from today, because this run may continue after a long break.
+        for job in client.search_jobs(FUNCTIONS_QUEUE, limit=1).jobs:
+            if job.submitted_at is not None:
+                client.jobs(FUNCTIONS_QUEUE, status="cancelled", until=job.submitted_at - ABANDONED_S).forget()
         client.jobs(FUNCTIONS_QUEUE, status="unfinished").cancel()
 
 

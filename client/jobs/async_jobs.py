@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import AsyncIterator, Iterable
 from typing import Any, Generic, Self
 
@@ -89,8 +90,9 @@ class AsyncJobArray(AsyncMethods, BaseJobArray[AsyncJob]):
         self, timeout: Duration | None = None, *, ordered: bool = True
     ) -> AsyncIterator[JobOutcome]:
         reading = self._in_order(timeout) if ordered else self._reading(timeout)
+        missing: Counter[str] = Counter()
         while not reading.over:
-            for outcome in await self._run(reading.more()):
+            for outcome in self._warning(await self._run(reading.more()), missing, reading.over):
                 yield outcome
 
     @like(JobArray.retry)

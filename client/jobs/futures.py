@@ -30,6 +30,7 @@ from ..types.message_options import Shape
 from .completions import WAIT_MS, OutcomeStream, ended_without_outcome, statuses
 from .functions import VERSIONED_CALL
 from .idle import PATIENCE_S, first_untaken, why_not_taken
+from .keeping import keep_together
 from .outcomes import REASON_OF_CANCEL, JobOutcome, Unpacker
 from .printed import LogPrinter
 from .submit import PackedJob
@@ -215,6 +216,7 @@ class FutureReader:
         self._sent: list[JobFuture] = []  # futures of submitted jobs whose offsets are not known yet
         self._waiting: dict[int, JobFuture] = {}  # pending futures by the offset of their job
         self._rewind: int | None = None  # the earliest log position from which adopted jobs need outcomes
+        self._arrays: deque[list[Receipt | _Known]] = deque()  # the jobs of each `map` that is not declared yet
         self._reading = False
         self._idle_reads = 0  # the number of consecutive requests for outcomes that returned none
 
@@ -258,11 +260,28 @@ class FutureReader:
         self._sent.append(future)
         if begun is not None:
             begun.append(future)
+        self._start()
+        return future
+
+    def _start(self) -> None:
         if not self._reading:
             self._reading = True
             self._printed_s = time.monotonic()
             threading.Thread(target=self._read, name=f"futures of {self.queue}").start()
-        return future
+
+    def keep(self, calls: Begun) -> None:
+        """Let the reader thread declare the calls of a `map` as one array, once their jobs are stored."""
+        jobs = [it._receipt if isinstance(it, JobFuture) else _Known(it._outcome.offset, 0) for it in calls]
+        with self._changed:
+            self._arrays.append(jobs)
+            self._start()
+
+    def _declare(self, jobs: list[Receipt | _Known]) -> None:
+        offsets = []
+        for job in jobs:
+            with suppress(PenstockError):  # The job's future reports the refusal.
+                offsets.append(job.wait())
+        self._run(keep_together(self._producer._connection, self.queue, spans_of(offsets)))
 
     def withdraw(self, futures: Iterable[JobFuture], running: bool = False) -> int:
         """Cancel the jobs that no pool has leased yet, and return their number.
@@ -319,6 +338,8 @@ class FutureReader:
             try:
                 if _ctrl_c_has_ended_this():
                     self.withdraw_all(running=True)
+                while self._arrays:
+                    self._declare(self._arrays.popleft())
                 first = self._admit()
                 if stream is None and first is not None:
                     stream = OutcomeStream(self.queue, first - 1)  # a job can finish in the log entry that creates it
@@ -339,7 +360,7 @@ class FutureReader:
 
     def _is_needed(self) -> bool:
         with self._changed:
-            self._reading = bool(self._sent or self._waiting)
+            self._reading = bool(self._sent or self._waiting or self._arrays)
             if not self._reading:
                 self._changed.notify_all()
             return self._reading
@@ -419,6 +440,7 @@ class FutureReader:
     def _fail_all(self, error: Exception) -> None:
         with self._changed:
             futures = self._pending()
+            self._arrays.clear()
             self._waiting, self._sent = {}, []
         for future in futures:
             future.fail(self.lost or error)

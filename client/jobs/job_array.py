@@ -27,6 +27,7 @@ from ..types.job_ids import Span, array_id, distinct, parse_id, spans_of
 from .array_reading import ArrayReading, ArrayWait, InOrder, JobRange, ranges_of
 from .completions import statuses
 from .job import BaseJob, Job
+from .keeping import missing_results
 from .outcomes import JobOutcome, Unpacker
 from .reruns import changes_of, rerun, statuses_of
 from .submit import check_revision
@@ -170,7 +171,7 @@ class BaseJobArray(Sequence[J]):
         table, rows = self._table(), list[dict[str, Any]]()
         while not table.over:
             rows += [dict(columns_of(row)) for row in (yield from table.more())]
-        for warning in filter(None, (table.warning, (yield from self._mixed_code()))):
+        for warning in filter(None, (table.missing, table.warning, (yield from self._mixed_code()))):
             log.warning("%s", warning)
         return to_pandas(rows) if rows else pandas.DataFrame(columns=FIRST_COLUMNS)
 
@@ -188,7 +189,17 @@ class BaseJobArray(Sequence[J]):
             job.has_ended = True
         return dict(waiting.counts)
 
+    def _warning(self, outcomes: list[JobOutcome], missing: Counter[str], is_last: bool) -> list[JobOutcome]:
+        """Count the outcomes without a result in `missing`, warn if no more will follow, and return all outcomes."""
+        missing.update([outcome.status for outcome in outcomes if not outcome._has_result])
+        if is_last and missing:
+            log.warning("%s", missing_results(self.queue, missing, len(self)))
+        return outcomes
+
     def _outcomes(self, timeout: Duration | None) -> Steps[list[JobOutcome]]:
+        return self._warning((yield from self._all_outcomes(timeout)), Counter(), True)
+
+    def _all_outcomes(self, timeout: Duration | None) -> Steps[list[JobOutcome]]:
         yield from self._until_ended(timeout)
         found = yield from self._read()
         return [found[offset] for offset in self._all_offsets()]
@@ -204,7 +215,7 @@ class BaseJobArray(Sequence[J]):
         return found
 
     def _results(self, timeout: Duration | None) -> Steps[list[Any]]:
-        outcomes = yield from self._outcomes(timeout)
+        outcomes = yield from self._all_outcomes(timeout)
         if warning := (yield from self._mixed_code()):
             log.warning("%s", warning)
         bad = [error for outcome in outcomes if (error := outcome.error) is not None]
@@ -335,6 +346,8 @@ class JobArray(SyncMethods, BaseJobArray[Job]):
     def outcomes(self, timeout: Duration | None = None) -> list[JobOutcome]:
         """Wait until all jobs have finished, and return their outcomes in order. Failed jobs raise no error.
 
+        A warning is logged if some jobs have no result.
+
         Args:
             timeout: How long to wait for all jobs together. `None` waits forever.
 
@@ -346,6 +359,8 @@ class JobArray(SyncMethods, BaseJobArray[Job]):
     def iter_outcomes(self, timeout: Duration | None = None, *, ordered: bool = True) -> Iterator[JobOutcome]:
         """Yield the outcome of each job without holding all outcomes in memory.
 
+        A warning is logged at the end if some jobs have no result.
+
         Args:
             timeout: How long to wait for all jobs together. `None` waits forever.
             ordered: If true, follow the order of the array. Otherwise yield each outcome as its job finishes.
@@ -354,8 +369,9 @@ class JobArray(SyncMethods, BaseJobArray[Job]):
             Timeout: Some jobs did not finish in time. They keep running.
         """
         reading = self._in_order(timeout) if ordered else self._reading(timeout)
+        missing: Counter[str] = Counter()
         while not reading.over:
-            yield from self._run(reading.more())
+            yield from self._warning(self._run(reading.more()), missing, reading.over)
 
     def results(self, timeout: Duration | None = None) -> list[Any]:
         """Wait until all jobs have finished, and return their results in order.
@@ -380,6 +396,7 @@ class JobArray(SyncMethods, BaseJobArray[Job]):
         The columns are `id`, `status`, `error`, `seconds` and `host`, one for each label and argument, and `result`. A
         result that is a dictionary gets a column for each key instead, such as `result.price`. Columns such as
         `job.memory_bytes` describe the run. A failed job raises no error: its row has an `error` and no result.
+        A warning is logged if some rows have no result.
 
         Args:
             timeout: How long to wait for all jobs together. `None` waits forever.

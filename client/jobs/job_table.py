@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
@@ -15,7 +15,8 @@ from ..types.job_details import JobRun, host_of
 from ..types.job_ids import Span
 from ..types.job_search import JobRow
 from .array_reading import ArrayReading, InOrder, ranges_of
-from .outcomes import JobOutcome
+from .keeping import missing_results
+from .outcomes import NOT_KEPT, JobOutcome
 
 FIRST_COLUMNS: Final = ("id", "status", "error", "seconds", "host")
 
@@ -33,7 +34,8 @@ class JobTable:
             for first, count in spans
             for start in range(first, first + count, ITEMS_MAX)
         )
-        self._left = sum(count for _, count in spans)
+        self._left = self._total = sum(count for _, count in spans)
+        self._missing: Counter[str] = Counter()  # the number of rows so far without a result, by status
         self._incomplete = 0  # the number of rows so far that lack some or all of their arguments
         self._ended: set[int] | None = None  # the offsets of the jobs that have a stored outcome
         self._reading: InOrder | None = None
@@ -42,6 +44,11 @@ class JobTable:
     @property
     def over(self) -> bool:
         return not self._left
+
+    @property
+    def missing(self) -> str:
+        """A warning if some rows so far lack a result, or else an empty string."""
+        return missing_results(self._queue, self._missing, self._total)
 
     @property
     def warning(self) -> str:
@@ -73,6 +80,13 @@ class JobTable:
                     self._outcomes += yield from self._reading.more()
                 outcome = self._outcomes.popleft()
             rows.append(_row(f"{self._queue}/{offset}", known.get(offset), outcome))
+            if outcome is None or not outcome._has_result or offset not in known:
+                status = rows[-1]["status"]
+                if status == JobStatus.DONE:
+                    status, rows[-1]["error"] = "not read", "it was acked, or it changed while the table was read"
+                elif status == JobStatus.EXPIRED and not rows[-1].get("error"):
+                    rows[-1]["error"] = f"no result is kept: {NOT_KEPT}"
+                self._missing[status] += 1
         return rows
 
     def _known(self, first: int, end: int) -> Steps[dict[int, JobRow]]:

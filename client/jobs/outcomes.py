@@ -59,6 +59,10 @@ class JobOutcome:
         return (self._unpack or values.unpack)(self.data) if self.status == _DONE and self.data else None
 
     @property
+    def _has_result(self) -> bool:
+        return self.status == _DONE and self.reason != ACKED
+
+    @property
     def error(self) -> JobFailed | JobCancelled | NotFound | None:
         """The exception that explains why the job has no value, or `None` if it has one.
 

@@ -37,6 +37,7 @@ from ..types.job_ids import Span
 from ..types.message_options import JobOptions, pack_after, pack_batch
 from .completions import statuses
 from .idle import pool_command
+from .keeping import keep_together, keeps_arrays
 from .outcomes import Unpacker
 
 T = TypeVar("T")
@@ -145,6 +146,10 @@ def submit_many(
     first = [*islice(batches, 2)]
     if once is not None and is_single:
         first, once = [first[0]._replace(args={**first[0].args, "once": ONCE.pack(once, "once")})], None
+    # A single batch of new jobs declares its own array, which saves a request.
+    is_whole = len(first) == 1 < len(packed) and once is None and not return_existing
+    if is_declared := is_whole and keeps_arrays(producer._connection):
+        first = [first[0]._replace(args={**first[0].args, "array": True})]
     order = InOrder(producer, once)
     in_turn = once is not None or (len(first) > 1 and (yield from _may_fill(producer.queue)))
 
@@ -179,6 +184,8 @@ def submit_many(
             yield from store(*sent)
         except PenstockError as error:
             refusal = refusal or error
+    if not is_declared:
+        yield from keep_together(producer._connection, producer.queue, order.spans)
     if refusal is not None:
         raise _with_stored_hint(order.stopped(refusal), len(packed))
     return order.spans, order.cursor

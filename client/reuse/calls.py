@@ -7,7 +7,7 @@ from itertools import groupby
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from ...peers.job_status import JobStatus
-from ...peers.reuse import FOUND_MAX, Stored
+from ...peers.reuse import CONTINUE, FOUND_MAX, SAVED_VALUES, Stored
 from ..connection.steps import Deadline, Steps
 from ..jobs.array_reading import ArrayReading
 from ..jobs.completions import present_cursor
@@ -16,7 +16,7 @@ from ..jobs.outcomes import JobOutcome, Unpacker
 from ..jobs.submit import SUBMIT_BYTES, Batch, PackedJob
 from ..types.job_ids import spans_of
 from .reports import FORCED, Tally
-from .stored import StoredResults
+from .stored import Found, StoredResults
 
 CALLS_MAX: Final = FOUND_MAX  # the most calls that are looked up together
 
@@ -92,7 +92,7 @@ def _submit(target: Target, calls: Sequence[Planned], tally: Tally, begun: Begun
                 states[index] = Stored.UNFINISHED
             elif states[index] == Stored.DONE:  # The result was deleted just now.
                 states[index] = Stored.GONE
-        for id, made, offset, is_new in _added(target, {id: calls[index] for id, index in missing.items()}):
+        for id, made, offset, is_new in _added(target, {id: calls[index] for id, index in missing.items()}, found):
             offsets[id], index = offset, missing[id]
             future = reader.adopt(offset, cursor, made[0] if is_new else None, target.is_pickled, target.unpack)
             futures[index], states[index] = _watched(future, made), states[index] if is_new else Stored.UNFINISHED
@@ -111,11 +111,20 @@ def _results(queue: str, offsets: Sequence[int], unpack: Unpacker | None) -> Ste
     return found
 
 
-def _added(target: Target, calls: Mapping[str, Planned]) -> Iterator[tuple[str, Made, int, bool]]:
+def _added(
+    target: Target, calls: Mapping[str, Planned], found: Mapping[str, Found]
+) -> Iterator[tuple[str, Made, int, bool]]:
     """Submit the jobs of these calls, and yield the id, the job, its offset and whether it is new for each."""
     producer = target.reader._producer
+
+    def shape(pair: tuple[str, Made]) -> tuple[Mapping[str, Any], str]:
+        """Return the arguments of the request, and the id if the call continues and so needs a request of its own."""
+        id, (job, _) = pair
+        is_continued = found[id].has_saved and SAVED_VALUES in job.args
+        return ({**job.args, SAVED_VALUES: CONTINUE}, id) if is_continued else (job.args, "")
+
     for some in _batches(calls, producer.max_batch):
-        for args, same in groupby(some, lambda pair: pair[1][0].args):
+        for (args, _), same in groupby(some, shape):
             ids, jobs = zip(*same, strict=True)
             batch = Batch([job.body for job, _ in jobs], [job.header for job, _ in jobs], args)
             added = target.reader._run(target.stored.add(producer, batch, ids, target.lookup_ms))

@@ -21,6 +21,7 @@ from ..connection.steps import Steps
 from ..jobs.functions import TaskLike
 from ..jobs.futures import Begun, FutureReader, JobFuture
 from ..jobs.submit import PackedJob, TaskName, pack_job
+from ..session.request import Request
 from .calls import CALLS_MAX, Made, Planned, Target, submit_planned
 from .code import Fingerprint, Parts, Scope, digest_of_file, doubting, loaded_sources
 from .options import ExecutorReuse
@@ -40,6 +41,7 @@ class Executor(Protocol):
     """The parts of `penstock.Executor` with which a `Reuser` makes and submits jobs."""
 
     _broker: Any
+    _is_study: bool
     _client: Any
     _lock: Any
     _queue: str
@@ -123,7 +125,7 @@ class Reuser:
         def make(args: Sequence[Any], kwargs: Mapping[str, Any], headers: Mapping[str, str]) -> Made:
             with executor._lock:
                 job, release = executor._job_of(function, prepared, args, kwargs, headers)
-            return job, partial(_check_files, stamps, stored, release) if stamps else release
+            return job, partial(_check_files, stamps, stored, executor._is_study, release) if stamps else release
 
         def plan(some: Iterable[Arguments], is_lazy: bool) -> Iterator[Planned]:
             nonlocal stamps
@@ -178,15 +180,27 @@ def _name_of(function: Any) -> str:
 
 
 def _check_files(
-    stamps: Mapping[str, object], stored: StoredResults, then: Callable[[Any], object] | None, future: JobFuture
+    stamps: Mapping[str, object],
+    stored: StoredResults,
+    is_study: bool,
+    then: Callable[[Any], object] | None,
+    future: JobFuture,
 ) -> None:
-    """Delete the stored result of a finished call if a declared file has changed since the call was submitted."""
+    """Delete the result or checkpoint of a finished call if a declared file has changed since its submission."""
     changed = next((path for path, stamp in stamps.items() if stamp_of(path) != stamp), None)
     if changed is not None and not future.cancelled() and future.exception() is None:
         log.warning("a result is not kept for reuse, because %s changed before its call had finished", changed)
         future._reader._run(forget_jobs(stored.queue, [(future._receipt.wait(), 1)]))
+    elif changed is not None and is_study and future._receipt.offset is not None:
+        future._reader._run(_forget_checkpoint(stored.queue, future._receipt.offset, changed))
     if then is not None:
         then(future)
+
+
+def _forget_checkpoint(queue: str, offset: int, changed: str) -> Steps[None]:
+    if (yield Request("job_info", {"queue": queue, "offset": offset})).body.get("saved"):
+        log.warning("a checkpoint is not kept, because %s changed before its call had finished", changed)
+        yield from forget_jobs(queue, [(offset, 1)])
 
 
 def _planned(

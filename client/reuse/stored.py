@@ -34,6 +34,7 @@ class Found(NamedTuple):
 
     offset: int | None
     state: str
+    has_saved: bool = False  # true if an earlier job has left saved values, with which a study can continue
 
 
 def with_options(parts: Parts, options: Mapping[str, Any]) -> Parts:
@@ -84,9 +85,10 @@ class StoredResults:
             for first in range(0, len(ids), FOUND_MAX)
         ]
         yield AllOf(requests)
+        saved = {offset for request in requests for offset in request.body.get("saved", ())}
         usable = (Stored.DONE, Stored.UNFINISHED)
         return [
-            Found(offset if state in usable else None, state)
+            Found(offset if state in usable else None, state, offset in saved)
             for request in requests
             for offset, state in zip(request.body["offsets"], request.body["stored"], strict=True)
         ]

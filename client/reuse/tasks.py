@@ -14,6 +14,7 @@ from ...peers import values
 from ...peers.headers import BUNDLE, REUSE, TARGET, TYPED
 from ...peers.reuse import Stored
 from ..connection.steps import Steps
+from ..jobs.keeping import keep_together
 from ..jobs.submit import PackedJobs, TaskName, batches_of, submit_many
 from ..messages.producer import BaseProducer
 from ..types.headers import with_headers
@@ -92,6 +93,7 @@ def submit_reusing(
     else:
         tally.changed = identified.changed
         submitted = spans_of((yield from _offsets(stored, producer, packed, task, identified, tally))), 0
+        yield from keep_together(producer._connection, producer.queue, submitted[0])
     if not is_single:
         tally.report()
     return submitted

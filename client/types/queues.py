@@ -78,7 +78,8 @@ class QueueOptions(ChangeableQueueOptions, total=False):
             `"drop_oldest"` expires the messages that have waited longest.
         max_message: The maximum size of one message body.
         result_ttl: How long the outcomes of jobs are kept. The default is 1 day. A dead job is kept as long as its dead
-            letter, and a result as long as an unfinished job depends on it.
+            letter, and a result as long as an unfinished job depends on it. For the jobs of an array, the time counts
+            from the end of its last job.
         unique: How long a deduplication id stays taken after publishing. The default is 1 day. An id is always taken
             while its message is unfinished.
         max_kept_arguments: The largest arguments that a job keeps after it is done or cancelled, up to 16 MiB. The

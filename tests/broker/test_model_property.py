@@ -829,7 +829,7 @@ ELSEWHERE = {
     "ResolveDependencies",
     "Secure", "SetUser", "RemoveUser", "SetRole", "RemoveRole", "AddKey", "RemoveKey", "AllowPasswords",
     "AddRecord", "SaveValue", "Restore", "RestoreAnswers", "Replace", "DeclareTasks", "Rerun",
-    "NotePool", "LosePool", "SetWatch", "Reclaim",
+    "NotePool", "LosePool", "SetWatch", "Reclaim", "KeepArray", "ForgetArrays",
 }  # fmt: skip
 FEW, RUNS, STEPS = 40, 150, 50
 SEARCH_RUNS = 5_000

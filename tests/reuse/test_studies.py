@@ -15,6 +15,9 @@ import pytest
 from kit.small_programs import SmallProgram
 from kit.waiting import wait_until
 
+from penstock.cli.local.private_pool import _open_study
+from penstock.testing import Broker
+
 pytestmark = pytest.mark.slow
 
 STUDY = """
@@ -210,3 +213,76 @@ def test_the_benchmark_compares_reuse_with_reading_and_with_joblib(desk):
     del desk.environment["PENSTOCK_ENDPOINT"]
     row = json.loads(desk.penstock("bench", "--cases=reuse", "--messages=50", "--json").stdout)
     assert (row["jobs"], row["over_reading"] > 0, row["over_joblib"] > 0) == (50, True, True)
+
+
+TRAINING = """
+import os, sys, time, penstock
+
+def train(seed):
+    job = penstock.current_job()
+    first = job.step("prepare", lambda: os.environ["RUN"])
+    job.save(runs := [*(job.saved or [seed]), os.environ["RUN"]])
+    open(f"saved-{seed}-{runs[-1]}", "w").close()
+    if runs[-1] == "edit":
+        os.utime("data.txt", ns=(0, 1))
+    assert runs[-1] not in ("fail", "edit")
+    time.sleep(0 if runs[-1] == "last" else 60)
+    return first, *runs
+
+with penstock.Executor.local("study", max_workers=2, files=["data.txt"], reuse=True) as executor:
+    print([future.result() for future in [executor.submit(train, seed) for seed in (1, 2)]])
+"""
+
+
+def train(desk, run, program=TRAINING):
+    """Run the program, and return its output. If `run` names a signal, send it once both calls have saved."""
+    desk.write("study.py", program), desk.write("data.txt", "")
+    environment = {**desk.environment, "TMPDIR": str(desk.daemon.folder), "RUN": run}
+    words = [sys.executable, "study.py"]
+    with subprocess.Popen(words, cwd=desk.directory, env=environment, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            if run.startswith("SIG"):
+                wait_until(lambda: len([*desk.directory.glob(f"saved-*-{run}")]) == 2, "the checkpoints")
+                for pid in [*(descendants(process.pid) if run == "SIGKILL" else ()), process.pid]:
+                    with suppress(ProcessLookupError):
+                        os.kill(pid, signal.Signals[run])
+            return process.communicate(timeout=50)[0].strip()
+        finally:
+            process.kill()
+
+
+def test_calls_continue_from_their_checkpoints_over_several_runs(desk):
+    runs = ("SIGKILL", "SIGINT", "SIGTERM", "fail")
+    for run in runs:
+        train(desk, run)
+    mapped = TRAINING[: TRAINING.index("print")] + "print([*executor.map(train, (1, 3, 2))])"
+    assert train(desk, "last", mapped) == str(
+        [("SIGKILL", 1, *runs, "last"), ("last", 3, "last"), ("SIGKILL", 2, *runs, "last")]
+    )
+
+
+@pytest.mark.parametrize(
+    ("run", "old", "new"),
+    [
+        ("fail", "reuse=True", "reuse=False"),
+        ("fail", "reuse=True", "reuse='1ms'"),
+        ("fail", "60", "61"),
+        ("edit", "", ""),
+    ],
+)
+def test_what_invalidates_a_result_invalidates_a_checkpoint(desk, run, old, new):
+    program = TRAINING.replace("(1, 2)", "[1]")
+    train(desk, run, program)
+    assert train(desk, "last", program.replace(old, new)) == "[('last', 1, 'last')]"
+
+
+def test_checkpoints_that_later_runs_have_ignored_for_months_are_deleted():
+    with Broker() as broker, broker.connect() as client:
+        _open_study(broker.endpoints[0])
+        old = client.submit("functions", 1)
+        broker.advance("100d")
+        _open_study(broker.endpoints[0]), _open_study(broker.endpoints[0])
+        assert client.job(old.id).status() == "cancelled"
+        new = client.submit("functions", 2)
+        _open_study(broker.endpoints[0])
+        assert (old.status(), new.status()) == ("expired", "cancelled")

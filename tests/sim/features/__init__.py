@@ -1,6 +1,7 @@
 """The features. Each seed plays some of them, and not others."""
 
 from .accounts import ACCOUNTING
+from .arrays import ARRAYS
 from .calls import CALLS
 from .dead_letters import DEAD_LETTERS
 from .feature import Feature
@@ -28,4 +29,5 @@ FEATURES = (
     CALLS, DEAD_LETTERS, FULL_QUEUES, GATHERS, GROUP_LETTERS, JOBS, LOCAL_READS, ORDER_BY_KEY, PRIORITIES, SCHEDULES,
     MOMENTS, PULLS_FOR_TASKS, SEEKS, THROTTLES, TIMES_TO_LIVE, UNIQUES, ACCOUNTING, SHARED_LEASES, TENANTS,
     LATE_RESULTS,
+    ARRAYS,
 )  # fmt: skip

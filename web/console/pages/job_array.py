@@ -15,6 +15,7 @@ from fastapi.responses import Response, StreamingResponse
 from starlette.datastructures import FormData
 
 from ....client.jobs.job_table import columns_of
+from ....client.jobs.keeping import missing_results
 from ....client.jobs.summaries import BLOCK, Neighbours, job_parts, job_status_runs
 from ....client.types.job_ids import Span, array_id, distinct, parse_array_id, parse_id
 from ....client.types.job_search import JobRow
@@ -69,6 +70,7 @@ async def job_array(view: View, queue: str, parts: str) -> dict[str, Any]:
     except ProtocolError as error:
         hint = f"upgrade it; `penstock job list {queue}` shows the jobs"
         raise InvalidArgument("this node is of an earlier release, which cannot show several jobs", hint) from error
+    missing = {status: count for status, count in counts.items() if count and status not in (JobStatus.DONE, RETRIED)}
     return {
         "queue": queue,
         "id": f"{queue}/{parts}",
@@ -78,6 +80,7 @@ async def job_array(view: View, queue: str, parts: str) -> dict[str, Any]:
         "squares": squares,
         "has_durations": has_durations,
         "counts": counts,
+        "missing": missing_results(queue, missing, total),
         "dead": counts[JobStatus.DEAD],
         "retried": bool(retries or counts[RETRIED]),
         "statistics": "" if study is None else study.html,
@@ -179,6 +182,8 @@ async def save(request: Request) -> Response:
 
     name = id.replace("/", "-")[:NAME_MAX]
     headers = {"Content-Disposition": f'attachment; filename="{name}.csv"'}
+    if table.missing:
+        headers["Penstock-Warning"] = table.missing
     return StreamingResponse(text(), media_type="text/csv", headers=headers)
 
 

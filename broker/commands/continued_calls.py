@@ -1,0 +1,56 @@
+"""Hands the values that a call of a study has saved to the next job for the same call.
+
+The jobs for one call have the same deduplication id, which is the call's fingerprint. Only the latest job holds the
+saved values, and only until it is done.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from ...peers.headers import FIRST_JOB
+from ...peers.job_status import JobStatus
+from ...peers.reuse import CONTINUE, OTHER_CODE, SAVED_VALUES
+from ..queues.job_records import with_saved
+from ..queues.message_ranges import SavedValues, Span
+from ..queues.queue import Queue
+from ..queues.submitters import user_of
+from ..state.state import State
+
+
+def left_by(queue: Queue, offset: int) -> SavedValues | None:
+    """Return the saved values of a job that has finished without a result, or None."""
+    record = queue.job_records.at(offset)
+    if record is None or record.saved is None or record.again is not None or OTHER_CODE in record.saved.names:
+        return None
+    outcome = queue.outcomes.at(offset)
+    if outcome is None or outcome.status == JobStatus.DONE:
+        return None
+    return record.saved._replace(stamp_ms=record.saved.stamp_ms or outcome.submitted_ms)
+
+
+def take_over(state: State, queue: Queue, asked: Mapping[str, Any], user: int) -> dict[str, Any] | None:
+    """Move or delete the saved values of the user's jobs whose ids the next batch takes. Return the batch's headers."""
+    for id in asked.get("ids", ()) if queue.job_records.rows else ():
+        known = queue.message_ids.find(id)
+        if known is None or (saved := left_by(queue, known.offset)) is None:
+            continue
+        if user_of(queue.submitters.run_at(known.offset)[0].submitter) != user:
+            continue
+        queue.job_records.change(known.offset, known.offset + 1, with_saved(None))
+        if asked[SAVED_VALUES] == CONTINUE:  # The batch has only one job.
+            queue.job_records.change(queue.next, queue.next + 1, with_saved(saved))
+            return {FIRST_JOB: f"{queue.name}/{saved.first}"}
+        state.delete_values(queue, saved)
+    return None
+
+
+def drop_saved(state: State, queue: Queue, done: list[Span]) -> None:
+    """Delete the saved values of the calls of a study among these jobs, which now have results."""
+    for extent, start, stop in (part for span in done for part in queue.extents.between(span.first, span.end)):
+        if SAVED_VALUES in (extent.properties or ()):
+            for first, end, record in queue.job_records.along(start, stop):
+                if record is not None and record.saved is not None and OTHER_CODE not in record.saved.names:
+                    queue.job_records.change(first, end, with_saved(None))
+                    state.delete_values(queue, record.saved)

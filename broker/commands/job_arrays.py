@@ -1,0 +1,69 @@
+"""Commands that declare and forget job arrays, whose outcomes expire together."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import islice
+
+from ...peers import commands as cmd
+from ...peers.entry import Entry
+from ...peers.errors import InvalidArgument, LimitReached, NotFound
+from ...peers.limits import ARRAYS_OF_JOB_MAX, RANGES_MAX
+from ...peers.queue_options import QUEUE
+from ...peers.version import RESULTS_PROTOCOL
+from ..queues.job_arrays import Range
+from ..queues.ranges import RangeSet
+from ..state.job_status import job_queue
+from ..state.sessions import Body
+from ..state.state import State
+
+
+def keep_array(state: State, entry: Entry, command: cmd.KeepArray) -> Body:
+    """Declare jobs as an array, or add them to an array of the same user."""
+    queue, user, wanted = job_queue(state, command.queue), state.user_in(entry.session), RangeSet()
+    for first, count in command.jobs:
+        wanted.include(first, first + count)
+    arrays, jobs, id = queue.arrays, tuple(wanted), command.array
+    if command.ended_ms is None and jobs[-1][1] > queue.next:
+        raise NotFound(f"there is no job {queue.name}/{jobs[-1][1] - 1}", "submit the jobs first")
+    if command.ended_ms is not None and queue.next:
+        raise InvalidArgument(f"ended_ms is given, but {queue.name} has jobs", "import arrays before their jobs")
+    # With a very short `result_ttl`, the array may have expired between two requests.
+    if (known := arrays.get(id)) is None or known.user != user:
+        id = entry.index
+        for other in next(arrays.along(*jobs[0])).ids if command.ended_ms is None else ():
+            if arrays[other][:2] == (user, jobs):
+                return {"array": other}
+    if command.ended_ms is None:  # The exporting broker has applied the limits already.
+        parts = [*islice((part for some in jobs for part in arrays.along(*some)), RANGES_MAX + 1)]
+        shared = {part.ids for part in parts if len(part.ids) >= ARRAYS_OF_JOB_MAX}
+        if len(parts) > RANGES_MAX or any(all(arrays[other].left for other in ids) for ids in shared):
+            raise LimitReached("these jobs belong to too many other arrays", "raise the queue's result_ttl instead")
+    if command.ended_ms:
+        ended_ms = min(state.stamp_ms, max(1, command.ended_ms - state.clock.offset_ms))
+        arrays.add(id, user, jobs, ended_ms, lambda first, end: 0)
+    else:
+        arrays.add(id, user, jobs, state.stamp_ms, queue.groups[""].unfinished_between)
+    state.touched_queues.add(queue.id)
+    return {"array": id}
+
+
+def keep_sent(state: State, entry: Entry, batches: Sequence[cmd.AppendMessages], offsets: Sequence[int]) -> None:
+    """Declare the jobs that this entry has just appended at `offsets` as one array for each queue."""
+    sent: dict[str, list[Range]] = {}
+    for batch, first in zip(batches, offsets, strict=True) if state.protocol >= RESULTS_PROTOCOL else ():
+        sent.setdefault(batch.queue, []).append((first, first + batch.count))
+    for name, jobs in sent.items():
+        if jobs[-1][1] - jobs[0][0] > 1 and (queue := state.queue(name)).kind == QUEUE:
+            left = queue.groups[""].unfinished_between
+            queue.arrays.add(entry.index, state.user_in(entry.session), jobs, state.stamp_ms, left)
+
+
+def forget_arrays(state: State, entry: Entry, command: cmd.ForgetArrays) -> Body:
+    """Forget expired arrays, and continue to end the arrays whose jobs were purged."""
+    queue = state.queues.with_id(command.queue_id)
+    if queue is not None and not queue.deleted:
+        queue.arrays.finish_purged(state.stamp_ms)
+        queue.arrays.forget(command.ids)
+        state.touched_queues.add(queue.id)
+    return {}

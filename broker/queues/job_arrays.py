@@ -1,0 +1,176 @@
+"""Records which jobs were submitted as one array, so that their outcomes expire together.
+
+The retention scan keeps the outcome of every member of an array. It forgets an array `result_ttl_ms` after the end of
+its last job. Arrays can overlap, because a submission may return jobs that exist already.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from itertools import islice
+from typing import Any, Final, NamedTuple
+
+from ..rows.cells import ARRAY, ARRAY_END, ARRAY_MEMBERS
+from ..rows.row_store import Ranges, RowKind, Rows, RowStore, fields_of, number
+from .ranges import RangeSet
+
+Range = tuple[int, int]  # A half-open range of offsets: (first, end).
+STEP_MAX: Final = 256  # The most ranges of members that one command removes.
+FEW: Final = 8  # A job that is in this many arrays leaves the finished arrays when it joins another array.
+
+
+class Array(NamedTuple):
+    """A job array with `left` unfinished jobs. If there are none, `ended_ms` is when the last job finished."""
+
+    user: int
+    jobs: tuple[Range, ...]
+    left: int
+    ended_ms: int
+
+
+class Members(NamedTuple):
+    """The jobs [first, end), and the ids of the arrays that they belong to."""
+
+    first: int
+    end: int
+    ids: tuple[int, ...]
+
+
+ARRAYS: Final[RowKind[Array]] = RowKind(
+    "cells",
+    ARRAY,
+    lambda raw: Array(*fields_of(raw)),
+    due_prefix=ARRAY_END,
+    due_ms=lambda array: None if array.left else array.ended_ms,
+)
+MEMBERS: Final = RowKind("cells", ARRAY_MEMBERS, lambda raw: Members(*fields_of(raw)))
+
+
+class JobArrays:
+    """The `count` job arrays of one queue. An array's id is the index of the log entry that created it."""
+
+    __slots__ = ("_arrays", "_member_rows", "_members", "count", "purged", "unfinished")
+
+    def __init__(self, queue_id: int, store: RowStore) -> None:
+        self.count = self.unfinished = self._member_rows = 0
+        # The purged jobs that their arrays still count as unfinished. A purge may end too many arrays for one command.
+        self.purged = RangeSet()
+        self._arrays = Rows(store, ARRAYS, queue_id)
+        self._members = Ranges(store, MEMBERS, queue_id)
+
+    # -- reading ------------------------------------------------------------------------------------------------------
+
+    def get(self, id: int) -> Array | None:
+        """Return the array with this id, or None."""
+        return self._arrays.get(number(id))
+
+    def __getitem__(self, id: int) -> Array:
+        array = self.get(id)
+        assert array is not None, id
+        return array
+
+    def all(self) -> Iterator[Array]:
+        """Yield all arrays, oldest first."""
+        return (array for _, array in self._arrays.scan())
+
+    def along(self, first: int, end: int) -> Iterator[Members]:
+        """Split the jobs [first, end) into ranges that belong to the same arrays, or to none."""
+        while first < end:
+            found = self._members.next_over(first, end) if self._member_rows else None
+            if found is None or first < found.first:
+                found = Members(first, end if found is None else found.first, ())
+            yield Members(first, min(end, found.end), found.ids)
+            first = found.end
+
+    def ended_by(self, stamp_ms: int, limit: int) -> tuple[list[int], int]:
+        """Return the ids of up to `limit` arrays that had finished by this time, and the next end if there are none."""
+        keys, next_ms = self._arrays.overdue(stamp_ms, limit)
+        return [int.from_bytes(key, "big") for key in keys], next_ms
+
+    # -- writing ------------------------------------------------------------------------------------------------------
+
+    def add(self, id: int, user: int, jobs: Iterable[Range], stamp_ms: int, left: Callable[[int, int], int]) -> None:
+        """Add jobs to an array, and create the array if needed. `left` counts the unfinished jobs in a range."""
+        before = self.get(id)
+        ranges, unfinished = ([], 0) if before is None else ([*before.jobs], before.left)
+        for first, end, ids in (part for some in jobs for part in self.along(*some) if id not in part.ids):
+            others = ids if len(ids) < FEW else [other for other in ids if self[other].left]
+            self._assign(Members(first, end, (*others, id)))
+            unfinished += left(first, end) + self.purged.count_between(first, end)
+            ranges.append((ranges.pop()[0] if ranges and ranges[-1][1] == first else first, end))
+        self._replace(id, before, Array(user, tuple(ranges), unfinished, stamp_ms))
+
+    def add_retries(self, first: int, end: int, by: int, stamp_ms: int, left: Callable[[int, int], int]) -> None:
+        """Add the retries of the jobs [first, end), which are `by` offsets later, to the arrays of these jobs."""
+        for part in self.along(first, end):
+            for id in part.ids:
+                self.add(id, self[id].user, [(part.first + by, part.end + by)], stamp_ms, left)
+
+    def finish(self, first: int, end: int, stamp_ms: int) -> None:
+        """Record that the jobs [first, end) have finished."""
+        for start, stop, ids in self.along(first, end):
+            for id in ids:
+                # An array that had finished before its export is imported before its jobs.
+                if (array := self[id]).left:
+                    self._replace(id, array, Array(array.user, array.jobs, array.left - (stop - start), stamp_ms))
+
+    def finish_purged(self, stamp_ms: int) -> None:
+        """Record that the next few of the `purged` jobs have finished."""
+        for first, end, _ in [*islice((part for some in self.purged for part in self.along(*some)), STEP_MAX)]:
+            self.purged.cut_below(end)
+            self.finish(first, end, stamp_ms)
+
+    def forget(self, ids: Iterable[int]) -> None:
+        """Remove up to STEP_MAX ranges from the front of these finished arrays, and delete the empty arrays."""
+        room = STEP_MAX
+        for id in ids:
+            if (array := self.get(id)) is None or array.left:
+                continue
+            for place, (first, end) in enumerate(array.jobs):
+                for part in self.along(first, end):
+                    if not room:
+                        self._replace(id, array, array._replace(jobs=((part.first, end), *array.jobs[place + 1 :])))
+                        return
+                    room -= 1
+                    self._assign(part._replace(ids=tuple(other for other in part.ids if other != id)))
+            self._arrays.remove(number(id), array)
+            self.count -= 1
+
+    def sweep(self) -> bool:
+        """Remove some of the rows after the queue was deleted, and return whether more remain."""
+        arrays, members = min(STEP_MAX, self.count), min(STEP_MAX, self._member_rows)
+        for rows, count in ((self._arrays, arrays), (self._members, members)):
+            if count:
+                rows.sweep(count)
+        self.count, self._member_rows, self.unfinished = self.count - arrays, self._member_rows - members, 0
+        return bool(self.count or self._member_rows)
+
+    def _replace(self, id: int, before: Array | None, array: Array) -> None:
+        self._arrays.put(number(id), array, before)
+        self.count += before is None
+        self.unfinished += bool(array.left) - bool(before and before.left)
+
+    def _assign(self, part: Members) -> None:
+        """Store the arrays of one of the ranges that `along` has yielded."""
+        rows = [part]
+        if (old := self._members.over(part.first)) is not None:
+            self._members.remove(number(old.first), old)
+            self._member_rows -= 1
+            rows += [old._replace(end=part.first), old._replace(first=part.end)]
+        for row in rows:
+            if row.ids and row.first < row.end:
+                self._members.put(number(row.first), row)
+                self._member_rows += 1
+
+    # -- disk ---------------------------------------------------------------------------------------------------------
+
+    def pack(self) -> tuple[Any, ...]:
+        """Return the fields that are stored in the queue's row, or no fields if the queue has no arrays."""
+        is_used = self.count or self._member_rows or self.purged
+        return (self.count, self.unfinished, self._member_rows, self.purged.pack()) if is_used else ()
+
+    def restore(self, packed: Any) -> None:
+        """Load the fields that `pack` returned."""
+        if packed:
+            self.count, self.unfinished, self._member_rows = packed[:3]
+            self.purged = RangeSet.unpack(packed[3])

@@ -1,0 +1,49 @@
+"""Asks the broker to keep the results of an array together, and tells the user about results that are missing."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable, Mapping
+
+from ...peers.errors import PenstockError
+from ...peers.job_status import JobStatus
+from ...peers.limits import ARRAY_RANGES_MAX
+from ...peers.version import PROTOCOLS, RESULTS_PROTOCOL
+from ..connection.base_connection import BaseConnection
+from ..connection.steps import Steps
+from ..session.request import Request
+from ..types.job_ids import Span, distinct
+
+log = logging.getLogger("penstock")
+
+
+def keeps_arrays(connection: BaseConnection) -> bool:
+    """Return whether the broker is known to count `result_ttl` from the end of an array's last job."""
+    return connection.stands and connection.session.revision >= PROTOCOLS[RESULTS_PROTOCOL].revision
+
+
+def keep_together(connection: BaseConnection, queue: str, spans: Iterable[Span]) -> Steps[None]:
+    """Declare stored jobs as one array. A failure is only logged, or the caller might submit the jobs again."""
+    jobs, args = distinct(spans), dict[str, object](queue=queue)
+    if connection.session.revision < PROTOCOLS[RESULTS_PROTOCOL].revision or sum(count for _, count in jobs) < 2:
+        return
+    try:
+        for at in range(0, len(jobs), ARRAY_RANGES_MAX):
+            answer = yield Request("job_keep", {**args, "jobs": jobs[at : at + ARRAY_RANGES_MAX]})
+            args["array"] = answer.body["array"]
+    except PenstockError as error:
+        log.warning("the jobs were submitted to %s, but results may expire before the last job ends: %s", queue, error)
+
+
+def missing_results(queue: str, missing: Mapping[str, int], total: int) -> str:
+    """Return a warning about the jobs without a result, given their number by status, or "" if there are none."""
+    if not (lacking := sum(missing.values())):
+        return ""
+    statuses = ", ".join(f"{count:,} {'acked' if it == JobStatus.DONE else it}" for it, count in missing.items())
+    text = f"{lacking:,} of {total:,} jobs {'has' if lacking == 1 else 'have'} no result: {statuses}"
+    return f"{text}. To keep future results longer: {keep_longer(queue)}" if JobStatus.EXPIRED in missing else text
+
+
+def keep_longer(queue: str, kept_ms: int = 0) -> str:
+    """Return a command that makes a queue keep its results for longer than `kept_ms`."""
+    return f"penstock queue configure {queue} --result-ttl {max(30, 2 * kept_ms // 86_400_000)}d"
