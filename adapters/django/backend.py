@@ -12,11 +12,13 @@ from dataclasses import dataclass
 from traceback import format_exception
 from typing import Any, Final
 
+from asgiref.sync import async_to_sync, iscoroutinefunction
 from django.apps import apps
 from django.core.exceptions import ImproperlyConfigured
 
 from ...client import default_client
-from ...compute.tasks.current_job import current_job, running_call
+from ...compute.tasks.current_job import cancellable, current_job, mark_returned, running_call
+from ...compute.tasks.result_error import unsendable
 from ...compute.tasks.retry_later import OtherVersion
 from ...compute.tasks.signature import signature_of
 from ...compute.tasks.task import Task as PoolTask
@@ -164,6 +166,19 @@ def _check_call(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> No
         raise TypeError(f"{task.module_path}(): {error}") from None
 
 
+def _value_of(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
+    """Call the task, and return its result as a JSON value. Raises ResultError if it cannot be converted."""
+    if iscoroutinefunction(task.func):
+        value = async_to_sync(cancellable)(task.acall(*args, **kwargs))
+    else:
+        value = task.call(*args, **kwargs)
+    mark_returned()
+    try:
+        return normalize_json(value)
+    except BaseException as error:
+        raise unsendable(error) from error
+
+
 def _run(task: Any, body: dict[str, Any]) -> dict[str, Any]:
     """Run the task in a worker process, and send Django's signals."""
     job, running = current_job(), running_call()
@@ -180,10 +195,12 @@ def _run(task: Any, body: dict[str, Any]) -> dict[str, Any]:
     signals.task_started.send(Backend, task_result=result)
     try:
         context = [base.TaskContext(task_result=result)] if task.takes_context else []
-        value = normalize_json(task.call(*context, *result.args, **result.kwargs))
+        value = _value_of(task, [*context, *result.args], result.kwargs)
     except Interrupted:
         raise
     except BaseException as error:
+        if running.is_killed:  # Only the supervisor knows whether this counts as a failure.
+            raise
         path, trace = f"{type(error).__module__}.{type(error).__qualname__}", "".join(format_exception(error))
         result.errors.append(base.TaskError(exception_class_path=path, traceback=trace))
         change(result, status=base.TaskResultStatus.FAILED, finished_at=moment(time.time()))

@@ -175,7 +175,7 @@ def _run_pool(
     asked: Mapping[str, Any],
     output: tuple[int, int],
 ) -> None:
-    from ...compute.pool.config import UNLIMITED, PoolConfig
+    from ...compute.pool.config import PoolConfig
     from ...compute.pool.pool import run_pool
 
     tempfile.tempdir = str(directory)
@@ -190,7 +190,7 @@ def _run_pool(
         env=own,
         allow=(EVERYTHING,),
         mpi=False,
-        ends=UNLIMITED[0],
+        stops_at_end=False,
         cancel_grace_s=0.5,
         jobs_per_process=asked["jobs_per_process"],
     )

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
@@ -52,7 +53,8 @@ class CollectiveJobs(MpiStrategy):
         else:
             results, faults, runs = unpack_results(frame.payload)
             used = Used(runs[0].cpu_us, runs[0].memory_bytes) if runs else Used()
-            self._answered(job, frame, faults, used, MEMBERS_END_S)
+            # If only the first rank's value is at fault, the other ranks are not waiting for it, and may finish.
+            self._answered(job, frame, faults, used, math.inf if faults and faults[0].has_returned else MEMBERS_END_S)
             job.result = job.result or results[0]  # Only the first rank sends one.
         if job.is_over:
             self._calls.remove(job)

@@ -47,6 +47,8 @@ class ConcurrentJobs(DispatchStrategy):
     def __init__(self, jobs: PoolJobs) -> None:
         super().__init__(jobs)
         self._long: set[int] = set()  # The chunks that had long-running jobs at the last call of `look`.
+        # For each rank that is being killed because of a time limit, the jobs that it had when that was decided.
+        self._accused: dict[int, tuple[Running, list[tuple[Assignment, tuple[int, int]]]]] = {}
 
     @staticmethod
     def runs(task: Task[..., Any], needs: Needs) -> bool:
@@ -94,6 +96,9 @@ class ConcurrentJobs(DispatchStrategy):
             if limit_s is not None and now_s - each.since_s > limit_s + LATE_S:
                 overdue[each.rank] = each.process, limit_s
         for rank, (process, limit_s) in overdue.items():
+            if rank not in self._accused or self._accused[rank][0] != process:
+                left = [(each.assignment, span) for each in chunks if each.rank == rank for span in each.left]
+                self._accused[rank] = process, left
             self._jobs.workers.kill(rank, process, "Timeout", over_time(limit_s))
         known, self._long = self._long, {each.assignment.chunk for each in chunks if now_s - each.since_s >= long_s}
         together: Counter[int] = Counter()
@@ -129,7 +134,9 @@ class ConcurrentJobs(DispatchStrategy):
             for chunk in reversed(chunks):
                 scheduler.requeue(chunk.chunk, self._left(chunk), chunk.single)
             return False
-        if sum(size for _, (_, size) in left) == 1:
+        # The job that caused a kill may have finished since, and left an innocent job behind.
+        process, accused = self._accused.pop(death.rank, (None, left))
+        if sum(size for _, (_, size) in left) == 1 and (process != running or accused == left):
             ((chunk, (place, _)),) = left
             self._jobs.record_aborted(next(self._calls(chunk, since_s)))
             scheduler.requeue(chunk.chunk, [])

@@ -82,7 +82,7 @@ class JobDispatcher:
         self._jobs = jobs
         self._in_flight = jobs.in_flight
         self._settlement = jobs.settlement
-        self._intake = Intake(jobs, tasks, resources, ending)
+        self._intake = Intake(jobs, tasks, resources, ending.binding)
         self._gpus = VisibleGpus(resources, scheduler)
         # The task (with its resource needs) and the time limit of the most recently leased single-rank jobs.
         self._last_narrow: tuple[str, float | None] = "", None
@@ -251,6 +251,10 @@ class JobDispatcher:
     def leaves_all(self) -> bool:
         """Return whether every task's jobs take longer than the time that the pool has left."""
         return self._intake.leaves_all
+
+    def note_stop(self) -> None:
+        """Stop counting interruptions, because the pool was told to stop. Safe to call from signal handlers."""
+        self._settlement.is_stopped = True
 
     def drain(self) -> None:
         """Stop starting jobs, and return all unstarted jobs to the queue. Jobs that fail later are also returned."""

@@ -187,7 +187,7 @@ class MpiBatches(MpiStrategy):
     def _failed(self, call: MpiCall, fault: Fault) -> None:
         """Handle an MPI batch whose task has raised, crashed or hung, by splitting the batch or failing its jobs."""
         chunk, _, batch, first, size, *_ = call.assignment
-        if size > 1 and not fault.interrupted:
+        if size > 1 and not (fault.interrupted or fault.has_returned):
             self._log_split(call, fault)
             self._split(call)
             return

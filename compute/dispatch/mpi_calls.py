@@ -21,7 +21,7 @@ from dataclasses import dataclass, field
 
 from ...peers.runs import ALONE, SHARED, Run
 from ..process.job_meter import Used, wall_us
-from ..protocol.frames import Fault, Frame, Jobs, unpack
+from ..protocol.frames import Fault, Frame, Jobs, Kind, unpack
 from ..protocol.job_errors import Stacks, job_cancelled, pack_error, with_stacks
 from ..protocol.leftovers import Leftovers
 from .in_flight import Call, Group
@@ -170,6 +170,14 @@ class MpiCalls:
         """Return the ranks of calls that are past their deadline and can only be stopped by killing their world."""
         return sorted({rank for call in _overdue(self.on(world)) for rank in call.team.ranks})
 
+    def interrupt(self, world: Processes) -> None:
+        """Tell the ranks of all calls in a world that they are about to be killed."""
+        calls = self.on(world)
+        for call in {*calls} - {*_overdue(calls)}:  # The time for cleaning up must not make these calls fail.
+            call.limit_s, call.deadline_s = None, math.inf
+        for rank in {rank for call in calls for rank in call.team.ranks}:
+            world.send(Frame(Kind.NOTICE, rank=rank))
+
     def ranks_died(
         self,
         world: Processes,
@@ -243,7 +251,8 @@ class MpiStrategy(DispatchStrategy):
             if not call.is_long and now_s - call.since_s >= long_s:
                 call.is_long = True
                 self._found_long(call, now_s - call.since_s)
-            self._jobs.look_again(min(call.deadline_s - now_s, math.inf if call.is_long else long_s))
+            left_s = call.deadline_s - now_s if call.deadline_s > now_s else long_s
+            self._jobs.look_again(min(left_s, math.inf if call.is_long else long_s))
         return sum(len(call.assignment.ranks) for call in running if call.is_long)
 
     def _found_long(self, call: MpiCall, took_s: float) -> None:

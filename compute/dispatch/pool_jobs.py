@@ -56,10 +56,10 @@ class PoolJobs:
         self.cancel_flags = cancel_flags
         self.shares = shares
         self.in_flight = InFlightJobs()
-        self.settlement = Settlement(source, cancel_grace_s)
+        self.settlement = Settlement(source, cancel_grace_s, ending)
         self.spans = JobSpans(tracing, source, self.in_flight)
         self.ahead = LeaseAhead()
-        self.time_left = TimeLeft(ending, time.monotonic())
+        self.time_left = TimeLeft(ending.binding, time.monotonic())
         self.look_s = math.inf
         self.hosts: Sequence[str] = ()
         self._workers: WorkerProcesses | None = None

@@ -15,6 +15,7 @@ from ...client.types.job_errors import reason_of
 from ...peers.errors import InvalidArgument
 from ...peers.log_lines import NOTE
 from ..protocol.frames import Fault, unpack
+from ..tasks.ending import NEVER, Ending
 from ..tasks.failure_log import FailureLog
 from ..tasks.job_metadata import JobMetadata
 from ..tasks.progress import LINE_MAX, JobReport, clean
@@ -112,15 +113,17 @@ class CancelledJobs:
 class Settlement:
     """Reports the outcomes of jobs to the broker.
 
-    `settled` counts the jobs that have left the pool. `stopping` is true once the pool has been told to stop.
+    `settled` counts the jobs that have left the pool. `stopping` is true once the pool starts no more jobs, and
+    `is_stopped` once it has been told to stop.
     `defaults` maps each queue to the task that runs jobs without a task name.
     """
 
-    def __init__(self, source: JobSource, cancel_grace_s: float) -> None:
+    def __init__(self, source: JobSource, cancel_grace_s: float, ending: Ending = NEVER) -> None:
+        self._ending = ending
         self.cancelled = CancelledJobs(cancel_grace_s)
         self.counters = Counters()
         self.settled = 0
-        self.stopping = False
+        self.stopping = self.is_stopped = False
         self._source = source
         self.defaults: Mapping[str, str | None] = {}
         self.failures = FailureLog()
@@ -184,9 +187,10 @@ class Settlement:
         failed = [(message, fault) for message, given in faults if (fault := self._unless_given_back(message, given))]
         # The pool is stopping, which may have caused these failures: Slurm also sends SIGTERM to a task's subprocesses.
         if self.stopping:
-            self._source.release([message for message, _ in failed])
-            self.counters.returned += len(failed)
-            return
+            released = [message for message, fault in failed if not fault.has_returned]
+            self._source.release(released)
+            self.counters.returned += len(released)
+            failed = [(message, fault) for message, fault in failed if fault.has_returned]
         self.counters.failed += len(failed)
         again = [(message, fault.error) for message, fault in failed if not fault.final]
         if again:
@@ -208,6 +212,13 @@ class Settlement:
                 return decided
             self.note(message, decided.note)
             self._source.release([message], decided.delay_s)
+        elif (
+            fault.interrupted and self.is_stopped
+        ):  # A stop does not show that the job needs more time than pools have.
+            self._source.release([message])
+        elif fault.interrupted and self._ending.binding == NEVER and self._ending.is_near(now_s := time.monotonic()):
+            # This pool keeps taking jobs, so without a delay the job would start and save over and over.
+            self._source.release([message], self._ending.void_s - now_s)
         elif fault.interrupted:
             self._source.release([message], interrupted=unpack(fault.error)["message"])
         else:

@@ -51,6 +51,7 @@ class PoolConfig:
     - `ends` is a datetime, a string such as "2026-01-31T12:00:00", or a Unix timestamp in seconds.
     - `memory` and `memory_per_process` are numbers of bytes, or strings such as "64GiB".
     - `timeout_s` is how long the pool waits for its broker at startup.
+    - `stops_at_end=False` only tells tasks about the end time. The pool takes jobs for as long as it lives.
     """
 
     endpoint: str | tuple[str, ...]
@@ -80,6 +81,7 @@ class PoolConfig:
     memory_per_process: int | str | None = None
     log_level: str | None = None
     timeout_s: float | None = None
+    stops_at_end: bool = True
 
     @property
     def endpoints(self) -> tuple[str, ...]:
@@ -131,8 +133,14 @@ def ending_of(config: PoolConfig, environment: Mapping[str, str], now_s: float, 
     """Return the pool's deadlines, from `config.ends` or the environment.
 
     `now_s` is the current Unix time, and `monotonic_s` is the same moment on the monotonic clock. Raises
-    InvalidArgument if the end time is invalid or in the past.
+    InvalidArgument if the end time is invalid or in the past, unless the pool does not stop at its end.
     """
+    if not config.stops_at_end:
+        try:
+            save_s = ending_of(replace(config, stops_at_end=True), environment, now_s, monotonic_s).save_s
+        except InvalidArgument:  # The variable may be left over from another allocation.
+            return NEVER
+        return Ending(save_s, save_s + config.save_s, save_s + config.save_s)
     name, value = "ends", config.ends
     if value is None:
         found = ((each, environment[each]) for each in ENDS_VARIABLES if environment.get(each))

@@ -11,7 +11,7 @@ from __future__ import annotations
 import re
 import socket
 import time
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from selectors import EVENT_READ, BaseSelector
@@ -20,7 +20,7 @@ from types import MappingProxyType
 from ...peers.system import system
 from ..process.lone_mpi import ON_THIS_HOST
 from ..process.process_table import started_ticks
-from ..process.stacks import ask_for_stacks, fatal_signal, take_stacks
+from ..process.stacks import fatal_signal, give_notice, take_stacks
 from ..protocol.frame_stream import FrameStream
 from ..protocol.frames import Frame, Kind
 from ..protocol.job_errors import how_it_ended
@@ -70,7 +70,10 @@ class LocalRanks:
         return {each.pid: each.ticks for _, each in sorted(self._ranks.items())}
 
     def send(self, frame: Frame) -> None:
-        self._ranks[frame.rank].stream.send(frame)
+        rank = self._ranks[frame.rank]
+        if frame.kind is Kind.NOTICE and started_ticks(rank.pid) == rank.ticks:
+            give_notice(rank.pid)
+        rank.stream.send(frame)
 
     def alive(self) -> bool:
         """Return False once a rank has exited and the launcher has had time to report how."""
@@ -85,12 +88,11 @@ class LocalRanks:
             self._settings.stack_file(each.pid).unlink(missing_ok=True)
         self._ranks.clear()
 
-    def end(self, status: int | None, overdue: Collection[int]) -> Cause:
+    def end(self, status: int | None) -> Cause:
         self._look_who_ended()
         files = {rank: self._settings.stack_file(each.pid) for rank, each in sorted(self._ranks.items())}
         fatal = None if self._lost is None else fatal_signal(files[self._lost[0]])
-        stacks = ask_for_stacks({rank: (self._ranks[rank].pid, files[rank]) for rank in overdue})
-        stacks = stacks or take_stacks(files)  # Ranks that were killed by a signal have dumped their stacks.
+        stacks = take_stacks(files)  # Ranks that have crashed or were interrupted have dumped their stacks.
         if not self._has_begun:
             self._output.copy()
             return Cause(text=self._output.telling_line, is_refusal=True)

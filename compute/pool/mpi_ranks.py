@@ -21,6 +21,7 @@ from typing import Any
 from ..dispatch.job_dispatcher import JobDispatcher
 from ..protocol.frames import Frame, Kind
 from ..protocol.leftovers import Leftovers
+from ..tasks.ending import CLEANUP_S
 from .launcher import no_common_world, refused
 from .mpi_world import MpiWorld
 from .output import Output
@@ -66,6 +67,8 @@ class MpiRanks:
         self._losses = 0
         self._done = 0  # The number of completed jobs at the time when a host was last lost.
         self._start_s = 0.0  # The earliest time at which the MPI processes may be started again.
+        self._kill_s = math.inf  # Once the tasks have been interrupted, the time at which the ranks are killed.
+        self._unwound: set[int] = set()  # The ranks that have nothing more to clean up.
         self.is_spent = False  # Whether the MPI processes are stopped as soon as they are idle.
         self.is_wanted = True  # Whether new MPI processes are started afterwards.
         self.knows_world_size = False  # See `Leftovers.WORLD_SIZE`.
@@ -81,6 +84,18 @@ class MpiRanks:
         if self.world is not None:
             self.world.send(frame)
 
+    def interrupt(self) -> None:
+        """Interrupt the running tasks, because the ranks are about to be killed."""
+        if self._kill_s == math.inf and self._calls.on(self):
+            self._kill_s, self.is_spent = time.monotonic() + CLEANUP_S, True
+            self._calls.interrupt(self)
+
+    @property
+    def is_unwinding(self) -> bool:
+        """Return whether an interrupted task is still cleaning up, or a finished call is still sending its results."""
+        begun = (call for call in self._calls.on(self) if call.has_begun)
+        return any(not call.waiting or call.waiting - self._unwound for call in begun)
+
     def check(self) -> None:
         """Start the MPI ranks if they are not running, or kill them all if one has died or a job is past its deadline.
 
@@ -90,6 +105,9 @@ class MpiRanks:
         if world is None:
             if self.is_wanted and time.monotonic() >= self._start_s:
                 self._start_world()
+        elif self._kill_s < math.inf:
+            if world.dead() or not self.is_unwinding or time.monotonic() >= self._kill_s:
+                self._end(world)
         elif self.is_spent and not self._calls.on(self):
             self.stop()
         elif world.foreign_library:
@@ -100,8 +118,10 @@ class MpiRanks:
             self.output.show()  # The launcher's output may show what the ranks are waiting for.
             log.warning("the %d MPI ranks did not start within %g s: starting them again", self._size, START_S)
             self._end(world)
-        elif world.dead() or self._calls.overdue_ranks(self):
+        elif world.dead():
             self._end(world)
+        elif self._calls.overdue_ranks(self):
+            self.interrupt()
 
     def stop(self) -> None:
         """Let the idle MPI processes exit. Call this again until `world` is None."""
@@ -120,6 +140,7 @@ class MpiRanks:
 
     def _start_world(self) -> None:
         self.is_spent = self.knows_world_size = False
+        self._kill_s, self._unwound = math.inf, set()
         try:
             self.world = self._start.world(self._selector, self.output, self._handle)
         except OSError as error:
@@ -129,6 +150,9 @@ class MpiRanks:
         if frame.kind is Kind.CHECKED and frame.size:
             self.is_spent |= Leftovers(frame.size).ends_world
             self.knows_world_size |= Leftovers.WORLD_SIZE in Leftovers(frame.size)
+        elif frame.kind is Kind.UNWOUND:
+            self._unwound.add(frame.rank)
+            return
         elif frame.kind is Kind.READY:
             self._trial_s = math.inf
         elif frame.kind is Kind.TAKE_BACK and frame.chunk not in self._calls:
@@ -136,13 +160,11 @@ class MpiRanks:
         self._dispatcher.handle(frame)
 
     def _end(self, world: MpiWorld) -> None:
-        running, overdue = self._dispatcher.mpi_calls(self), self._calls.overdue_ranks(self)
+        running, on_purpose = self._dispatcher.mpi_calls(self), self._kill_s < math.inf
         self.world = None
-        cause = world.end(overdue)
+        cause = world.end()
         is_outside = cause.is_outside and self._count_loss() <= LOSSES_MAX
-        blamed = self._calls.ranks_died(
-            self, cause.rank, cause.text, cause.stacks, is_outside, on_purpose=bool(overdue)
-        )
+        blamed = self._calls.ranks_died(self, cause.rank, cause.text, cause.stacks, is_outside, on_purpose)
         quick = not blamed and (world.ready_s is None or time.monotonic() - world.ready_s < QUICK_S)
         self._quick_deaths = self._quick_deaths + 1 if quick else 0
         if self._quick_deaths >= QUICK_DEATHS_MAX:

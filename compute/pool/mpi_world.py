@@ -19,7 +19,7 @@ import re
 import signal
 import subprocess
 import time
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from selectors import EVENT_READ, BaseSelector
 from types import MappingProxyType
@@ -70,11 +70,10 @@ class Ranks(Protocol):
     def stop(self) -> None:
         """Tell the ranks, which must be idle, to exit."""
 
-    def end(self, status: int | None, overdue: Collection[int]) -> Cause:
+    def end(self, status: int | None) -> Cause:
         """Begin shutting down the ranks, and return the cause.
 
-        `status` is the launcher's exit status, or None if it is still running. `overdue` lists the ranks whose job
-        forced the shutdown.
+        `status` is the launcher's exit status, or None if it is still running.
         """
 
     def close(self) -> None:
@@ -149,10 +148,10 @@ class MpiWorld:
         self.end()
         return True
 
-    def end(self, overdue: Collection[int] = ()) -> Cause:
+    def end(self) -> Cause:
         """Kill the launcher and all ranks, remove MPI's temporary files, and return why the ranks had to stop."""
         status = self._process.poll()
-        cause = self._ranks.end(status, overdue)
+        cause = self._ranks.end(status)
         if not cause.text:
             text = "the pool stopped the MPI ranks" if status is None else f"mpiexec {how_it_ended(status)}"
             if status is None and self.ready_s is None:

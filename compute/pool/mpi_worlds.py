@@ -142,6 +142,15 @@ class MpiWorlds:
             if room < 0 or count > max(IDLE_MIN, IDLE_EACH * ranks):
                 self._dismiss(each)
 
+    def interrupt(self) -> None:
+        """Interrupt all running tasks, because `close` is about to kill them."""
+        for each in (*self._worlds, *self._leaving):
+            each.processes.interrupt()
+
+    @property
+    def is_unwinding(self) -> bool:
+        return any(each.processes.is_unwinding for each in (*self._worlds, *self._leaving))
+
     def close(self, at_once: bool) -> None:
         every = [each.processes for each in (*self._worlds, *self._leaving)]
         while not at_once and any(each.world is not None for each in every):

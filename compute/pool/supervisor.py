@@ -40,7 +40,7 @@ from ..process.threads import NUMBA_VARIABLE
 from ..protocol.cancel_flags import CancelFlags
 from ..protocol.pool_settings import END_S, VARIABLE, PoolSettings
 from ..protocol.running_slots import RunningSlots
-from ..tasks.ending import NEVER, Ending
+from ..tasks.ending import CLEANUP_S, NEVER, Ending
 from .config import ENDS_VARIABLES, PoolConfig, PoolPlan
 from .launcher import StartedWorker, environment, start_worker
 from .mpi_worlds import MpiWorlds
@@ -89,7 +89,7 @@ class Supervisor:
         output: tuple[int, int] | None = None,
     ) -> None:
         config = plan.config
-        self._plan, self._ending, self._wanted = plan, ending, config.ranks
+        self._plan, self._ending, self._wanted = plan, ending.binding, config.ranks
         self._folder = temporary_folder()
         self._source = source
         self._phase = state.phase
@@ -120,7 +120,7 @@ class Supervisor:
             tracing,
             ending,
         )
-        self._env = _variables(config, ending, tracing is not None) | {VARIABLE: settings.to_text()}
+        self._env = _variables(config, self._ending, tracing is not None) | {VARIABLE: settings.to_text()}
         self._workers = self._make_workers(settings)
         self._worlds = self._make_worlds(settings) if plan.needs_mpi else None
         self.source_files = SourceFiles(plan.code, settings.imported_folder)
@@ -160,10 +160,11 @@ class Supervisor:
     def stop(self) -> None:
         """Stop the pool once the running jobs have finished or their grace period has expired.
 
-        A second call stops it immediately. This method is safe to call from signal handlers and other threads.
+        A second call ends the grace period. This method is safe to call from signal handlers and other threads.
         """
-        self._stops += 1
+        self._dispatcher.note_stop()
         self._stopped_s = min(self._stopped_s, time.monotonic())
+        self._stops += 1
         self._wake()
 
     def retire(self) -> None:
@@ -199,6 +200,7 @@ class Supervisor:
                 self._dispatcher.dispatch()
                 self._write_state()
             self._finish_running()
+            self._interrupt_running()
             self._deliver()
         except Exception as error:
             if self._phase != "starting" or isinstance(error, PenstockError):
@@ -231,6 +233,8 @@ class Supervisor:
     def _turn(self) -> None:
         for key, _ in self._selector.select(self._wait_s()):
             key.data()
+        self._announce_stop()
+        self._workers.kill_due()
         self._dispatcher.handle_cancelled()
         self._dispatcher.count_confirmed()
         if self._wanted != self.ranks:
@@ -258,6 +262,11 @@ class Supervisor:
             if not self._plan.config.reload and (changed := self.source_files.changed()):
                 names = ", ".join(changed)
                 log.warning("%s changed, but jobs still run the old code: restart the pool to use the new code", names)
+
+    def _announce_stop(self) -> None:
+        """Make `ending` true in all tasks if the pool has been told to stop."""
+        if self._stops:
+            self._cancel_flags.announce_stop(self._deadline_s)
 
     def _give_up(self, why: str, output: Output) -> None:
         output.copy()
@@ -326,6 +335,7 @@ class Supervisor:
 
     def _finish_running(self) -> None:
         """Release all unstarted jobs, and wait for running jobs until the grace period or the pool's time runs out."""
+        self._announce_stop()
         was_idle = self._is_idle()
         self._set_phase("stopping")
         self._prefetcher.stop()
@@ -346,6 +356,20 @@ class Supervisor:
             self._turn()
             self._dispatcher.dispatch()
             self._write_state()
+
+    def _interrupt_running(self) -> None:
+        """Interrupt the tasks that `_close` is about to kill, and handle their frames while they clean up."""
+        for rank in self._workers.pids:
+            if self._scheduler.chunks_of(rank):
+                self._workers.restart(rank)
+        if self._worlds is not None:
+            self._worlds.interrupt()
+        deadline_s = time.monotonic() + CLEANUP_S
+        while time.monotonic() < deadline_s and any(
+            each and each.is_unwinding for each in (self._workers, self._worlds)
+        ):
+            for key, _ in self._selector.select(CONFIRM_S):
+                key.data()
 
     def _deliver(self) -> None:
         """Wait for the broker to confirm the last results, for as long as running jobs would have been given."""
@@ -382,7 +406,7 @@ class Supervisor:
 
     def _wait_s(self) -> float:
         now_s = time.monotonic()
-        waits_s = [CHECK_S, self._dispatcher.wait_s(), self._state.wait_s()]
+        waits_s = [CHECK_S, self._dispatcher.wait_s(), self._state.wait_s(), self._workers.wait_s()]
         waits_s += [each_s - now_s for each_s in (self._ending.save_s, self._deadline_s) if each_s > now_s]
         if self._worlds is not None:
             waits_s.append(self._worlds.wait_s())

@@ -6,10 +6,11 @@ blamed for a lost host.
 
 from __future__ import annotations
 
+import math
 import os
 import secrets
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from selectors import BaseSelector
@@ -19,6 +20,7 @@ from ..protocol.cancel_flags import CancelFlags
 from ..protocol.frames import Frame, Kind, pack, unpack
 from ..protocol.job_errors import how_it_ended
 from ..protocol.watcher_link import VARIABLE, Link, LinkSettings, RankEnd, RankStart, frame_of
+from ..tasks.ending import CLEANUP_S
 from .mpi_world import Cause
 
 REPORT_S = 3.0  # How long the watchers get to report how their ranks exited. They usually need a few milliseconds.
@@ -51,6 +53,9 @@ class WatchedRanks:
         self._cancel_flags = cancel_flags
         # The set of cancelled jobs, in the encoding in which it was last sent to the other hosts.
         self._cancelled = cancel_flags.content
+        self._stop_s = math.inf  # The end of the pool's grace period, as the other hosts know it.
+        self._lost: set[str] = set()
+        self._kill_s = math.inf  # Once a host is lost, the time until which the other ranks may clean up.
         self._handle = handle
         self._watchers: dict[bytes, _Watcher] = {}  # Keyed by the ZeroMQ routing id of the connection.
         self._by_rank: dict[int, bytes] = {}
@@ -77,22 +82,28 @@ class WatchedRanks:
         if self._cancelled != self._cancel_flags.content:
             self._cancelled = self._cancel_flags.content
             self._send_all(Frame(Kind.CANCELLED, payload=self._cancelled))
+        if self._stop_s != self._cancel_flags.stop_deadline_s():
+            self._stop_s = self._cancel_flags.stop_deadline_s()
+            self._send_all(Frame(Kind.STOPPING, seconds=self._stop_s - time.monotonic()))
         # Read pending heartbeats first, so that hosts do not look silent after this process was suspended.
         self._link.receive()
-        return not self._ends and not self._silent_hosts()
+        if not self._lost and (silent := self._silent_hosts()):
+            self._lost, self._kill_s = silent, time.monotonic() + CLEANUP_S
+            for rank in self._by_rank:
+                self.send(Frame(Kind.NOTICE, rank=rank))
+        return not self._ends and time.monotonic() < self._kill_s
 
     def stop(self) -> None:
         self._send_all(Frame(Kind.CLOSE))
 
-    def end(self, status: int | None, overdue: Collection[int]) -> Cause:
-        for name, watcher in self._watchers.items():
-            self._link.send(name, Frame(Kind.KILL, size=watcher.rank in overdue).encode())
+    def end(self, status: int | None) -> Cause:
+        self._send_all(Frame(Kind.KILL))
         silent, deadline_s = self._silent_hosts(), time.monotonic() + REPORT_S
         while self._mute_hosts() - silent and (left_s := deadline_s - time.monotonic()) > 0:
             self._link.wait(left_s)
         ends = [(self._watchers[name].rank, end) for name, end in self._ends.items()]
         stacks = {rank: end.stack for rank, end in ends if rank is not None and end.stack}
-        if lost := ", ".join(sorted(self._mute_hosts())):
+        if lost := ", ".join(sorted(self._mute_hosts() | self._lost)):
             return Cause(text=f"nothing was heard of {lost} any more", stacks=stacks, is_outside=True)
         by_itself = [(rank, end) for rank, end in ends if rank is not None and end.by_itself]
         if not by_itself:

@@ -7,12 +7,16 @@ imported the tasks, which may take seconds, so it can take over immediately.
 When a rank switches to another type of process, the old process is parked (`parking.py`). Both processes use the same
 running slot, so the new process receives its frames only after the old process has confirmed that it is idle.
 
+Before a process is killed, its tasks are interrupted, and get CLEANUP_S to clean up (`rank/kill_notice.py`).
+
 Every process that a task starts belongs to the process group of its worker process. The group is killed before the dead
 worker process is reaped, because after that its pid could be reused.
 """
 
 from __future__ import annotations
 
+import math
+import os
 import shutil
 import signal
 import socket
@@ -28,17 +32,28 @@ from ...peers.system import system
 from ..dispatch.placement import OWN_CODE, ProcessKind
 from ..dispatch.processes import Death
 from ..process.child_end import ChildEnd
-from ..process.stacks import ask_for_stacks, take_stacks
+from ..process.stacks import give_notice, take_stacks
 from ..protocol.frame_stream import FrameStream
 from ..protocol.frames import Frame, Kind
 from ..protocol.job_errors import how_it_ended, pack_error, with_stacks, worker_died
-from ..protocol.running_slots import RENEWED, Running, RunningSlots
+from ..protocol.running_slots import CONCURRENT, RENEWED, Running, RunningSlots
+from ..tasks.ending import CLEANUP_S
 from .launcher import StartedWorker
 from .parking import UNUSED_S, Parking
 
 DEATHS_MAX = 3  # The pool gives up after this many worker processes in a row have died while not running a job.
 NO_RANK = -1
 COPY_S = 0.02
+
+
+@dataclass(slots=True)
+class _Kill:
+    """The decision to kill a process. `running` is the call to blame, whose error has this `kind` and `message`."""
+
+    running: Running | None = None
+    kind: str = ""
+    message: str = ""
+    is_certain: bool = True  # If false, the process is spared if `running` finishes before it is interrupted.
 
 
 @dataclass(slots=True, eq=False)
@@ -53,8 +68,11 @@ class _Worker:
     rank: int
     used_s: float | None = None  # The time at which the process last had a job, or None if it never had one.
     ready: bool = False
-    # If the supervisor killed the process, the responsible job and the error for that job.
-    killed: tuple[Running | None, bytes] | None = None
+    killed: _Kill | None = None
+
+    @property
+    def is_doomed(self) -> bool:
+        return self.killed is not None and self.killed.is_certain
 
 
 class Workers:
@@ -91,6 +109,7 @@ class Workers:
         # Frames that are held back, by rank, until the rank's previous process confirms that it is idle.
         self._held: dict[int, list[Frame]] = {}
         self._spare: StartedWorker | None = None
+        self._unwinding: dict[_Worker, float] = {}  # The interrupted processes, with the times at which to kill them.
         self._deaths = 0
         self.restarts = 0
         self.error = ""
@@ -135,7 +154,8 @@ class Workers:
             return
         found = next((each for each in reversed(self._parked) if each.kind == kind and each.rank == NO_RANK), None)
         self._held[rank] = []
-        old.stream.send(Frame(Kind.PARK, rank=rank))
+        if not old.is_doomed:  # Otherwise its death hands the rank over.
+            old.stream.send(Frame(Kind.PARK, rank=rank))
         self._parked.append(old)
         if found is None:
             self._add(rank, (), kind)
@@ -175,26 +195,56 @@ class Workers:
         worker.used_s = time.monotonic()
         if frame.rank in self._held:
             self._held[frame.rank].append(frame)
-        else:
+        elif not worker.is_doomed:  # Otherwise these jobs are assigned again after its death.
             worker.stream.send(frame)
 
     def kill(self, rank: int, running: Running, kind: str, message: str) -> None:
         """Kill a worker process because of its running job. `died` receives the error, with the job's stack trace."""
         worker = self._workers[rank]
-        if worker.killed is not None:
-            return
-        pid = worker.process.pid
-        stacks = ask_for_stacks({rank: (pid, self._stack_file(pid))})
-        if self._slots.read(rank) != running:  # The job has finished in the meantime.
-            return
-        worker.killed = running, pack_error(kind, message, rank, with_stacks(f"{kind}: {message}\n", stacks))
-        system.kill_group(pid, signal.SIGKILL)
+        if worker.killed is None or worker.killed.running != running:
+            self._interrupt(worker, _Kill(running, kind, message, is_certain=running.batch == CONCURRENT))
 
     def restart(self, rank: int) -> None:
         """Kill a worker process without blaming any of its jobs. A new process replaces it."""
-        worker = self._workers[rank]
-        worker.killed = worker.killed or (None, b"")
-        system.kill_group(worker.process.pid, signal.SIGKILL)
+        self._interrupt(self._workers[rank], _Kill())
+
+    def _interrupt(self, worker: _Worker, kill: _Kill) -> None:
+        if worker.is_doomed:
+            return
+        worker.killed = kill
+        self._unwinding[worker] = time.monotonic() + CLEANUP_S if worker.ready else 0.0
+        if worker.ready:
+            self._slots.doom(worker.rank, worker.process.pid, None if kill.is_certain else kill.running)
+            give_notice(worker.process.pid)
+            if kill.is_certain:
+                worker.stream.send(Frame(Kind.NOTICE, rank=worker.rank))
+
+    @property
+    def is_unwinding(self) -> bool:
+        """Return whether an interrupted process is still cleaning up."""
+        return any(time.monotonic() < due_s for due_s in self._unwinding.values())
+
+    def wait_s(self) -> float:
+        """Return the number of seconds until `kill_due` has something to do."""
+        return min(self._unwinding.values()) - time.monotonic() if self._unwinding else math.inf
+
+    def kill_due(self) -> None:
+        """Kill the interrupted processes that have cleaned up, or whose time for that is over."""
+        for worker, due_s in [*self._unwinding.items()]:
+            if due_s <= time.monotonic():
+                del self._unwinding[worker]
+                if self._confirm_kill(worker):
+                    system.kill_group(worker.process.pid, signal.SIGKILL)
+                else:
+                    with suppress(FileNotFoundError):  # A later error must not show the stack of the finished job.
+                        os.truncate(self._stack_file(worker.process.pid), 0)
+
+    def _confirm_kill(self, worker: _Worker) -> _Kill | None:
+        """Make a planned kill certain and return it, or drop it if its job has finished in the meantime."""
+        if (kill := worker.killed) is not None and not kill.is_certain:
+            kill.is_certain = worker.rank != NO_RANK and self._slots.read(worker.rank) == kill.running
+            worker.killed = kill if kill.is_certain else None
+        return worker.killed
 
     def close(self, is_free: Callable[[int], bool], copy_output: Callable[[], None]) -> None:
         """Let all idle processes exit in parallel, and kill the processes that are running a job."""
@@ -235,6 +285,12 @@ class Workers:
         def handle(frame: Frame) -> None:
             if frame.kind is Kind.PARK:
                 self._hand_over(worker)
+                return
+            if frame.kind is Kind.UNWOUND:
+                worker.killed = worker.killed or _Kill(
+                    self._slots.read(worker.rank), "Killed", "the task raised Killed"
+                )
+                worker.killed.is_certain, self._unwinding[worker] = True, 0.0
                 return
             if frame.kind is Kind.READY:
                 worker.ready = True
@@ -287,11 +343,15 @@ class Workers:
         worker.stream.receive()  # Handle the results that have already arrived, so that their jobs do not run again.
         pid = worker.process.pid
         status = self._end(rank)
-        running, error = worker.killed or (self._slots.read(rank), b"")
+        kill = self._confirm_kill(worker)
+        running = self._slots.read(rank) if kill is None else kill.running
         self._slots.clear(rank)
         stacks = take_stacks({rank: self._stack_file(pid)})
         how = how_it_ended(status)
-        ran = self._died(Death(rank, running, error or worker_died(how, rank, stacks), self._slots.take_used(rank)))
+        error = worker_died(how, rank, stacks)
+        if kill is not None and kill.kind:
+            error = pack_error(kill.kind, kill.message, rank, with_stacks(f"{kill.kind}: {kill.message}\n", stacks))
+        ran = self._died(Death(rank, running, error, self._slots.take_used(rank)))
         self._deaths = 0 if ran or worker.killed is not None or status == RENEWED else self._deaths + 1
         if self._deaths >= DEATHS_MAX:
             self.error = f"{DEATHS_MAX} worker processes exited while not running a job; the last one {how}"
@@ -313,9 +373,10 @@ class Workers:
         return self._reap(self._workers.pop(rank), self._slots.read(rank) is None)
 
     def _reap(self, worker: _Worker, is_idle: bool) -> int:
+        self._unwinding.pop(worker, None)
         worker.stream.close()
         if is_idle and worker.ready:
-            worker.ended.wait(self._end_s)
+            worker.ended.wait(COPY_S if worker.is_doomed else self._end_s)
         self._selector.unregister(worker.ended)
         system.kill_group(worker.process.pid, signal.SIGKILL)
         worker.ended.close()

@@ -5,14 +5,12 @@ from __future__ import annotations
 import os
 import re
 import signal
-import time
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
 from ...peers.system import system
 
-WAIT_S = 1.0  # How long to wait for a stack dump. It takes a millisecond unless the machine is overloaded.
 _STACK = re.compile(r"(?:Current thread|Stack) .*\n((?:  .*\n?)+)")
 _FATAL = re.compile(r"^Fatal Python error: (.+)$", re.MULTILINE)
 # Maps the text after "Fatal Python error:" to the signal. The keys are lowercase and have no hyphens, because the
@@ -26,20 +24,10 @@ _CALLERS = f'  File "{Path(__file__).parent.parent / "rank"}{os.sep}'
 _MPI_WRAPPERS = (f"{_CALLERS}counted_calls.py", f"{_CALLERS}shared_world.py")
 
 
-def ask_for_stacks(processes: Mapping[int, tuple[int, Path]]) -> dict[int, str]:
-    """Ask running processes to dump their stacks, and return the stacks by rank, most recent call first.
-
-    `processes` maps each rank to its pid and its stack file.
-    """
-    sizes = {file: _size(file) for _, file in processes.values()}
-    for pid, _ in processes.values():
-        with suppress(ProcessLookupError):
-            os.kill(pid, system.STACK_SIGNAL)
-    deadline_s = time.monotonic() + WAIT_S
-    while time.monotonic() < deadline_s and any(_size(file) == size for file, size in sizes.items()):
-        time.sleep(0.001)
-    time.sleep(0.001)  # The last process may still be writing its stack.
-    return take_stacks({rank: file for rank, (_, file) in processes.items()})
+def give_notice(pid: int) -> None:
+    """Make a process dump its stack and interrupt its tasks (see `rank/kill_notice.py`)."""
+    with suppress(ProcessLookupError):
+        os.kill(pid, system.STACK_SIGNAL)
 
 
 def fatal_signal(file: Path) -> int | None:
@@ -73,10 +61,3 @@ def _of_task(stack: str) -> str:
     lines = [line for line in stack.rstrip("\n").split("\n") if not line.startswith(_MPI_WRAPPERS)]
     end = next((place for place, line in enumerate(lines) if line.startswith(_CALLERS)), len(lines))
     return "\n".join(lines[:end] or lines) + "\n"
-
-
-def _size(file: Path) -> int:
-    try:
-        return file.stat().st_size
-    except FileNotFoundError:
-        return 0

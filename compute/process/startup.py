@@ -6,7 +6,7 @@ import ctypes
 import faulthandler
 import os
 import signal
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from types import FrameType
 
@@ -20,19 +20,23 @@ _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3  # Constants from glibc's malloc.h
 NOTICES = frozenset({signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2})
 
 
-def prepare_process(stack_file: Path, parent: int | None = None) -> None:
+def prepare_process(
+    stack_file: Path, notice: Callable[[int, FrameType | None], None], parent: int | None = None
+) -> None:
     """Set up an MPI rank or a worker process.
 
     The process exits with its parent, prints whole lines, and keeps freed memory. It ignores Ctrl-C and the signals of
     batch systems, because the supervisor also receives them and shuts this process down cleanly.
 
     If the process crashes with a signal such as SIGSEGV, or receives STACK_SIGNAL, it dumps its Python stack to
-    `stack_file`.
+    `stack_file`. STACK_SIGNAL is then passed on to the handler `notice`.
     """
     system.die_with_parent(parent)
     file = stack_file.open("wb", buffering=0)  # The file stays open, because a crashing process cannot open files.
     faulthandler.enable(file)
-    faulthandler.register(system.STACK_SIGNAL, file, all_threads=False)
+    signal.signal(system.STACK_SIGNAL, notice)
+    faulthandler.register(system.STACK_SIGNAL, file, all_threads=False, chain=True)
+    signal.siginterrupt(system.STACK_SIGNAL, True)  # Otherwise a blocking system call would just continue.
     print_whole_lines()
     keep_freed_memory()
     signal.signal(signal.SIGINT, signal.SIG_IGN)

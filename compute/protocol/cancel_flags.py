@@ -1,4 +1,4 @@
-"""A memory-mapped file in which the supervisor marks cancelled jobs.
+"""A memory-mapped file in which the supervisor marks cancelled jobs, and announces that the pool is stopping.
 
 A process reads no frames while it runs a job, but it can read shared memory. `current_job().cancelled` costs less than
 a microsecond, and almost nothing while no job in the pool is cancelled.
@@ -6,6 +6,7 @@ a microsecond, and almost nothing while no job in the pool is cancelled.
 
 from __future__ import annotations
 
+import math
 import mmap
 import struct
 from pathlib import Path
@@ -13,6 +14,8 @@ from pathlib import Path
 _COUNT = struct.Struct("<Q")
 _ENTRY = struct.Struct("<QQ")  # The batch number, and the job's index in the batch.
 ENTRIES_MAX = 16_384  # The number of cancelled jobs that the file can list. A pool never holds more jobs than this.
+_STOP = struct.Struct("d")  # The monotonic time at which the grace period ends, or 0 until the pool is told to stop.
+_STOP_AT = _COUNT.size + ENTRIES_MAX * _ENTRY.size
 
 
 class CancelFlags:
@@ -20,12 +23,12 @@ class CancelFlags:
 
     def __init__(self, path: Path) -> None:
         with path.open("r+b") as file:
-            self._map = mmap.mmap(file.fileno(), _COUNT.size + ENTRIES_MAX * _ENTRY.size)
+            self._map = mmap.mmap(file.fileno(), _STOP_AT + _STOP.size)
         self._written = 0
 
     @classmethod
     def create(cls, path: Path) -> CancelFlags:
-        path.write_bytes(bytes(_COUNT.size + ENTRIES_MAX * _ENTRY.size))
+        path.write_bytes(bytes(_STOP_AT + _STOP.size))
         return cls(path)
 
     def add(self, batch: int, place: int) -> None:
@@ -69,6 +72,13 @@ class CancelFlags:
         while at >= 0 and (at - _COUNT.size) % _ENTRY.size:  # Skip matches that straddle two entries.
             at = self._map.find(entry, at + 1, end)
         return at >= 0
+
+    def announce_stop(self, deadline_s: float) -> None:
+        self._map[_STOP_AT:] = _STOP.pack(deadline_s)  # `pack_into` would first write zeros, which a reader could see.
+
+    def stop_deadline_s(self) -> float:
+        """Return the time at which the grace period ends, or infinity if the pool has not been told to stop."""
+        return _STOP.unpack_from(self._map, _STOP_AT)[0] or math.inf
 
     def close(self) -> None:
         self._map.close()

@@ -38,8 +38,9 @@ class Kind(IntEnum):
     START = 12  # Tells a watcher process to start its MPI rank. Payload: `RankStart`.
     ALIVE = 13  # A watcher's heartbeat, which the supervisor echoes.
     CANCELLED = 14  # Tells a watcher process which jobs are cancelled. Payload: `CancelFlags.content`.
+    STOPPING = 27  # Tells a watcher process that the pool's grace period ends in `seconds`.
     CLOSE = 15  # Tells a watcher process to disconnect its MPI rank, which makes the rank exit.
-    KILL = 16  # Tells a watcher process to kill its MPI rank. If `size` is 1, it first gets the rank's stack trace.
+    KILL = 16  # Tells a watcher process to kill its MPI rank.
     RANK_ENDED = 17  # A watcher process reports that its MPI rank has exited. Payload: `RankEnd`.
     # These frames are used only for MPI ranks:
     CHECKED = 18  # The ranks have checked what a call has left behind. `size` is the `Leftovers`.
@@ -53,6 +54,9 @@ class Kind(IntEnum):
     # This frame is used only for worker processes:
     # Tells a worker process that another process takes over its rank. It sends the frame back once it is idle.
     PARK = 24
+    # These frames precede a kill (`rank/kill_notice.py`):
+    NOTICE = 25  # Follows the signal that interrupts all tasks of a process. The process gets no further jobs.
+    UNWOUND = 26  # The process has nothing more to clean up, and waits to be killed.
 
 
 class Frame(NamedTuple):
@@ -93,6 +97,7 @@ class Fault(NamedTuple):
     - `delay_s` is set if the task raised `RetryLater`.
     - `is_logged` is true if the job's process has already logged the failure.
     - `is_of_other_version` is true if the arguments match the submitter's version of the task but not the pool's.
+    - `has_returned` is true if the task has returned, and only its value cannot be stored.
     """
 
     place: int
@@ -102,6 +107,7 @@ class Fault(NamedTuple):
     delay_s: float | None = None
     is_logged: bool = False
     is_of_other_version: bool = False
+    has_returned: bool = False
 
     @property
     def is_put_back(self) -> bool:

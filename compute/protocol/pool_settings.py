@@ -45,7 +45,7 @@ class PoolSettings:
     result_max: int
     allow: tuple[str, ...] = ()
     allow_commands: bool = False
-    ending: tuple[float, float] = NEVER
+    ending: tuple[float, float, float] = NEVER
     jobs_per_process: int | None = None
     logs_prints: bool = True
     memory_per_process: int | None = None

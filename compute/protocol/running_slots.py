@@ -29,7 +29,10 @@ _STOP_AT = _MARK.size
 # What the running job had used at the last sample: CPU time in hundredths of a second, and peak memory in KiB.
 _USED = struct.Struct("<II")
 _USED_AT = _STOP_AT + _STOP.size
-_SLOT_BYTES = 64  # Each worker process gets its own CPU cache line, so that the processes do not slow each other down.
+# The process that is about to be killed, and the start time of the call that this is about, or 0 for all its calls.
+_DOOMED = struct.Struct("<QQ")
+_DOOMED_AT = _USED_AT + _USED.size
+_SLOT_BYTES = 128  # Each worker process gets its own CPU cache lines, so that processes do not slow each other down.
 CONCURRENT = 2**64 - 1  # A special batch number that means that the process is running concurrent jobs.
 # The exit code of a worker process that asks to be replaced, for example after its maximum number of jobs.
 RENEWED = 76
@@ -69,6 +72,11 @@ class RunningSlots:
         stopped, before, last = _STOP.unpack_from(self._map, rank * _SLOT_BYTES + _STOP_AT)
         return bool(chunk > last or chunk < stopped or (chunk == stopped and place < before))
 
+    def is_doomed(self, rank: int, pid: int) -> bool:
+        """Return whether the supervisor is about to kill this process for what it is running now."""
+        doomed, started_ns = _DOOMED.unpack_from(self._map, rank * _SLOT_BYTES + _DOOMED_AT)
+        return doomed == pid and started_ns in (0, self._look(rank).started_ns)
+
     def publish(self, rank: int, used: Used) -> None:
         """Note what the running job has used so far, in case it never reports its end."""
         values = (used.cpu_us or 0) // 10_000, (used.memory_bytes or 0) >> 10
@@ -83,6 +91,10 @@ class RunningSlots:
             running = again
         # The start time is written last. If it is missing, the process was interrupted in the middle of writing.
         return running if running.batch and running.started_ns else None
+
+    def doom(self, rank: int, pid: int, running: Running | None) -> None:
+        """Announce that a process will be killed unless `running` finishes first, or in any case if that is None."""
+        _DOOMED.pack_into(self._map, rank * _SLOT_BYTES + _DOOMED_AT, pid, running.started_ns if running else 0)
 
     def take_used(self, rank: int) -> Used:
         """Return and erase what a process that has died last published."""

@@ -14,23 +14,22 @@ from ...peers.headers import CHECKED, ONLY_TASK, REUSE, TYPED, pool_option
 from ...peers.values import pack, unpack
 from ..protocol.frames import Fault
 from ..protocol.job_errors import pack_exception, trace_of_user
-from ..tasks.current_job import CurrentJob, running_call
+from ..tasks.current_job import CurrentJob, cancellable, mark_coroutine, mark_returned, running_call
+from ..tasks.ending import Killed
 from ..tasks.failure_log import FailureLog
 from ..tasks.forks import OnlyParent
 from ..tasks.functions import FinalError
 from ..tasks.hooks import Hooks
 from ..tasks.job_metadata import Headers, JobMetadata
 from ..tasks.plain_values import is_converted
+from ..tasks.result_error import DID_RUN, ResultError, result_error_in, unsendable
 from ..tasks.retry_later import OtherVersion, RetryLater
 from ..tasks.saved_values import JobOrigin
 from ..tasks.task import Task
 from ..tasks.typed_results import pack_converted
 
 _STRINGS: Final = frozenset({str})
-
-
-class ResultError(TypeError):
-    """A task returned a value that cannot be sent. The job may be retried, because its arguments may be valid."""
+_PICKLE_HINT: Final = "; with Executor(pickled_results=True), a call may return any object"
 
 
 class Calling:
@@ -62,6 +61,7 @@ class Calling:
 
     async def acall(self, task: Task[..., Any], body: bytes, headers: Headers) -> bytes:
         """Run one job in the current event loop."""
+        mark_coroutine()
         if headers and REUSE in headers:
             _mark_other_code(task)
 
@@ -71,6 +71,7 @@ class Calling:
                 result = task.function(**arguments)
                 if inspect.isawaitable(result):
                     result = await result
+            mark_returned()
             return pack_result(result, self.origin, task)
 
         return await (self.hooks.acall(_first_job(), call) if self.hooks.of_job else call())
@@ -87,6 +88,7 @@ class Calling:
             if not leading or leaving.code not in (0, None):
                 raise
             result = None  # MPI programs often end a rank with `sys.exit(0)`, which is a success under mpiexec.
+        mark_returned()
         return pack_result(result, self.origin, task) if is_sent else b""
 
     def call_batch(self, task: Task[..., Any], *arguments: Any, job: CurrentJob | None = None) -> Any:
@@ -100,13 +102,16 @@ class Calling:
         def call() -> Any:
             with OnlyParent():
                 answers = task.function(*arguments)
-                return self._awaited(answers) if task.is_coroutine else answers
+                if task.is_coroutine:
+                    answers = self._awaited(answers)
+            mark_returned()
+            return answers
 
         if not self.hooks.of_job:
             return call()
         if inspect.iscoroutinefunction(task.function):
-            hooked = self.hooks.acall(job or _first_job(), partial(task.function, *arguments))
-            return self.hooks.runner.run(hooked, context=copy_context())
+            hooked = self.hooks.acall(job or _first_job(), lambda: cancellable(task.function(*arguments)))
+            return self.hooks.runner.run(cancellable(hooked), context=copy_context())
         return self.hooks.call(job or _first_job(), call)
 
     def _awaited(self, result: Any) -> Any:
@@ -114,16 +119,22 @@ class Calling:
 
         Otherwise return `result` itself, because a decorator has already run the coroutine.
         """
-        return self.hooks.runner.run(result, context=copy_context()) if inspect.iscoroutine(result) else result
+        if not inspect.iscoroutine(result):
+            return result
+        return self.hooks.runner.run(cancellable(result), context=copy_context())
 
     def fault(self, place: int, error: BaseException, rank: int, task: str, job: JobMetadata | None) -> Fault:
         """Convert a task's exception into a `Fault`.
 
         `job` is the job that caused the exception, if that is known. The failure is logged only if `job` is given.
+        Raises `Killed` if the pool has interrupted the task, because the supervisor then decides about the job.
         """
+        if isinstance(error, Killed) or ((running := running_call()) is not None and running.is_killed):
+            raise error
+        error = result_error_in(error) or error
         if isinstance(error, OtherVersion):
             return Fault(place, pack_exception(error.cause, rank), final=True, is_of_other_version=True)
-        final = isinstance(error, InvalidArgument | FinalError)
+        final = isinstance(error, InvalidArgument | FinalError | ResultError)
         if isinstance(error, FinalError) and error.__cause__ is not None:
             error = error.__cause__
         if self.origin.tracing is not None:
@@ -133,7 +144,10 @@ class Calling:
             trace = None if isinstance(error, CommandFailed) else trace_of_user(error)
             self.failures.add(job, task, reason_of(error), None if trace is None else (type(error), error, trace))
         delay_s = error._delay_ms / 1000 if isinstance(error, RetryLater) else None
-        return Fault(place, pack_exception(error, rank), final, isinstance(error, Interrupted), delay_s, is_failure)
+        packed, has_returned = pack_exception(error, rank), isinstance(error, ResultError)
+        return Fault(
+            place, packed, final, isinstance(error, Interrupted), delay_s, is_failure, has_returned=has_returned
+        )
 
 
 def _mark_other_code(task: Task[..., Any]) -> None:
@@ -208,11 +222,14 @@ def pack_result(result: Any, origin: JobOrigin, task: Task[..., Any]) -> bytes:
                 raise
             data = pack_converted(result, task._returns)
     except InvalidArgument as error:
-        raise ResultError(f"the result cannot be sent: {error}") from None  # The serializer's traceback would not help.
+        # The serializer's traceback would not help.
+        raise unsendable(error, _PICKLE_HINT if pool_option(task.name) else "") from None
+    except BaseException as error:  # Converting a value runs its own code, which can raise anything.
+        raise unsendable(error) from error
     if len(data) > origin.result_max:
         raise ResultError(
-            f"the result has {len(data)} bytes, but the broker's limit is {origin.result_max}: write it to a file "
-            "and return the path, or raise [storage] max_message"
+            f"{DID_RUN}: the result has {len(data)} bytes, but the broker's limit is {origin.result_max}: write it "
+            "to a file and return the path, or raise [storage] max_message"
         )
     return data
 
@@ -226,12 +243,12 @@ def batch_outcomes(
 ) -> list[bytes | Fault]:
     """Pack the results that a batch task returned for these jobs. An exception in the results fails its own job.
 
-    Raises ValueError unless there is exactly one result per job.
+    Raises ResultError unless there is exactly one result per job.
     """
     if not isinstance(answers, list | tuple) or len(answers) != len(places):
         got = f"{len(answers)} results" if isinstance(answers, list | tuple) else f"a {type(answers).__name__}"
-        raise ValueError(
-            f"batch task {task.name!r} returned {got} for {len(places)} jobs: "
+        raise ResultError(
+            f"{DID_RUN}, but batch task {task.name!r} returned {got} for {len(places)} jobs: "
             "return a list as long as its input, such as list(results)"
         )
     outcomes: list[bytes | Fault] = []

@@ -52,7 +52,7 @@ class CollectiveMember:
         meter.start()
         began = time.perf_counter()
         comm, _ = self._world.join(tuple(members))
-        self._world.begin()
+        self._link.running = frame.chunk, self._world.begin()
         results: list[bytes | None] = [None]
         faults: list[Fault] = []
         (job,), task, calling = BatchMetadata(*metadata).each(), self._tasks[name], self._calling
@@ -65,6 +65,7 @@ class CollectiveMember:
         except BaseException as error:
             is_cancelled = self._link.reports.cancel_flags.holds(frame.batch, frame.first)
             faults = [calling.fault(frame.first, error, frame.rank, name, None if is_cancelled else job)]
+        self._link.running = None
         seconds = time.perf_counter() - began
         # The supervisor fills in the times, because the clocks of the ranks' hosts may differ.
         payload = pack_results(results, faults, [Run(frame.first, 1, 0, 0, ALONE, None, *meter.used())])

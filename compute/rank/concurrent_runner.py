@@ -6,6 +6,7 @@ connections. Plain functions run in threads, which the loop awaits.
 
 A coroutine that is cancelled or exceeds its time limit gets a CancelledError at its next `await`. A thread cannot be
 killed, so its job fails with the thread's stack trace, and the supervisor replaces the process (`stuck_s`).
+Before that, all jobs of the process are interrupted (`kill_notice.py`).
 """
 
 from __future__ import annotations
@@ -29,6 +30,7 @@ from ..process.job_meter import MEASURED_S, meter, total_cpu_us, wall_us
 from ..protocol.frames import BatchRuns, EndedJob, Fault, Frame, Kind, pack_ended, read, unpack_jobs
 from ..protocol.job_errors import job_cancelled, over_time, pack_error, stack_of, with_stacks
 from ..tasks.current_job import Reporter, Running
+from ..tasks.ending import Killed
 from ..tasks.job_metadata import JobMetadata
 from ..tasks.task import Task
 from .task_caller import TaskCaller
@@ -74,7 +76,8 @@ class ConcurrentRunner:
     """Runs concurrent jobs in the event loop of a worker process.
 
     `send_soon` schedules a function to run in another thread a few milliseconds later. `count` is called with the
-    number of jobs that are starting, and returns whether the process accepts more jobs after them.
+    number of jobs that are starting, and returns whether the process accepts more jobs after them. `is_doomed` returns
+    whether the process is about to be killed.
     """
 
     def __init__(
@@ -84,7 +87,9 @@ class ConcurrentRunner:
         stream: socket.socket,
         send_soon: Callable[[Callable[[], None]], None],
         count: Callable[[int], bool],
+        is_doomed: Callable[[], bool],
     ) -> None:
+        self._is_doomed = is_doomed
         self._caller = caller
         self._tasks = tasks
         self._calling = caller.calling
@@ -109,6 +114,8 @@ class ConcurrentRunner:
             with suppress(SystemExit, KeyboardInterrupt):
                 loop.run_until_complete(serving)
         self._ended.send()
+        if self._is_doomed():
+            raise Killed
 
     async def _serve(self, frame: Frame) -> None:
         loop = asyncio.get_running_loop()
@@ -126,7 +133,7 @@ class ConcurrentRunner:
             frame = read(self._stream)
             if frame is None:  # The supervisor has exited, and this process is about to be killed.
                 self._leave()
-            else:
+            elif frame.kind is not Kind.NOTICE:
                 self._begin(frame)
         except Exception as error:  # The event loop would only log the error, and this frame's jobs would never finish.
             self._leave(error)
@@ -154,6 +161,17 @@ class ConcurrentRunner:
             loop.remove_reader(self._stream)
 
     async def _run(self, job: _Job) -> None:
+        try:
+            ended = None if self._is_doomed() else await self._measure(job)
+        except Killed:
+            ended = None  # The supervisor decides what becomes of the job.
+        self._jobs.discard(_this_task())
+        if not self._jobs and not self._idle.done():
+            self._leave()
+        if ended is not None:
+            self._ended.add(ended)
+
+    async def _measure(self, job: _Job) -> _Ended:
         began_s, stuck = perf_counter(), False
         share_s, cpu_us = self._shares.change(1, began_s), total_cpu_us()
         if self._caller.cancelled(job.frame.batch, job.place):
@@ -165,13 +183,10 @@ class ConcurrentRunner:
                 outcome, stuck = await self._call_in_thread(job)
             except RuntimeError as error:  # The system cannot start another thread.
                 outcome = self._caller.fault(job.place, error, job.task, job.metadata)
-        self._jobs.discard(_this_task())
-        if not self._jobs and not self._idle.done():
-            self._leave()
         now_s = perf_counter()
         share_s = self._shares.change(-1, now_s) - share_s
         cpu_us = total_cpu_us() - cpu_us if now_s - began_s >= MEASURED_S else 0
-        self._ended.add(_Ended(job, now_s - began_s, outcome, stuck, began_s, share_s, cpu_us))
+        return _Ended(job, now_s - began_s, outcome, stuck, began_s, share_s, cpu_us)
 
     async def _await(self, job: _Job) -> bytes | Fault:
         key, stack = (job.frame.batch, job.place), ""
@@ -203,8 +218,11 @@ class ConcurrentRunner:
 
         called = loop.run_in_executor(self._threads[name], copy_context().run, call)
         await asyncio.wait([called], timeout=job.frame.seconds or None)
+        if self._is_doomed():  # The thread is cleaning up, which must not count as exceeding its time limit.
+            await asyncio.wait([called])
         if called.done():
             return called.result(), False
+        called.cancel()  # Otherwise asyncio would log the exception with which the thread is interrupted.
         frame = sys._current_frames().get(thread[0]) if thread else None
         return _over_time(job, stack_of(traceback.walk_stack(frame)) if frame is not None else ""), True
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 import os
+import signal
 import subprocess
 import sys
 import threading
@@ -50,6 +51,13 @@ class Lender:
         if self._pool is not None:
             self._pool.terminate()
             self._pool = None
+
+    def stop_now(self) -> None:
+        """Make the extra pool interrupt its job, and wait for that, because it would die with this process."""
+        if self._pool is not None:
+            for number in (signal.SIGTERM, signal.SIGINT):  # Two equal signals could merge into one.
+                self._pool.send_signal(number)
+            self._pool.wait()
 
     def _run(self) -> None:
         while queue := self._wanted.get():

@@ -23,8 +23,10 @@ from ..protocol.cancel_flags import CancelFlags
 from ..protocol.frames import Frame, Kind, pack
 from ..protocol.pool_settings import PoolSettings
 from ..protocol.watcher_link import LinkSettings
+from ..tasks.ending import Killed, pool_stop
 from .calling import Calling
 from .collective import CollectiveMember
+from .kill_notice import KillNotice
 from .lifetime import start_calling, stop_calling
 from .mpi_batch import BatchMember
 from .printed import log_what_jobs_print
@@ -40,7 +42,9 @@ def main() -> None:
     if link := LinkSettings.from_environment():
         become_rank(link, launcher)
     settings = PoolSettings.from_environment()
-    prepare_process(settings.stack_file(os.getpid()))
+    notice, cancel_flags = KillNotice(), CancelFlags(settings.cancel_file)
+    pool_stop.deadline_s = cancel_flags.stop_deadline_s
+    prepare_process(settings.stack_file(os.getpid()), notice)
     prepare_place()
     from mpi4py import MPI  # This import initializes MPI.
 
@@ -53,7 +57,7 @@ def main() -> None:
     # ranks.
     with socket_that_closes_first() as stream:
         stream.connect(settings.ranks_socket)
-        _serve(MPI, settings, SupervisorLink(stream, CancelFlags(settings.cancel_file)))
+        _serve(MPI, settings, SupervisorLink(stream, cancel_flags, notice))
 
 
 def _serve(mpi: Any, settings: PoolSettings, link: SupervisorLink) -> None:
@@ -75,9 +79,13 @@ def _serve(mpi: Any, settings: PoolSettings, link: SupervisorLink) -> None:
     meter.enable()
     link.send(Frame(Kind.READY, rank=rank, size=os.getpid(), payload=about))
     for frame in link:
-        if world.is_spent:
+        if world.is_spent or link.notice.has_arrived:
             continue  # The supervisor gives a batch that it had queued here to another world.
-        calling.hooks.context.copy().run(collective.run if frame.kind is Kind.COLLECTIVE else batches.run, frame)
+        try:
+            calling.hooks.context.copy().run(collective.run if frame.kind is Kind.COLLECTIVE else batches.run, frame)
+        except Killed:  # Do not exit, because the launcher would then kill the ranks that are still cleaning up.
+            link.running = None
+            link.send(Frame(Kind.UNWOUND, rank=rank))
         meter.stop()
         state.restore()
     world.is_stopped = True

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import socket
 import threading
+import time
 from collections.abc import Iterator
 from dataclasses import astuple
 from functools import partial
@@ -17,15 +18,19 @@ from ..process.printing import flush_output
 from ..protocol.cancel_flags import CancelFlags
 from ..protocol.frames import Frame, Kind, pack, read, write
 from ..protocol.shares import CommUse
+from .kill_notice import KillNotice
 from .progress_reporter import ReportSender
+
+BLOCKED_S = 0.25  # A rank that stays in an MPI call for this long after a kill was announced will not clean up.
 
 
 class SupervisorLink:
     """A rank's connection to the supervisor. Iterating over it yields frames until the supervisor closes it."""
 
-    def __init__(self, stream: socket.socket, cancel_flags: CancelFlags) -> None:
+    def __init__(self, stream: socket.socket, cancel_flags: CancelFlags, notice: KillNotice) -> None:
+        self.notice = notice
         self.reports = ReportSender(partial(write, stream), cancel_flags)
-        # While an MPI batch task runs, this holds the batch's chunk number and the counts of the task's MPI calls.
+        # While a task runs, this holds the call's chunk number and the counts of the task's MPI calls.
         self.running: tuple[int, CommUse] | None = None
         self._stream = stream
         self._frames: SimpleQueue[Frame | Exception | None] = SimpleQueue()
@@ -78,6 +83,10 @@ class SupervisorLink:
                     running = self.running
                     if running is not None and running[0] == frame.chunk:
                         self._answer(frame._replace(payload=pack(astuple(running[1]))))
+            case Kind.NOTICE:
+                time.sleep(BLOCKED_S)
+                if not self.notice.has_arrived and (running := self.running) and running[1].is_inside:
+                    self._answer(frame._replace(kind=Kind.UNWOUND))
             case Kind.MPI_BATCH:
                 with self._lock:
                     self._unbegun.add(frame.chunk)

@@ -18,18 +18,18 @@ from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from ...peers.errors import Interrupted, InvalidArgument
-from ...peers.headers import COMMAND, pool_option
+from ...peers.errors import Interrupted
+from ...peers.headers import COMMAND
 from ...peers.runs import ALONE, SHARED, Run
 from ..process.job_meter import MEASURED_S, meter, wall_us
 from ..process.runners import runners
 from ..protocol.frames import Fault, Frame, Jobs, Kind, pack_results, unpack_jobs
 from ..protocol.job_errors import job_cancelled
 from ..tasks.current_job import Reporter, Running
-from ..tasks.functions import FinalError
 from ..tasks.job_metadata import JobMetadata
+from ..tasks.result_error import ResultError
 from ..tasks.task import Task
-from .calling import Calling, ResultError, arguments_of, batch_outcomes, checked_arguments
+from .calling import Calling, arguments_of, batch_outcomes, checked_arguments
 
 # Results of short jobs are sent together, but are delayed by at most this long, even if the next job is slow. If the
 # process dies, unsent results are lost and their jobs run again.
@@ -118,8 +118,6 @@ class TaskCaller(ABC):
                 if task.batch:
                     return self._call_batch(task, [body], (job,), place)[0]
                 return self.calling.call(task, body, job.headers, self.leading_arguments(task))
-            except ResultError as error:
-                return self.fault(place, _of_call(error) if pool_option(task.name) else error, task, job)
             # This includes SystemExit, which fails the job instead of exiting the process.
             except BaseException as error:
                 return self.fault(place, error, task, job)
@@ -167,8 +165,8 @@ class TaskCaller(ABC):
                 context = self.calling.hooks.context.copy()
                 results.add(context.run(self._run_batch, task, jobs.bodies[first:end], metadata[first:end], rest))
                 first, step = end, 2 * step
-            # All jobs of the call return to the queue, so there is no failing job to find.
-            except Interrupted as error:
+            # All jobs of the call share this outcome, so there is no failing job to find.
+            except (Interrupted, ResultError) as error:
                 results.add([self.fault(place, error, task) for place in range(rest.first, frame.first + end)])
                 first = end
             except BaseException as error:
@@ -269,15 +267,6 @@ class HeldResults:
         self._caller.send_results(
             Frame(Kind.RESULTS, frame.chunk, frame.batch, first, held + count, self._caller._rank, seconds, payload)
         )
-
-
-def _of_call(error: ResultError) -> FinalError:
-    """Return a `FinalError` for an executor call whose result cannot be serialized, since a retry would fail too."""
-    if isinstance(error.__context__, InvalidArgument):
-        error = ResultError(f"{error}; with Executor(pickled_results=True), a call may return any object")
-    final = FinalError()
-    final.__cause__ = error.with_traceback(None)
-    return final
 
 
 def pack_outcomes(outcomes: Sequence[bytes | Fault], runs: Sequence[Run] = ()) -> bytes:

@@ -31,7 +31,7 @@ from selectors import EVENT_READ, DefaultSelector
 from ...peers.transport.curve import new_keys
 from ..process import mpi_files
 from ..process.child_end import ChildEnd
-from ..process.stacks import ask_for_stacks, take_stacks
+from ..process.stacks import give_notice, take_stacks
 from ..process.startup import share_cores
 from ..protocol.cancel_flags import CancelFlags
 from ..protocol.frame_stream import FrameStream
@@ -39,7 +39,7 @@ from ..protocol.frames import Frame, Kind, pack, unpack
 from ..protocol.pool_settings import VARIABLE, PoolSettings
 from ..protocol.watcher_link import BEATS, Link, LinkSettings, RankEnd, RankStart, frame_of
 from ..protocol.watcher_link import VARIABLE as LINK
-from ..tasks.ending import Ending
+from ..tasks.ending import CLEANUP_S, Ending
 
 FOLDER_PREFIX = "penstock-rank-"
 # How long to wait before killing the rank after mpiexec exits. After MPI_Abort, the rank exits by itself.
@@ -102,7 +102,6 @@ class Watcher:
         self._kill_s = math.inf  # The monotonic time at which to kill the MPI rank, or infinity if no kill is planned.
         self._killed = False
         self._status: int | None = None
-        self._stack = ""
         self._is_starting = True
         self._files: set[str] = set()  # The files that MPI created before the rank became ready.
         self._selector = DefaultSelector()
@@ -129,14 +128,16 @@ class Watcher:
                 next_s = now_s + beat_s
             if now_s >= self._kill_s:
                 self._kill()
-            elif now_s >= self._heard_s + self._silence_s and not self._killed:
+            elif now_s >= self._heard_s + self._silence_s and not self._killed and self._kill_s == math.inf:
                 self._report_silence()
-                self._kill()
-        if self._pool is not None:
-            self._stack = self._stack or take_stacks({0: self._pool.stack_file(self._rank)}).get(0, "")
+                self._kill_s = now_s
+                if not self._is_starting and self._status is None:
+                    give_notice(self._rank)
+                    self._kill_s += CLEANUP_S
+        stack = "" if self._pool is None else take_stacks({0: self._pool.stack_file(self._rank)}).get(0, "")
         mpi_files.remove(self._files)
         self._folder.cleanup()
-        end = RankEnd(self._status, not self._killed or self._status != -signal.SIGKILL, self._stack)
+        end = RankEnd(self._status, not self._killed or self._status != -signal.SIGKILL, stack)
         self._link.send(Frame(Kind.RANK_ENDED, payload=pack(end)).encode())
         if self._status and not self._killed:
             # When this process exits, mpiexec kills all other ranks. Give the supervisor time to contact their watchers
@@ -158,10 +159,14 @@ class Watcher:
             case Kind.CANCELLED:
                 assert self._cancel_flags is not None
                 self._cancel_flags.copy(bytes(frame.payload))
+            case Kind.STOPPING:
+                assert self._cancel_flags is not None
+                self._cancel_flags.announce_stop(time.monotonic() + frame.seconds)
+            case Kind.NOTICE:
+                assert self._stream is not None
+                give_notice(self._rank)
+                self._stream.send(frame)
             case Kind.KILL:
-                if frame.size and self._pool is not None:
-                    asked = {0: (self._rank, self._pool.stack_file(self._rank))}
-                    self._stack = ask_for_stacks(asked).get(0, "")
                 self._kill()
             case Kind.CLOSE:
                 assert self._stream is not None

@@ -45,13 +45,15 @@ from ..protocol.cancel_flags import CancelFlags
 from ..protocol.frames import Frame, Jobs, Kind, read, write
 from ..protocol.pool_settings import PoolSettings
 from ..protocol.running_slots import CONCURRENT, RENEWED, RunningSlots
-from ..tasks.current_job import Reporter, Running, unlogged
+from ..tasks.current_job import Reporter, Running, open_calls, unlogged
+from ..tasks.ending import Killed, pool_stop
 from ..tasks.forks import OnlyParent
 from ..tasks.functions import bundle_to_enter
 from ..tasks.programs import programs
 from ..tasks.task import Task, without_mpi
 from .bundled_jobs import BundledJobs
 from .calling import Calling
+from .kill_notice import AGAIN_S, KillNotice
 from .lender import Lender
 from .lifetime import adopt, exit_worker, start_calling
 from .printed import log_what_jobs_print
@@ -83,6 +85,7 @@ class WorkerProcess(TaskCaller):
         self._settings = settings
         self._jobs_left = settings.jobs_per_process or math.inf
         self._has_run = False
+        self._pid = os.getpid()
         self._stream = stream
         self._state = ProcessState()
         self._slots = slots
@@ -95,7 +98,7 @@ class WorkerProcess(TaskCaller):
     def _concurrent(self) -> ConcurrentRunner:
         from .concurrent_runner import ConcurrentRunner  # It imports asyncio, which most workers never need.
 
-        return ConcurrentRunner(self, self._tasks, self._stream, self.send_soon, self._count)
+        return ConcurrentRunner(self, self._tasks, self._stream, self.send_soon, self._count, self.is_doomed)
 
     def own_process(self) -> None:
         """Start watching and measuring the whole process, which cannot be undone."""
@@ -103,8 +106,24 @@ class WorkerProcess(TaskCaller):
         runners.keeps_one = True
         meter.enable(lambda used: self._slots.publish(self._rank, used))
 
+    def is_doomed(self) -> bool:
+        return self._slots.is_doomed(self._rank, self._pid)
+
+    def await_kill(self) -> None:
+        """Wait for interrupted threads, send what is still buffered, and tell the supervisor to kill this process."""
+        time.sleep(RESULTS_S)  # Buffered results are sent only once they are this old.
+        self._send_held()
+        while any(call.thread != threading.get_ident() for call in [*open_calls]):
+            time.sleep(AGAIN_S)
+        self.send_results(Frame(Kind.UNWOUND, rank=self._rank))
+        while read(self._stream) is not None:
+            pass
+
     def serve(self) -> int:
-        """Run jobs until the supervisor closes the socket or this process must be replaced. Return the exit code."""
+        """Run jobs until the supervisor closes the socket or this process must be replaced. Return the exit code.
+
+        Raises `Killed` if the supervisor is about to kill this process.
+        """
         threading.Thread(target=self._send_late, name="penstock results", daemon=True).start()
         write(self._stream, Frame(Kind.READY, size=os.getpid()))
         while (frame := read(self._stream)) is not None:
@@ -113,6 +132,8 @@ class WorkerProcess(TaskCaller):
                     write(self._stream, frame)
                 continue
             self._rank = frame.rank
+            if self.is_doomed():  # This is always true for a NOTICE frame, which only wakes an idle process.
+                raise Killed
             if self._origin.tracing is not None:
                 self._origin.tracing.rank = frame.rank
             if frame.kind is Kind.CONCURRENT:
@@ -176,6 +197,8 @@ class WorkerProcess(TaskCaller):
             self._state.keep()
             self._bundles.keep(task, headers.get(TARGET), prepared)
             return prepared
+        except Killed:
+            raise
         except BaseException as error:
             return Task(partial(_raise, error, error.__traceback__), name=task.name)
 
@@ -231,7 +254,8 @@ def _raise(error: BaseException, trace: TracebackType | None, /, **arguments: An
 def main(stream: int, parent: int, is_for_bundle: bool) -> None:
     """Run a worker process. A process for a code bundle imports the pool's tasks only after loading the bundle."""
     settings = PoolSettings.from_environment()
-    prepare_process(settings.stack_file(os.getpid()), parent)
+    notice = KillNotice()
+    prepare_process(settings.stack_file(os.getpid()), notice, parent)
     if settings.logs_prints:
         log_what_jobs_print()
     prepare_logging(settings.log_level, bool(settings.module))
@@ -248,7 +272,13 @@ def main(stream: int, parent: int, is_for_bundle: bool) -> None:
     with socket.socket(fileno=stream) as connection:
         worker = WorkerProcess(slots, cancel_flags, tasks, calling, connection, lender.take_back, settings, bundles)
         worker.own_process()
-        exit_worker(calling, worker.serve())
+        notice.is_meant, pool_stop.deadline_s = worker.is_doomed, cancel_flags.stop_deadline_s
+        try:
+            exit_worker(calling, worker.serve())
+        except Killed:
+            lender.stop_now()
+            worker.await_kill()
+            exit_worker(calling, 0)  # The last job has finished in time, and the pool is stopping.
 
 
 if __name__ == "__main__":

@@ -4,9 +4,10 @@ Anyone who may push to the queue chooses the command, and it runs as the pool's 
 The command's output goes to the job's log while it runs, and into the result at the end.
 
 `program_runner.py` runs between the worker process and the command, and kills everything that the command has started.
-So this module needs no clean-up if the worker process is killed. A cancelled job's command gets SIGTERM and a moment to
-save its work. It also gets SIGTERM when the pool's time is nearly over, and its exit code then decides what happens to
-the job (see `_give_back`).
+So this module needs no clean-up if the worker process is killed. Before any kill, the command gets SIGTERM and a moment
+to save its work. It also gets SIGTERM when the pool's time is nearly over, and its exit code then decides what happens
+to the job (see `_give_back`). A pool that is told to stop first waits for its grace period, because SIGTERM would end
+most commands that could still finish.
 
 This module enforces a command's time limit itself. The supervisor would kill the worker process, and so lose the last
 output, which shows how far the command got.
@@ -39,7 +40,8 @@ from ..process.lone_mpi import OF_A_RANK, ON_THIS_HOST
 from ..process.process_table import how_it_ended
 from ..process.runners import Runner, runners
 from ..process.threads import NUMBA_VARIABLE
-from .current_job import CurrentJob, current_job
+from .current_job import CurrentJob, Running, current_job, running_call
+from .ending import Killed
 from .functions import FinalError
 from .progress import LINE_MAX
 from .task import Task
@@ -104,7 +106,9 @@ def run_command(
     """
     if os.name == "nt":
         raise InvalidArgument("the jobs of commands cannot run on Windows", "run them in WSL 2 or on a Linux host")
-    job = current_job()
+    job, running = current_job(), running_call()
+    assert running is not None
+    running.polls_notices = True
     environment = _environment(job, inherited or {}, {"PWD": cwd or os.getcwd(), **(env or {})})
     program = _find(command[0], cwd or os.getcwd(), environment)
     meant = job._headers.get(EXECUTABLE)
@@ -113,7 +117,7 @@ def run_command(
     began_s = time.perf_counter()
     with runners.one() as runner:
         outputs = runner.start(program, command, os.path.abspath(cwd or "."), environment, umask)
-        stdout, stderr, over_time, was_asked = _read(runner, outputs, job)
+        stdout, stderr, over_time, was_asked = _read(runner, outputs, job, running)
         code, error_number = runner.finish()
     if error_number == errno.E2BIG:
         size = sum(len(os.fsencode(word)) for word in command)
@@ -124,10 +128,13 @@ def run_command(
     if error_number:
         stderr.add(os.fsencode(program_runner.cannot_start(program, error_number)))
     job.check()
-    if code == 0:
+    if running.is_killed:
+        _note_saved(job, code)
+        raise Killed
+    if code == 0 and not over_time:
         seconds = time.perf_counter() - began_s
         return {"exit_code": 0, "stdout": stdout.text, "stderr": stderr.text, "seconds": seconds}
-    if code == -signal.SIGTERM:
+    if code == -signal.SIGTERM and not over_time:
         time.sleep(SIGNALS_S)
     if was_asked:
         _give_back(job, code)
@@ -146,10 +153,14 @@ def run_command(
 
 def _give_back(job: CurrentJob, exit_code: int) -> NoReturn:
     """Interrupt the job, because its command has exited after the pool's time ran out."""
+    _note_saved(job, exit_code)
+    raise Interrupted(f"the time of the pool was over, and the program {how_it_ended(exit_code)}")
+
+
+def _note_saved(job: CurrentJob, exit_code: int) -> None:
     if exit_code == SAVED:
         # Saving a value shows that the job has made progress. The real state is in the command's own files.
         job.save({"exit_code": SAVED})
-    raise Interrupted(f"the time of the pool was over, and the program {how_it_ended(exit_code)}")
 
 
 class Output:
@@ -183,7 +194,9 @@ class Output:
         return f"{first}\n... {left_out} bytes left out ...\n{last}"
 
 
-def _read(runner: Runner, outputs: tuple[int, int], job: CurrentJob) -> tuple[Output, Output, bool, bool]:
+def _read(
+    runner: Runner, outputs: tuple[int, int], job: CurrentJob, running: Running
+) -> tuple[Output, Output, bool, bool]:
     """Read stdout and stderr until the command and its children have exited.
 
     Returns both outputs, whether the time limit was hit, and whether the command was asked to save its state.
@@ -211,12 +224,15 @@ def _read(runner: Runner, outputs: tuple[int, int], job: CurrentJob) -> tuple[Ou
             if not cancelled and job.cancelled:
                 cancelled = True
                 runner.send_signal(signal.SIGTERM)
-            if not asked and job.ending:
+            if cancelled or over_time or running.is_killed:
+                continue
+            if not asked and running.origin.ending.is_near(time.monotonic()):
                 asked = True
                 runner.send_signal(program_runner.ASK)
-            if not over_time and time.monotonic() >= deadline_s:
-                over_time = True
-                runner.send_signal(program_runner.KILL)
+            is_late = time.monotonic() >= deadline_s
+            if (is_late or (running.notices and not asked)) and unread and not runner.has_finished:
+                over_time, running.is_killed = is_late, not is_late
+                runner.send_signal(signal.SIGTERM)
     finally:
         for each in outputs:
             os.close(each)

@@ -10,12 +10,14 @@ from __future__ import annotations
 import logging
 import math
 import time
+import traceback
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from contextvars import ContextVar
 from functools import partial
 from hashlib import sha256
 from inspect import iscoroutinefunction
+from threading import get_ident
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
@@ -28,11 +30,14 @@ from ...peers.log_lines import STDERR
 from ...peers.units import Duration
 from ...peers.values import unpack
 from ..process.threads import computing_with
+from .ending import Killed, pool_stop
 from .job_metadata import JobMetadata, needs_of
 from .progress import LINE_MAX, clean
 from .saved_values import JobOrigin, SavedValues, check_loop, check_name
 
 if TYPE_CHECKING:
+    import asyncio
+
     from ...client import JobOutcome
 
 # The output of a batch task goes to the logs of at most this many of its jobs, to limit the log volume.
@@ -300,20 +305,21 @@ class CurrentJob:
 
     @property
     def ending(self) -> bool:
-        """Whether the pool's time is nearly over. If so, `save` the job's state and raise `Interrupted`.
+        """Whether the pool is about to exit. If so, `save` the job's state and raise `Interrupted`.
 
-        The job then continues in another pool. This becomes true `--save` seconds before the pool's end, 60 by default.
-        It stays false when the pool is merely stopped. Reading it takes less than a microsecond. The ranks of a
-        collective job may see the change at different times, so write `if comm.bcast(job.ending):`.
+        The job then continues in another pool. This becomes true as soon as the pool is told to stop, or `--save`
+        seconds before its end time, 60 by default. Reading it takes less than a microsecond. The ranks of a collective
+        job may see the change at different times, so write `if comm.bcast(job.ending):`.
         """
-        return time.monotonic() >= self._origin.ending.save_s
+        return self._origin.ending.is_near(time.monotonic()) or pool_stop.deadline_s() < math.inf
 
     def time_left(self) -> float:
-        """Return the seconds until the pool's time is over and the job is killed, or `math.inf` if there is no end.
+        """Return the seconds until the pool's time or grace period is over, or `math.inf` if there is no end.
 
-        The job's own time limit is not taken into account.
+        The job is then killed. Its own time limit is not taken into account.
         """
-        return max(0.0, self._origin.ending.kill_s - time.monotonic())
+        ending, now_s = self._origin.ending, time.monotonic()
+        return max(0.0, min(ending.kill_s if now_s < ending.void_s else math.inf, pool_stop.deadline_s()) - now_s)
 
     def __repr__(self) -> str:
         return f"<CurrentJob {self.id} attempt {self.attempt}>"
@@ -345,7 +351,12 @@ class Running:
     This is a class because a generator-based context manager would slow a tiny job down by a seventh.
     """
 
-    __slots__ = ("_around", "_call", "_saved", "_token", "_unfinished")
+    # These defaults are class attributes, so that they cost a job nothing. `rank/kill_notice.py` uses them.
+    has_returned = False  # Whether the task's function has returned, so that it must not be interrupted any more.
+    is_killed = False  # Whether the task was interrupted. If so, the block raises `Killed`, whatever the task does.
+    notices = 0  # How often the process has tried to interrupt the task.
+    polls_notices = False  # Whether the task watches `notices`, and needs no exception.
+    coroutine: asyncio.Task[Any] | None = None  # The asyncio task to cancel instead of raising an exception.
 
     def __init__(
         self,
@@ -376,16 +387,22 @@ class Running:
                     stack.enter_context(origin.tracing.process(metadata))
                 self._around = stack.pop_all()
         self._token = _running.set(self)
-        _open.append(self)
+        self.thread = get_ident()
+        open_calls.append(self)
 
     def __exit__(
         self, error_type: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        if self.is_killed and isinstance(error, Exception):  # The clean-up has failed, and no outcome will show that.
+            traceback.print_exception(error)
         _running.reset(self._token)
-        _open.remove(self)
+        open_calls.remove(self)
         if self._unfinished is not None:
             for is_stderr in [is_stderr for is_stderr, text in [*self._unfinished.items()] if text]:
                 self.printed("\n", is_stderr)
+        if self.is_killed:
+            _killed.append(self)  # Keep the call's span open, because the supervisor creates the span of a killed job.
+            raise Killed
         if self._around is not None:
             self._around.__exit__(error_type, error, trace)
 
@@ -441,8 +458,36 @@ class Running:
 
 _is_unlogged: ContextVar[bool] = ContextVar("penstock-unlogged", default=False)
 _running: ContextVar[Running | None] = ContextVar("penstock-running", default=None)
-_open: list[Running] = []  # The task calls that are running in any thread of this process.
+_killed: list[Running] = []
+open_calls: Final[list[Running]] = []  # The task calls that are running in any thread of this process.
 running_call: Final = _running.get  # Returns the task call that runs in this thread or coroutine, or None.
+
+
+def mark_returned() -> None:
+    """Note that the user's function has returned, so that nothing interrupts the handling of its result.
+
+    Raises `Killed` if the function has swallowed an interruption, because its result may then be incomplete.
+    """
+    if (running := _running.get()) is not None:
+        running.has_returned = True
+        if running.is_killed:
+            raise Killed
+
+
+def mark_coroutine() -> None:
+    """Note that the running call can be interrupted by cancelling the current asyncio task."""
+    import asyncio
+
+    if (running := _running.get()) is not None:
+        running.coroutine = asyncio.current_task()
+
+
+async def cancellable(awaitable: Awaitable[Any]) -> Any:
+    """Await a task's coroutine, which is cancelled before a kill unless it has returned."""
+    mark_coroutine()
+    result = await awaitable
+    mark_returned()
+    return result
 
 
 def printing_call() -> Running | None:
@@ -455,7 +500,7 @@ def printing_call() -> Running | None:
     running = _running.get()
     if running is not None:
         return running
-    found = _open[:2]
+    found = open_calls[:2]
     return found[0] if len(found) == 1 else None
 
 

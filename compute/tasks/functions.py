@@ -21,9 +21,11 @@ from ...peers.bundles import Reference, reference_in
 from ...peers.errors import InvalidArgument, PenstockError
 from ...peers.headers import BUNDLED, CALL, FUNCTION, PICKLED, REUSE
 from ..process.lone_mpi import lone_mpi
-from .current_job import running_call
+from .current_job import mark_returned, running_call
+from .ending import Killed
 from .import_faults import missing_module_hint, other_module
 from .programs import InitializerFailed, programs
+from .result_error import DID_RUN, unsendable
 from .task import Task
 
 
@@ -169,13 +171,25 @@ def _no_bundle(**arguments: Any) -> None:
 def _with_pickled_result(function: Callable[..., Any]) -> Callable[..., bytes]:
     from ...client.code.pickling import dump_result  # cloudpickle is a slow import
 
+    def attach(error: Exception, to: Exception) -> Exception:
+        with suppress(Exception):  # If the exception cannot be pickled, only its text is sent.
+            keep_pickle(to, _pickled_error(error, dump_result))
+        return to
+
     def call(*args: Any, **kwargs: Any) -> bytes:
         try:
-            return dump_result(function(*args, **kwargs))
+            result = function(*args, **kwargs)
         except Exception as error:
-            with suppress(Exception):  # If the exception cannot be pickled, only its text is sent.
-                keep_pickle(error, _pickled_error(error, dump_result))
+            attach(error, to=error)
             raise
+        mark_returned()
+        try:
+            return dump_result(result)
+        except Exception as error:  # The future raises pickle's own error, as with `ProcessPoolExecutor`.
+            error.add_note(DID_RUN)
+            raise attach(error, to=unsendable(error)) from error
+        except BaseException as error:
+            raise unsendable(error) from error
 
     return call
 
@@ -198,11 +212,15 @@ def _pickled_error(error: Exception, dumps: Callable[[Any], bytes]) -> bytes:
 
 def _call(function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any], final: bool) -> Any:
     try:
-        return function(*args, **kwargs)
+        result = function(*args, **kwargs)
+    except Killed:
+        raise
     except BaseException as error:  # including SystemExit, which argparse raises
         if final:
             raise FinalError from error
         raise
+    mark_returned()
+    return result
 
 
 def check_allowed(names: Sequence[str]) -> None:

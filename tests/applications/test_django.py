@@ -78,6 +78,35 @@ def test_the_pool_runs_the_mail_and_the_nightly_job_of_the_page_and_reloads(proj
     assert stop(project.pools[0]) == 0
 
 
+LAST_STEPS = """
+import asyncio
+
+@task
+def create_user():
+    from django.contrib.auth.models import User
+    return User.objects.create(username="once")
+
+@task(time_limit=1, max_failures=1)
+async def hang():
+    try:
+        await asyncio.sleep(60)
+    finally:
+        open("cleaned", "w").close()
+"""
+
+
+def test_a_task_that_returns_a_model_runs_once_and_a_coroutine_cleans_up_before_its_kill(project):
+    with (project.directory / "shop" / "tasks.py").open("a") as file:
+        file.write(LAST_STEPS)
+    project.run(*MANAGE, "migrate")
+    wait_for_log(start_pool(project, "--ranks", "1"), "ready for")
+    project.run(*MANAGE, "shell", "-c", "from shop.tasks import *; create_user.enqueue(); hang.enqueue()")
+    assert project.client.jobs("default").wait(60) == {"dead": 2}
+    created, hung = (project.client.job(f"default/{offset}").describe() for offset in range(2))
+    assert "the function did run" in created.error["message"]  # A second run would raise IntegrityError.
+    assert (hung.error["type"], (project.directory / "cleaned").exists()) == ("Timeout", True)
+
+
 DRILL = {
     "shop/models.py": """
         from django.db import models

@@ -23,7 +23,6 @@ from penstock.compute.pool.config import PoolConfig, plan_of
 from penstock.compute.pool.pool import PoolProcess, first_state, spawn_pool
 from penstock.compute.pool.registry import PoolState
 from penstock.compute.pool.supervisor import Supervisor
-from penstock.compute.process import stacks
 from penstock.compute.tasks.job_metadata import BatchMetadata
 from penstock.compute.tasks.progress import JobReport
 from penstock.compute.tasks.task_module import load_tasks
@@ -218,9 +217,8 @@ def _needs_mpi(module: str, name: str) -> bool:
 
 
 @pytest.fixture
-def start(monkeypatch: pytest.MonkeyPatch) -> Iterator[Start]:
+def start() -> Iterator[Start]:
     """start(jobs, ranks=2, ...): a pool on these jobs, each (task, arguments) or (task, arguments, time limit)."""
-    monkeypatch.setattr(stacks, "WAIT_S", 10.0)  # on a busy machine a process may be late with its stack
     runs: list[Run] = []
 
     def begin(jobs: Sequence[tuple[Any, ...]], **config: Any) -> Run:

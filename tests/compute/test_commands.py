@@ -133,7 +133,7 @@ def test_a_program_beyond_its_time_limit_fails_with_what_it_printed(
     with Running(JobOrigin(()), (job,), limit_s=0.5), pytest.raises(CommandFailed) as failure:
         run_command(["sh", "-c", script], cwd=str(tmp_path), final=True)
     assert failure.value.message.endswith("ran longer than its time limit of 0.5 s and was killed: partial")
-    assert (failure.value.exit_code, failure.value.stdout) == (-signal.SIGKILL, "partial\n")
+    assert (failure.value.exit_code, failure.value.stdout) == (-signal.SIGTERM, "partial\n")
     assert not any(map(started_ticks, started_in(tmp_path)))
 
 

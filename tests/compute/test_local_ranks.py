@@ -57,7 +57,7 @@ def test_the_first_of_all_ranks_that_have_ended_is_named_with_its_host(world: Wo
     for rank in (5, 0, 1, 2, 3, 4, 6, 7):
         world.sockets[rank].close()
     assert world.turn(), "the launcher has a moment to say how"
-    cause = world.ranks.end(9, ())
+    cause = world.ranks.end(9)
     assert (cause.rank, cause.text) == (5, f"MPI rank 5 on {socket.gethostname()} exited with status 9")
 
 
@@ -69,7 +69,7 @@ def test_a_rank_that_dies_right_after_it_has_sent_something_is_named_however_lat
     for rank in (5, 7, 0, 1, 2, 3, 4, 6):
         world.sockets[rank].close()
     world.turn()
-    assert world.ranks.end(9, ()).rank == 5
+    assert world.ranks.end(9).rank == 5
 
 
 def test_the_signal_of_a_fault_is_that_which_the_rank_has_noted(world: World) -> None:
@@ -78,6 +78,6 @@ def test_the_signal_of_a_fault_is_that_which_the_rank_has_noted(world: World) ->
     world.settings.stack_file(PID + 2).write_text(stack)
     world.sockets[2].close()
     world.turn()
-    cause = world.ranks.end(15, ())
+    cause = world.ranks.end(15)
     assert cause.text.endswith("was killed by SIGABRT")
     assert list(cause.stacks) == [2]

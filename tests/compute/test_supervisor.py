@@ -108,7 +108,7 @@ def test_the_last_line_that_was_printed_comes_out_without_its_end(
 def test_a_result_that_no_daemon_takes_fails_its_job_and_no_other(start: Start, task: str) -> None:
     run = start([*SQUARES, (task, {"size": 2**20}), (task, {"size": 9}), *SQUARES]).finish()
     how, error = run.outcomes[300]
-    assert (how, error["type"]) == ("failed", "ResultError")
+    assert (how, error["type"]) == ("rejected", "ResultError")
     assert "has 1048581 bytes, but the broker's limit is 1048576" in error["message"]
     assert run.outcomes[301] == ("done", bytes(9))
     assert squares_are_done(run.outcomes, 0)

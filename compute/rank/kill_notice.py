@@ -1,0 +1,109 @@
+"""Interrupts the tasks of a process that is about to be killed, so that their `finally` and `with` blocks run.
+
+The supervisor sends STACK_SIGNAL. `faulthandler` first dumps the stack, which works even inside C code, and then passes
+the signal on to the handler here. The handler raises `Killed` in a function, or cancels a coroutine. It leaves a task
+alone that has already returned.
+
+An interrupted call reports no outcome, whatever it raises or returns. Its process sends an UNWOUND frame and waits for
+the kill, because an exception at an arbitrary point may have damaged its state. The supervisor then blames and requeues
+jobs in the same way as for a process that never reacted.
+"""
+
+from __future__ import annotations
+
+import _thread
+import ctypes
+import signal
+import sys
+import time
+from collections.abc import Callable
+from traceback import walk_stack
+from types import FrameType
+from typing import Final
+
+from ...peers.system import system
+from ..tasks.current_job import Running, open_calls, running_call
+from ..tasks.ending import Killed
+from .progress_reporter import ReportSender
+
+AGAIN_S: Final = 0.02  # The delay before the next try, if a task cannot be interrupted at this moment.
+OWN_CODE_TRIES: Final = 3  # A task that is in Penstock's code this often is waiting there, and is not just returning.
+BLOCKED_TRIES: Final = 10  # A coroutine that has not been cancelled after this many tries is blocking its event loop.
+_OWN_MODULES: Final = __name__.partition(".")[0] + "."
+
+
+class KillNotice:
+    """The signal handler that interrupts tasks.
+
+    `is_meant` returns whether the signal is about what this process is running now. `has_arrived` becomes true when the
+    main thread handles such a signal.
+    """
+
+    def __init__(self) -> None:
+        self.is_meant: Callable[[], bool] = lambda: True
+        self.has_arrived = False
+
+    def __call__(self, _number: int, frame: FrameType | None) -> None:
+        signal.siginterrupt(system.STACK_SIGNAL, True)  # `faulthandler` resets this after each signal.
+        if not self.is_meant():
+            return
+        self.has_arrived = True
+        calls = [*open_calls]
+        due = [call for call in calls if not (call.has_returned or call.is_killed)]
+        raises = [_interrupt(call, frame) for call in due]
+        if not calls or not all(call.is_killed for call in calls):  # Another call may be about to start.
+            signal.signal(signal.SIGIO, self)  # STACK_SIGNAL would dump another stack.
+            _thread.start_new_thread(_signal_again, (_thread.get_ident(),))  # `threading` takes locks.
+        if any(raises):
+            raise Killed("the pool is about to kill this job")
+
+
+def _signal_again(thread: int) -> None:
+    time.sleep(AGAIN_S)
+    signal.pthread_kill(thread, signal.SIGIO)
+
+
+def _interrupt(call: Running, frame: FrameType | None) -> bool:
+    """Try to interrupt a call. Return True if that requires raising `Killed` in this thread, which is at `frame`."""
+    call.notices += 1
+    if call.polls_notices:
+        return False
+    if call.coroutine is not None:
+        return _interrupt_coroutine(call, frame)
+    is_here = call.thread == _thread.get_ident()
+    if not _may_raise(call, frame if is_here else sys._current_frames().get(call.thread)):
+        return False
+    call.is_killed = True
+    if not is_here:
+        ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(call.thread), ctypes.py_object(Killed))
+    return is_here
+
+
+def _interrupt_coroutine(call: Running, frame: FrameType | None) -> bool:
+    from asyncio import _get_running_loop, current_task
+
+    def cancel() -> None:
+        if call.coroutine is not None and not call.has_returned and call in open_calls:
+            call.is_killed = True
+            call.coroutine.cancel()
+            call.coroutine = None
+
+    if (coroutine := call.coroutine) is None or coroutine.done():
+        return False
+    loop = coroutine.get_loop()
+    loop.call_soon_threadsafe(cancel)
+    is_blocking = call.notices > BLOCKED_TRIES and running_call() is call and _get_running_loop() is loop
+    if not (is_blocking and _may_raise(call, frame)):
+        return False
+    call.is_killed = True
+    if current_task() is coroutine:
+        call.coroutine = None  # A cancellation would interrupt its clean-up.
+    return True
+
+
+def _may_raise(call: Running, frame: FrameType | None) -> bool:
+    """Return False if an exception at `frame` could lose a result, or leave half a frame in the supervisor's socket."""
+    if frame is None or any(each.f_code is ReportSender.flush.__code__ for each, _ in walk_stack(frame)):
+        return False
+    is_own = str(frame.f_globals.get("__name__")).startswith(_OWN_MODULES)
+    return not call.has_returned and (not is_own or call.notices > OWN_CODE_TRIES)
