@@ -26,6 +26,7 @@ from ...client.jobs.functions import EVERYTHING, FUNCTIONS_QUEUE
 from ...compute.process import program_runner
 from ...compute.process.process_table import freeze
 from ...compute.process.resources import cores_of
+from ...compute.tasks.ending import CLEANUP_S
 from ...peers.system import system
 
 LOOK_S: Final = 0.1  # Seconds between checks of whether the user's program is still running.
@@ -34,6 +35,8 @@ START_LOOK_S: Final = 0.005
 # about 100 bytes.
 DIRECTORY_BYTES_MAX: Final = 30
 STOP_S: Final = 15.0  # How long the broker of a study may take for its last checkpoint.
+SAVE_S: Final = 2.0  # How long the running calls of a study may take to save their state once the program has ended.
+POOL_STOP_S: Final = SAVE_S + CLEANUP_S + 0.5
 KEPT: Final = "36500d"  # How long a study keeps results.
 ABANDONED_S: Final = 90 * 86_400  # How long a study keeps an interrupted call that no program submits again.
 OPENED: Final = "opened"  # The file that shows that a study is ready for new calls.
@@ -49,7 +52,7 @@ def main(asked: Mapping[str, Any]) -> int:
     directory = Path(
         tempfile.mkdtemp(prefix="penstock-", dir=usual if len(os.fsencode(usual)) <= DIRECTORY_BYTES_MAX else "/tmp")
     )
-    broker = None
+    broker = pool = None
     for descriptor in asked["locks"]:
         os.set_inheritable(descriptor, False)
     try:
@@ -58,7 +61,7 @@ def main(asked: Mapping[str, Any]) -> int:
         children = {broker := fork(partial(_serve, data, endpoint, asked["study"] is not None))}
         is_ready = partial(_is_serving, data, endpoint)
         if ranks:
-            children.add(fork(partial(_run_pool, directory, is_ready, endpoint, ranks, asked)))
+            children.add(pool := fork(partial(_run_pool, directory, is_ready, endpoint, ranks, asked)))
         has_answered = False
         while os.getppid() == asked["parent"]:
             if not has_answered and ((directory / OPENED).exists() if ranks and asked["study"] else is_ready()):
@@ -71,10 +74,12 @@ def main(asked: Mapping[str, Any]) -> int:
                 last = (directory / "log").read_text(errors="replace").splitlines()[-30:]
                 sys.stderr.write("\n".join(["penstock: the private broker or its pool has exited:", *last, ""]))
                 return 1
+        if pool is not None and has_answered:
+            _stop(pool, signal.SIGTERM, POOL_STOP_S)  # Running calls can save their state and clean up.
         return 0
     finally:
         if broker is not None and asked["study"]:
-            _stop(broker)
+            _stop(broker, signal.SIGINT, STOP_S)  # It writes a checkpoint, so its next start need not replay the log.
         _kill_descendants()
         shutil.rmtree(directory, ignore_errors=True)
 
@@ -100,13 +105,13 @@ def _is_serving(data: Path, endpoint: str) -> bool:
         return False
 
 
-def _stop(broker: int) -> None:
-    """Let the broker write a checkpoint and exit, so that its next start need not replay the log."""
-    end_s = time.monotonic() + STOP_S
-    with suppress(ChildProcessError):  # The broker has exited already.
-        if not os.waitpid(broker, os.WNOHANG)[0]:
-            os.kill(broker, signal.SIGTERM)
-            while not os.waitpid(broker, os.WNOHANG)[0] and time.monotonic() < end_s:
+def _stop(child: int, number: int, patience_s: float) -> None:
+    """Send a signal to a child, and wait at most `patience_s` for it to exit."""
+    end_s = time.monotonic() + patience_s
+    with suppress(ChildProcessError):  # The child has exited already.
+        if not os.waitpid(child, os.WNOHANG)[0]:
+            os.kill(child, number)
+            while not os.waitpid(child, os.WNOHANG)[0] and time.monotonic() < end_s:
                 time.sleep(START_LOOK_S)
 
 
@@ -148,6 +153,8 @@ def _serve(data: Path, endpoint: str, is_kept: bool, output: tuple[int, int]) ->
     from ...broker import config, config_file
     from ...broker.daemon.loop import serve
 
+    # A batch system sends SIGTERM to all processes, but the calls still need the broker to save their state.
+    signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
     storage = config.Storage(max_message_bytes=RESULT_BYTES_MAX)
     if not is_kept:  # The data does not outlive the user's program, so there is no need to wait for fsync.
         storage = config.Storage(max_message_bytes=RESULT_BYTES_MAX, durability="interval", interval_ms=1_000)
@@ -191,6 +198,7 @@ def _run_pool(
         allow=(EVERYTHING,),
         mpi=False,
         stops_at_end=False,
+        grace_s=SAVE_S if asked["study"] else 0,
         cancel_grace_s=0.5,
         jobs_per_process=asked["jobs_per_process"],
     )

@@ -26,7 +26,7 @@ from ..common.options import memory
 
 # -P: otherwise a file in the current directory, such as random.py, would replace a module of Python.
 PENSTOCK: Final = (sys.executable, "-P", "-m", "penstock.cli")
-STOP_S: Final = 15.0  # Seconds after SIGTERM for a broker to write a checkpoint, or for a pool to release its jobs.
+STOP_S: Final = 20.0  # Seconds after SIGTERM for a broker to write a checkpoint, or for a pool to release its jobs.
 
 
 class _Ranks(click.IntRange):

@@ -164,7 +164,8 @@ class Supervisor:
         """
         self._dispatcher.note_stop()
         self._stopped_s = min(self._stopped_s, time.monotonic())
-        self._stops += 1
+        # A private pool may hear of the same stop twice: from the batch system, and from its parent process.
+        self._stops = self._stops + 1 if self._plan.config.stops_at_end else 1
         self._wake()
 
     def retire(self) -> None:

@@ -1,6 +1,10 @@
 """A task is told before it is killed."""
 
 import math
+import os
+import signal
+import subprocess
+import sys
 import time
 
 import pytest
@@ -13,6 +17,7 @@ from penstock.compute.pool.config import PoolConfig, ending_of
 from penstock.compute.protocol.frames import Fault
 from penstock.compute.tasks.ending import NEVER, Ending
 from penstock.peers.headers import COMMAND
+from penstock.peers.system import system
 
 slow, mpi = pytest.mark.slow, pytest.mark.mpi
 TOLD = {"tasks": "told_tasks"}
@@ -153,3 +158,49 @@ def test_a_private_pool_sets_ending_and_keeps_taking_calls(monkeypatch):
     with penstock.Executor.local(max_workers=1) as executor:
         for _ in range(2):
             assert executor.submit(eval, "__import__('penstock').current_job().ending", {}).result(30) is True
+
+
+STUDY = """
+import time
+from pathlib import Path
+import penstock
+
+def work():
+    job = penstock.current_job()
+    if job.saved:
+        return job.saved
+    try:
+        Path("began0").touch()
+        while not job.ending:
+            time.sleep(0.01)
+        time.sleep(0.2)  # By now, a broker that obeys SIGTERM would have gone.
+        job.save("saved at the end")
+        time.sleep(60)
+    finally:
+        Path("cleaned0").touch()
+
+with penstock.Executor.local("study", max_workers=1) as executor:
+    print(executor.submit(work).result())
+"""
+
+
+def with_descendants(pid):
+    return [
+        pid,
+        *(each for child in system.pids() if system.parent_of(child) == pid for each in with_descendants(child)),
+    ]
+
+
+@slow
+@pytest.mark.parametrize("whom", [with_descendants, lambda pid: [pid]], ids=["all processes", "the program"])
+def test_the_call_of_a_study_saves_and_cleans_up_after_sigterm(tmp_path, whom):
+    (tmp_path / "script.py").write_text(STUDY)
+    command = [sys.executable, "script.py"]
+    with subprocess.Popen(command, cwd=tmp_path) as program:
+        try:
+            wait_until((tmp_path / "began0").exists, "the call to start")
+        finally:
+            for pid in whom(program.pid):
+                os.kill(pid, signal.SIGTERM)
+    assert subprocess.check_output(command, cwd=tmp_path, text=True, timeout=60) == "saved at the end\n"
+    assert notes(tmp_path) >= CLEANED
