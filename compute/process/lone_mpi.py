@@ -16,6 +16,8 @@ import sys
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 
+from .mpi_files import unlink_lone_segment
+
 log = logging.getLogger("penstock")
 
 # Matches the variables through which launchers identify a rank. Similar variables that users set are kept, such as
@@ -66,6 +68,20 @@ class LoneMpi:
 
     def __init__(self) -> None:
         self.works: bool | None = None
+        self._has_started = False
+
+    def is_spoiled(self) -> bool:
+        """Return whether a job has finalized MPI, or has sent itself a message that the next job would receive."""
+        if _MODULE not in sys.modules:
+            return False
+        mpi = sys.modules[_MODULE]
+        if not self._has_started:
+            if not getattr(mpi, "Is_initialized", bool)():
+                return False
+            self._has_started = True
+            unlink_lone_segment(os.getpid())
+        # Open MPI may show a message only to the second probe.
+        return is_finalized() or any(comm.Iprobe() for comm in (mpi.COMM_WORLD, mpi.COMM_SELF, mpi.COMM_WORLD))
 
     @contextmanager
     def importing(self) -> Iterator[None]:
@@ -81,6 +97,7 @@ class LoneMpi:
             sys.meta_path.remove(self)
             if _MODULE in sys.modules:
                 _unset_variables_of_mpi()
+                unlink_lone_segment(os.getpid())
             os.environ.update(hidden)
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> None:

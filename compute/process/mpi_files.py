@@ -43,6 +43,12 @@ def unlink_names(mpi: Any, launcher: int) -> None:
     host.Free()
 
 
+def unlink_lone_segment(pid: int) -> None:
+    """Unlink the segment that MPICH has created if that process has started MPI without a launcher."""
+    with suppress(*GONE):
+        os.unlink(f"/dev/shm/mpich_shm_{pid:x}_0")
+
+
 def files_of(pids: Iterable[int]) -> set[str]:
     """Return the paths of the MPI files and directories that these processes have open or mapped, unless unlinked."""
     opened = {path for pid in pids for path in system.open_paths(pid)}

@@ -14,6 +14,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
 
+from ...peers.system import system
 from .resources import GPU_VARIABLES, gpus_of, gpus_of_mpi_process
 from .threads import NUMBA_VARIABLE, THREAD_VARIABLES
 
@@ -30,7 +31,7 @@ class Place(NamedTuple):
 
     @classmethod
     def own(cls) -> Place:
-        cores = sorted(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else []
+        cores = sorted(system.affinity())
         names = (*GPU_VARIABLES, *THREAD_VARIABLES, NUMBA_VARIABLE)
         variables = tuple((name, os.environ[name]) for name in names if name in os.environ)
         return cls(socket.gethostname(), os.environ.get("SLURMD_NODENAME", ""), tuple(cores), variables)

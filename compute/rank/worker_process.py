@@ -36,7 +36,7 @@ from ...peers.headers import BUNDLED, TARGET
 from ...peers.system import system
 from ...peers.units import size_text
 from ..process.job_meter import meter
-from ..process.lone_mpi import is_finalized, lone_mpi
+from ..process.lone_mpi import lone_mpi
 from ..process.printing import flush_output
 from ..process.process_state import ProcessState
 from ..process.runners import runners
@@ -153,7 +153,7 @@ class WorkerProcess(TaskCaller):
     def _count(self, jobs: int) -> bool:
         """Record that `jobs` more jobs are starting, and return whether this process may accept further jobs.
 
-        It may not once it has reached `jobs_per_process` or `memory_per_process`, or once a job has finalized MPI. It
+        It may not once it has reached `jobs_per_process` or `memory_per_process`, or once a job has spoiled MPI. It
         always runs at least one job.
         """
         limit = self._settings.memory_per_process
@@ -166,7 +166,7 @@ class WorkerProcess(TaskCaller):
             with unlogged():
                 log.info("a worker process has grown to %s, so it is replaced", size_text(size))
             self._jobs_left = 0
-        if self._has_run and is_finalized():
+        if self._has_run and lone_mpi.is_spoiled():
             self._jobs_left = 0
         self._jobs_left -= jobs
         self._has_run |= jobs > 0
@@ -206,7 +206,7 @@ class WorkerProcess(TaskCaller):
         if self._state.is_touched:
             self._state.restore()
         self._slots.mark(frame.rank, frame.batch, first, size)
-        if self._settings.memory_per_process is not None or is_finalized():
+        if self._settings.memory_per_process is not None or lone_mpi.is_spoiled():
             self._count(0)
         if self._jobs_left > 0 and self._slots.may_begin(frame.rank, frame.chunk, first):
             self._jobs_left -= size

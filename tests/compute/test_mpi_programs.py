@@ -1,6 +1,7 @@
 """Existing MPI programs give the same answers in a pool as under mpiexec or plain Python."""
 
 import os
+import re
 import subprocess
 import sys
 from contextlib import contextmanager
@@ -91,6 +92,19 @@ def test_a_plain_job_has_a_world_of_one_rank_even_after_another_job_has_finalize
     assert call(client, "plain", name="constants", x=7) == [[7, 0, 1, True, True]]
     jobs = client.submit_many("programs", [{"name": "own_start_and_end", "x": x} for x in range(6)], task="plain")
     assert jobs.results(120) == [*range(6)]
+
+
+def test_a_message_that_a_plain_job_sends_to_itself_does_not_reach_the_next_job(client):
+    jobs = client.submit_many("programs", [{"name": "message_to_itself", "x": x} for x in range(6)], task="plain")
+    assert jobs.results(120) == [*range(6)]
+
+
+def test_a_worker_that_has_started_mpi_leaves_no_shared_memory_behind():
+    code = "__import__('mpi4py.MPI') and open('/proc/self/maps').read()"
+    with penstock.Executor.local(max_workers=1) as executor:
+        segments = re.findall(r"/dev/shm/mpich\S+", executor.submit(eval, code, {}).result(60))
+    assert segments
+    assert [*filter(os.path.exists, segments)] == []
 
 
 SCRIPT = """
