@@ -118,6 +118,7 @@ class Worker:
         """Run jobs of a queue, at most `limit`, until the source has none. Then close the source."""
         tasks, ran = self._tasks[queue], Ran()
         given_back: list[Callable[[], None]] = []
+        source.reclaims = False  # A test ends a lease to see the job run again, as if another pool had taken it.
         try:
             while limit is None or ran.jobs < limit:
                 several = BATCH_MAX if any(task.batch for task in tasks.values()) else 1
@@ -133,6 +134,7 @@ class Worker:
             # Release the interrupted jobs only now, or the loop above would have leased them again at once.
             for release in given_back:
                 release()
+            source.take_confirmed(CONFIRM_S)
             source.close()
         return ran
 

@@ -205,6 +205,12 @@ class RequestHandler:
             self.context.propose(0, 0, cmd.RemoveKey(guessed), act=act)
             self.follow_access(is_primary=True)
 
+    def _access_work(self) -> int:
+        """Estimate the work of a change of rights, after which all keys, users, sessions and schedules are checked."""
+        state = self.context.state
+        keys = len(state.access.keys) + len(self.connections.keys)
+        return ACCESS_WORK + keys + len(state.access.users) + len(state.sessions) + len(state.schedules.by_name)
+
     def _counted(
         self,
         route: bytes,
@@ -223,10 +229,7 @@ class RequestHandler:
             if "once" in request.args:
                 once = take_once(request)
             if operation.effect.access:
-                access, sessions = context.state.access, context.state.sessions
-                looked_at = len(access.keys) + len(access.users) + len(sessions) + len(self.connections.keys)
-                looked_at += len(context.state.schedules.by_name)
-                context.state.work += ACCESS_WORK + looked_at
+                context.state.work += self._access_work()
             args = self._checked(route, request, operation, caller)
             if request.op in DIRECT:
                 command, payload = DIRECT[request.op](**args), b""

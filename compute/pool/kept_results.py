@@ -28,6 +28,7 @@ from ...client.session.request import KeptRequest, Request
 from ...client.session.session import NEVER_MS
 from ...peers.errors import InvalidArgument, LeaseLost, PenstockError, QueueFull, SessionExpired, StorageFull, TooLarge
 from ...peers.version import PROTOCOLS, RESULTS_PROTOCOL
+from ..tasks.result_error import DID_RUN
 
 log = logging.getLogger("penstock")
 
@@ -39,7 +40,7 @@ TAKEN_AWAY = "the job was cancelled or has finished, or another consumer has had
 
 def unstorable(error: PenstockError) -> dict[str, str]:
     """Return the final error of a job whose result the broker will never accept."""
-    return {"type": error.code, "message": f"the function did run, but the broker refused its result: {error}"}
+    return {"type": error.code, "message": f"{DID_RUN}, but the broker refused its result: {error}"}
 
 
 class KeepingSender(AckSender):
@@ -52,6 +53,7 @@ class KeepingSender(AckSender):
     ) -> None:
         super().__init__(connection, queue, group, lease_ms, on_lost)
         self.due_ms = NEVER_MS
+        self.reclaims = True
         # The settlements that the broker has not confirmed. A settlement that was split is replaced by its halves.
         self.unconfirmed: dict[Settlement, Delivery] = {}
         self.refusals: dict[Settlement, PenstockError] = {}  # Why the broker has put off some of them.
@@ -64,7 +66,7 @@ class KeepingSender(AckSender):
 
     @property
     def can_reclaim(self) -> bool:
-        return self.connection.session.revision >= PROTOCOLS[RESULTS_PROTOCOL].revision
+        return self.reclaims and self.connection.session.revision >= PROTOCOLS[RESULTS_PROTOCOL].revision
 
     def tick(self, now_ms: int) -> None:
         """Offer one held settlement again. Each acceptance makes the next one due."""

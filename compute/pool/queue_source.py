@@ -52,6 +52,7 @@ class QueueSource:
         lease: Duration,
         only_tasks: Mapping[str, str] = MappingProxyType({}),
     ) -> None:
+        self.reclaims = True  # If this is false before the first `take`, an ended lease loses its jobs.
         self._only_tasks = only_tasks
         self._stand_ins = StandIns(client, only_tasks)
         self._client = client
@@ -90,6 +91,7 @@ class QueueSource:
                 self._client._connection, queues, tasks=tasks, lease=self._lease, prefetch=0, renew=True
             )
             consumer.on_cancelled = self._add_cancelled
+            consumer._ack_sender.reclaims = self.reclaims
             self._opened = consumer
             if self._wake is not None:
                 self._watch = watch_cancels(self._client, consumer)

@@ -159,9 +159,19 @@ acts = st.builds(
     Act, st.none() | text, st.none() | text, text, st.none() | text, text, st.dictionaries(text, numbers, max_size=2),
     text, numbers,
 )  # fmt: skip
+
+
+def fits(value):
+    """Return whether all integers have 64 bits. Hypothesis draws larger ones for the fields that have no strategy."""
+    if isinstance(value, (tuple, list, dict)):
+        return all(map(fits, value.items() if isinstance(value, dict) else value))
+    return not isinstance(value, int) or -(2**63) <= value < 2**64
+
+
+commands = st.one_of(*EXAMPLES.values()).filter(fits)
 entries = st.builds(
     Entry, st.integers(1, 2**60), numbers, numbers, numbers, st.integers(-(2**63), 2**63 - 1),
-    st.one_of(*EXAMPLES.values()), st.binary(max_size=40), st.integers(0, 2**32 - 1), st.none() | acts, text,
+    commands, st.binary(max_size=40), st.integers(0, 2**32 - 1), st.none() | acts, text,
 )  # fmt: skip
 
 

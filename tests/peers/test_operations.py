@@ -14,7 +14,7 @@ from penstock.peers.operations import OPERATIONS
     [
         ("append", {}, True, True),
         ("restore", {}, False, True),
-        ("job_log", {}, True, True),
+        ("job_log", {}, True, False),  # `check_growth` limits log lines, like the results that follow them.
         ("create", {}, False, False),
         ("create", {}, True, True),  # its answer is to be kept
         ("ack", {}, True, False),
