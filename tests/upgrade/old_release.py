@@ -22,8 +22,7 @@ RELEASES: Final = {
     FOURTH: "283ae9cdcdf49cd499750e702c285d6419b14fa1",
 }
 LAST = [*RELEASES][-1]  # Use this for "the release before", and a name from above for one particular release.
-# This version is not released yet, so its code is the working tree. It needs data directories of its own only once its
-# disk format differs from the format of the last release.
+# This version is not released yet, so its code is the working tree. Its disk format is 10.
 NEXT = "0.5.0"
 
 

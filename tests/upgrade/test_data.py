@@ -19,9 +19,9 @@ from penstock.cli.commands.transfer import as_json
 from penstock.cli.files.records import Importer
 from penstock.cli.local.private_daemon import PrivateDaemon
 
-from . import content, keep, old_client, reading
+from . import arrays, content, keep, old_client, reading
 from .keep import Kept, unpack
-from .old_release import FOURTH, PREVIEW, RELEASES
+from .old_release import NEXT, PREVIEW, RELEASES
 
 pytestmark = pytest.mark.slow
 ACKED = (
@@ -29,7 +29,7 @@ ACKED = (
     "status by itself",
     "result",
 )  # of acked jobs: releases called them expired as long as the log had them
-FOLDERS = [(version, how) for version in RELEASES for how in keep.FOLDERS]
+FOLDERS = [(version, how) for version in (*RELEASES, NEXT) for how in keep.FOLDERS]
 
 
 @pytest.fixture(params=FOLDERS, ids="-".join)
@@ -51,7 +51,9 @@ def daemon(kept: Kept, tmp_path: Path) -> Iterator[PrivateDaemon]:
         yield daemon
 
 
-@pytest.mark.long_except("preview-stopped", "0.1.0-logged", "0.2.0-stopped", "0.3.0-killed", "0.4.0-logged")
+@pytest.mark.long_except(
+    "preview-stopped", "0.1.0-logged", "0.2.0-stopped", "0.3.0-killed", "0.4.0-logged", "0.5.0-killed"
+)
 def test_everything_is_there_and_work_goes_on(kept: Kept, daemon: PrivateDaemon) -> None:
     assert "\n".join(differences(kept, read(kept, daemon))) == ""
     daemon.stop()
@@ -62,7 +64,7 @@ def test_everything_is_there_and_work_goes_on(kept: Kept, daemon: PrivateDaemon)
     daemon.start()
     with client_of(kept, daemon) as client:
         content.go_on(client)
-        if kept.version == FOURTH:
+        if keep.has_studies(kept.version):
             assert client.submit("declared", 2, task="urgent").describe().priority == 7
     if kept.tokens:
         address = (daemon.data / "address").read_text().strip()
@@ -81,6 +83,15 @@ def test_everything_is_sound_and_can_be_exported(kept: Kept, tmp_path: Path) -> 
         there = reading.read_everything(client)
         assert {name for name in kept.seen if name.startswith(("queue", "topic", "schedule", "job"))} <= there.keys()
         content.go_on(client)
+
+
+@pytest.mark.parametrize("how", keep.FOLDERS)
+def test_an_unfinished_array_keeps_its_results_when_a_finished_array_loses_them(how: str, tmp_path: Path) -> None:
+    kept = unpack(NEXT, how, tmp_path / "data")
+    daemon = PrivateDaemon(kept.settings, tmp_path)
+    daemon.program = dated_program(kept.at_ms)
+    with daemon, client_of(kept, daemon) as client:
+        arrays.check(client)
 
 
 def test_rule_31_sessions_still_know_their_answers(kept: Kept, tmp_path: Path) -> None:
