@@ -32,7 +32,6 @@ from ...peers.system import system
 from ..dispatch.placement import OWN_CODE, ProcessKind
 from ..dispatch.processes import Death
 from ..process.child_end import ChildEnd
-from ..process.mpi_files import unlink_lone_segment
 from ..process.stacks import give_notice, take_stacks
 from ..protocol.frame_stream import FrameStream
 from ..protocol.frames import Frame, Kind
@@ -381,5 +380,4 @@ class Workers:
         self._selector.unregister(worker.ended)
         system.kill_group(worker.process.pid, signal.SIGKILL)
         worker.ended.close()
-        unlink_lone_segment(worker.process.pid)
         return worker.process.wait()

@@ -79,7 +79,7 @@ class LoneMpi:
             if not getattr(mpi, "Is_initialized", bool)():
                 return False
             self._has_started = True
-            unlink_lone_segment(os.getpid())
+            unlink_lone_segment()
         # Open MPI may show a message only to the second probe.
         return is_finalized() or any(comm.Iprobe() for comm in (mpi.COMM_WORLD, mpi.COMM_SELF, mpi.COMM_WORLD))
 
@@ -97,7 +97,7 @@ class LoneMpi:
             sys.meta_path.remove(self)
             if _MODULE in sys.modules:
                 _unset_variables_of_mpi()
-                unlink_lone_segment(os.getpid())
+                unlink_lone_segment()
             os.environ.update(hidden)
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> None:

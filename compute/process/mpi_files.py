@@ -43,10 +43,9 @@ def unlink_names(mpi: Any, launcher: int) -> None:
     host.Free()
 
 
-def unlink_lone_segment(pid: int) -> None:
-    """Unlink the segment that MPICH has created if that process has started MPI without a launcher."""
-    with suppress(*GONE):
-        os.unlink(f"/dev/shm/mpich_shm_{pid:x}_0")
+def unlink_lone_segment() -> None:
+    """Unlink the segment that MPICH has created when this process started MPI without a launcher."""
+    remove(filter(_OF_MPICH.fullmatch, files_of([os.getpid()])))
 
 
 def files_of(pids: Iterable[int]) -> set[str]:
