@@ -197,7 +197,7 @@ def _run_pool(
         env=own,
         allow=(EVERYTHING,),
         mpi=False,
-        stops_at_end=False,
+        is_private=True,
         grace_s=SAVE_S if asked["study"] else 0,
         cancel_grace_s=0.5,
         jobs_per_process=asked["jobs_per_process"],

@@ -51,7 +51,7 @@ class PoolConfig:
     - `ends` is a datetime, a string such as "2026-01-31T12:00:00", or a Unix timestamp in seconds.
     - `memory` and `memory_per_process` are numbers of bytes, or strings such as "64GiB".
     - `timeout_s` is how long the pool waits for its broker at startup.
-    - `stops_at_end=False` only tells tasks about the end time. The pool takes jobs for as long as it lives.
+    - `is_private` marks the pool of `Executor.local`. It tells tasks about the end time, but keeps taking jobs.
     """
 
     endpoint: str | tuple[str, ...]
@@ -81,7 +81,7 @@ class PoolConfig:
     memory_per_process: int | str | None = None
     log_level: str | None = None
     timeout_s: float | None = None
-    stops_at_end: bool = True
+    is_private: bool = False
 
     @property
     def endpoints(self) -> tuple[str, ...]:
@@ -133,11 +133,11 @@ def ending_of(config: PoolConfig, environment: Mapping[str, str], now_s: float, 
     """Return the pool's deadlines, from `config.ends` or the environment.
 
     `now_s` is the current Unix time, and `monotonic_s` is the same moment on the monotonic clock. Raises
-    InvalidArgument if the end time is invalid or in the past, unless the pool does not stop at its end.
+    InvalidArgument if the end time is invalid or in the past, unless the pool is private.
     """
-    if not config.stops_at_end:
+    if config.is_private:
         try:
-            save_s = ending_of(replace(config, stops_at_end=True), environment, now_s, monotonic_s).save_s
+            save_s = ending_of(replace(config, is_private=False), environment, now_s, monotonic_s).save_s
         except InvalidArgument:  # The variable may be left over from another allocation.
             return NEVER
         return Ending(save_s, save_s + config.save_s, save_s + config.save_s)

@@ -165,7 +165,7 @@ class Supervisor:
         self._dispatcher.note_stop()
         self._stopped_s = min(self._stopped_s, time.monotonic())
         # A private pool may hear of the same stop twice: from the batch system, and from its parent process.
-        self._stops = self._stops + 1 if self._plan.config.stops_at_end else 1
+        self._stops = 1 if self._plan.config.is_private else self._stops + 1
         self._wake()
 
     def retire(self) -> None:
@@ -211,7 +211,10 @@ class Supervisor:
             last = traceback.extract_tb(error.__traceback__)[-1]
             self._error = f"it cannot start: {type(error).__name__}: {error} ({last.filename}, line {last.lineno})"
         finally:
-            self._close()
+            # The parent of a private pool kills what is left. That is faster, and the exit handlers of the user's
+            # modules do not run again in each worker.
+            if not (self._plan.config.is_private and self._stops):
+                self._close()
         return self._error
 
     def _time_is_over(self) -> bool:
