@@ -10,7 +10,9 @@ class Leftovers(IntFlag):
     MESSAGES = auto()
     UNKNOWN = auto()
     COMMUNICATORS = auto()
+    WINDOWS = auto()
     SETTINGS = auto()
+    PROCESS = auto()
     FINALIZED = auto()
     LAST_CALL = auto()  # The world has reached `jobs_per_process`.
     # A call on all ranks of a shared world has used COMM_WORLD, and may have remembered its rank or size.
@@ -32,5 +34,7 @@ _TEXTS = {
     Leftovers.UNKNOWN: "has failed, and its compiled code may have left unread messages",
     Leftovers.COMMUNICATORS: "has created many communicators without freeing them",
     Leftovers.SETTINGS: "has changed a setting of MPI, such as an error handler or the attached buffer",
+    Leftovers.WINDOWS: "has allocated windows without freeing them",
+    Leftovers.PROCESS: "has registered an exit handler, or has left its output or its logging redirected",
     Leftovers.FINALIZED: "has finalized MPI in compiled code",
 }

@@ -60,7 +60,7 @@ class CollectiveMember:
             reporter = JobReporter(self._link.reports, frame.batch, silent=comm.Get_rank() != 0)
             part = nullcontext() if self._tracing is None else self._tracing.member(job.headers)
             running = Running(calling.origin, (job,), reporter, frame.first, comm=comm, task=name)
-            with part, running, self._world.guarded():
+            with part, running, self._world.guarded(task, job):
                 results = [calling.call(task, bodies[0], job.headers, (comm,)) or None]
         except BaseException as error:
             is_cancelled = self._link.reports.cancel_flags.holds(frame.batch, frame.first)

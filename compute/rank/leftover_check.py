@@ -74,6 +74,29 @@ class CommunicatorSupply:
         return handles
 
 
+class Windows:
+    """Notices when job after job leaves windows unfreed, whose memory would fill the host."""
+
+    def __init__(self, mpi: Any) -> None:
+        self._new: list[Any] = []
+        self._old: list[Any] = []
+        for name in ("Allocate", "Allocate_shared"):
+            replace_attribute(mpi.Win, name, self._noting)
+
+    def pile_up(self) -> bool:
+        # A freed window is false. The windows of a single job may be a table that is shared with later jobs.
+        old, new = [*filter(None, self._old)], [*filter(None, self._new)]
+        self._old, self._new = old + new, []
+        return bool(old and new)
+
+    def _noting(self, creator: Any) -> Any:
+        def create(owner: type, /, *args: Any, **kwargs: Any) -> Any:
+            self._new.append(window := creator.__get__(None, owner)(*args, **kwargs))
+            return window
+
+        return classmethod(create)
+
+
 class MpiSettings:
     """Reads the settings of MPI that would outlast a job. Create only one in a process."""
 

@@ -90,7 +90,7 @@ class BatchMember:
         job = None if metadata else Running(calling.origin, every, task=task.name).first_job()
         with Running(calling.origin, metadata, _ShareReporter(self._link, frame.batch, chosen), task=task.name):
             try:
-                with self._world.guarded():
+                with self._world.guarded(task, every[0]):
                     answers = calling.call_batch(task, comm, arguments, job=job)
                 if is_finalized():
                     raise RuntimeError("a batch task must not finalize MPI, which gathers its results: drop batch=True")

@@ -35,6 +35,8 @@ from .supervisor_link import SupervisorLink
 from .watcher import become_rank
 from .world_member import WorldMember
 
+ABORT_AT_ONCE = "MPIR_CVAR_COREDUMP_ON_ABORT"
+
 
 def main() -> None:
     close_foreign_pipes()
@@ -46,8 +48,13 @@ def main() -> None:
     pool_stop.deadline_s = cancel_flags.stop_deadline_s
     prepare_process(settings.stack_file(os.getpid()), notice)
     prepare_place()
+    # Otherwise MPICH's MPI_Abort returns to compiled code, and the job may succeed before the launcher kills it.
+    before = os.environ.get(ABORT_AT_ONCE)
+    os.environ.setdefault(ABORT_AT_ONCE, "1")
     from mpi4py import MPI  # This import initializes MPI.
 
+    if before is None:
+        del os.environ[ABORT_AT_ONCE]
     take_place(MPI.COMM_WORLD.Get_rank())
     unlink_names(MPI, launcher)
     log_what_jobs_print()
@@ -87,7 +94,8 @@ def _serve(mpi: Any, settings: PoolSettings, link: SupervisorLink) -> None:
             link.running = None
             link.send(Frame(Kind.UNWOUND, rank=rank))
         meter.stop()
-        state.restore()
+        if not world.is_spent:  # Otherwise the exit handlers run in the directory of the last job, as under mpiexec.
+            state.restore()
     world.is_stopped = True
     stop_calling(calling)
     if tracing is not None:

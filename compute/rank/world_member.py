@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import atexit
 import math
+import os
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
@@ -15,13 +16,17 @@ from functools import reduce
 from operator import or_
 from typing import Any
 
-from ..process.unflushed import OpenFiles
+from ...peers.headers import TIME_LIMIT, client_header
+from ..process.printing import flush_output
+from ..process.program_end import ProgramEnd
 from ..protocol.frames import Frame, Kind
 from ..protocol.leftovers import Leftovers
 from ..protocol.pool_settings import PoolSettings
 from ..protocol.shares import CommUse
-from .counted_calls import CountedCalls
-from .leftover_check import CommunicatorSupply, CompiledCode, MpiSettings, has_unread_messages
+from ..tasks.job_metadata import JobMetadata
+from ..tasks.task import Task
+from .counted_calls import CountedCalls, replace_attribute
+from .leftover_check import CommunicatorSupply, CompiledCode, MpiSettings, Windows, has_unread_messages
 from .mpi_waiting import exchange, wait
 from .shared_world import WorldGuard
 from .supervisor_link import SupervisorLink
@@ -42,7 +47,7 @@ class WorldMember:
         atexit.register(self._leave)  # This runs after the exit handlers of the tasks.
         self._mpi, self._link = mpi, link
         self._calls_left = settings.jobs_per_process or math.inf
-        self._settings, self._files = MpiSettings(mpi), OpenFiles()
+        self._settings, self._program, self._windows = MpiSettings(mpi), ProgramEnd(), Windows(mpi)
         self._before: list[Any] = []
         self._private = mpi.COMM_WORLD.Dup()
         self._comm, self._carrier = _prepared(mpi.COMM_WORLD), self._private
@@ -52,21 +57,19 @@ class WorldMember:
         # Programs that start and end MPI themselves must be able to do so in every job.
         mpi.Init = mpi.Finalize = lambda: None
         mpi.Init_thread = lambda required=None: mpi.Query_thread()
+        replace_attribute(mpi.Comm, "Abort", lambda _: _abort)
 
     def importing(self) -> AbstractContextManager[None]:
         """Return the context in which the tasks are imported."""
         return nullcontext() if self._guard is None else self._guard.importing()
 
     @contextmanager
-    def guarded(self) -> Iterator[None]:
-        """Call the task in this block. MPI programs often redirect their output, and leave their files open."""
-        before = sys.stdin, sys.stdout, sys.stderr, sys.argv[:]
-        try:
-            with nullcontext() if self._guard is None else self._guard.calling(self._carrier.Get_size()):
-                yield
-        finally:
-            sys.stdin, sys.stdout, sys.stderr, sys.argv = before
-            self._files.flush()
+    def guarded(self, task: Task[..., Any], job: JobMetadata) -> Iterator[None]:
+        """Call the task in this block, which ends as a program does."""
+        limit_ms = client_header(job.headers or {}, TIME_LIMIT)
+        guard = nullcontext() if self._guard is None else self._guard.calling(self._carrier.Get_size())
+        with guard, self._program.running(limit_ms / 1000 if limit_ms else task.time_limit_s or math.inf):
+            yield
 
     def join(self, members: tuple[int, ...]) -> tuple[Any, Any]:
         """Return two communicators of these ranks: the task's `comm`, and a carrier for the pool's own messages.
@@ -135,6 +138,8 @@ class WorldMember:
         return (
             Leftovers.MESSAGES * self._counts.has_open_receives()
             | Leftovers.COMMUNICATORS * self._supply.is_low()
+            | Leftovers.WINDOWS * self._windows.pile_up()
+            | Leftovers.PROCESS * self._program.is_spoiled
             | Leftovers.SETTINGS * (self._settings.read(self._comm) != self._before)
             | Leftovers.LAST_CALL * (self._calls_left <= 0 or not self._comm)  # A task may have freed its `comm`.
             | Leftovers.WORLD_SIZE * bool(self._guard and self._guard.place and self._carrier is self._private)
@@ -142,6 +147,15 @@ class WorldMember:
 
     def _report(self, reply: Frame, found: Leftovers) -> None:
         self._link.send(Frame(Kind.CHECKED, reply.chunk, reply.batch, size=found, rank=reply.rank))
+
+
+def _abort(comm: Any, errorcode: int = 0) -> None:
+    """Exit at once, which ends the world. MPICH's own function returns, so the job could succeed before the kill."""
+    try:
+        sys.stderr.write(f"the task has called Abort({errorcode})\n")
+        flush_output()
+    finally:
+        os._exit(errorcode % 256 or 1)
 
 
 def _prepared(comm: Any) -> Any:

@@ -76,6 +76,71 @@ def test_files_that_a_job_leaves_open_are_complete_when_it_is_done(client, home)
         assert [file.read_text() for file in files] == [str(x)] * 6
 
 
+START = """
+import atexit, io, logging, os, sys, threading, time
+from concurrent.futures import ThreadPoolExecutor
+from mpi4py import MPI
+name = f"out{MPI.COMM_WORLD.rank}"
+def write(delay=0):
+    time.sleep(delay)
+    with open(name, "a") as file:
+        file.write("written")
+print("started", flush=True)
+"""
+HABITS = {
+    "exit handler": "atexit.register(write); atexit.unregister(atexit.register(lambda: write()))",
+    "thread": "threading.Thread(target=write, args=[0.2]).start()",
+    "executor": "sys.kept = ThreadPoolExecutor(); sys.kept.submit(write, 0.2)",
+    "wrapper": "sys.stdout = io.TextIOWrapper(sys.stdout.buffer); write()",
+    "detached": "sys.stdout = io.TextIOWrapper(sys.stdout.detach()); write()",
+    "descriptor": "sys.stdout = os.fdopen(1, 'w', 1); write()",
+    "dup2": "os.dup2(os.open(name, os.O_CREAT | os.O_WRONLY), 1); os.system('printf written')",
+    "logging": "logging.basicConfig(filename=name); logging.warning('written')",
+}
+
+
+def with_script(directory, line):
+    directory.mkdir(exist_ok=True)
+    (directory / "script.py").write_text(START + line)
+    return str(directory)
+
+
+def files_in(directory):
+    return {file.name: file.read_text() for file in directory.glob("out*")}
+
+
+@pytest.mark.parametrize("habit", HABITS)
+def test_a_job_ends_like_a_program(client, tmp_path, habit):
+    subprocess.check_call([MPIEXEC, "-n", "2", sys.executable, "script.py"], cwd=with_script(tmp_path, HABITS[habit]))
+    expected = files_in(tmp_path)
+    assert len(expected) == 2
+    for name in "ab":
+        call(client, "script", directory=with_script(tmp_path / name, HABITS[habit]))
+        assert files_in(tmp_path / "a") == files_in(tmp_path / name) == expected
+
+
+def test_a_thread_that_never_ends_gets_a_warning_and_does_not_fail_its_job(client, tmp_path):
+    directory = with_script(tmp_path, "threading.Thread(target=threading.main_thread().join, name='beat').start()")
+    job = client.submit("programs", {"directory": directory}, task="script", time_limit=4)
+    job.result(120)
+    assert "its threads are still running (beat)" in str(job.describe().log)
+
+
+def test_windows_do_not_pile_up(client, tmp_path):
+    def pids(line):
+        return {call(client, "script", directory=with_script(tmp_path, line)) for _ in range(3)}
+
+    assert len(pids("MPI.Win.Allocate_shared(8, comm=MPI.COMM_WORLD).Free()")) == 1
+    assert len(pids("MPI.Win.Allocate_shared(8, comm=MPI.COMM_WORLD)")) == 2
+
+
+@pytest.mark.parametrize("abort", ["MPI.COMM_WORLD.Abort(3)", "__import__('programs').solver().give_up()"])
+def test_nothing_runs_after_an_abort(client, tmp_path, abort):
+    with pytest.raises(penstock.JobFailed):
+        call(client, "script", directory=with_script(tmp_path, f"{abort}; open(name, 'w')"))
+    assert files_in(tmp_path) == {}
+
+
 def test_a_batch_has_its_own_world_and_leaves_no_message_for_the_next_batch(client):
     jobs = client.submit_many("programs", [{"name": "compiled", "x": x} for x in range(20)], task="run_batch")
     assert jobs.results(120) == [3 * x + 3 for x in range(20)]

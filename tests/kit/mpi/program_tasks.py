@@ -1,6 +1,7 @@
 """Tasks that run the functions of `programs.py`."""
 
 import os
+import runpy
 import socket
 import subprocess
 import time
@@ -47,3 +48,10 @@ def meet(comm, directory, processes):
     while len(os.listdir(directory)) < processes:
         time.sleep(0.01)
     return comm.gather([socket.gethostname(), os.environ.get("CUDA_VISIBLE_DEVICES")])
+
+
+@task(queue="programs", name="script", ranks=2, max_failures=1, time_limit=120)
+def script(comm, directory):
+    os.chdir(directory)
+    runpy.run_path("script.py", run_name="__main__")
+    return os.getpid()

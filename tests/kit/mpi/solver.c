@@ -34,6 +34,8 @@ void keep_listening(void) {
 
 void write_file(const char *path, int x) { fprintf(fopen(path, "w"), "%d", x); }
 
+void give_up(void) { MPI_Abort(MPI_COMM_WORLD, 3); }
+
 void finish(void) { MPI_Finalize(); }
 
 int main(void) {

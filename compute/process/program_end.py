@@ -1,0 +1,129 @@
+"""Does at the end of an MPI job what the end of its processes would do under mpiexec.
+
+Existing programs rely on Python to wait for their threads, run their exit handlers and close their files. They also
+redirect their output and their logging without ever undoing that.
+"""
+
+from __future__ import annotations
+
+import atexit
+import logging
+import os
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
+from typing import Any
+
+from ...client.code.modules import is_own
+from .printing import flush_output
+from .unflushed import OpenFiles
+
+log = logging.getLogger("penstock")
+
+THREADS_S = 10.0  # The wait for threads is limited, because a task may start one that serves all later jobs.
+POLL_S = 0.005
+
+
+class ProgramEnd:
+    """Create only one in a process, before the tasks are imported.
+
+    `is_spoiled` becomes true when a job has changed something that cannot be undone for the next job.
+    """
+
+    def __init__(self) -> None:
+        self.is_spoiled = False
+        self._files = OpenFiles()
+        self._handlers: list[partial[Any]] | None = None  # The exit handlers of the running job.
+        self._wrappers: list[object] = []  # These streams would close stdout or stderr if they were collected.
+        self._register, self._unregister = atexit.register, atexit.unregister
+        vars(atexit).update(register=self._add_handler, unregister=self._remove_handler)
+
+    @contextmanager
+    def running(self, limit_s: float) -> Iterator[None]:
+        """Run a job that has this time limit in the block."""
+        streams, arguments, targets = (sys.stdin, sys.stdout, sys.stderr), sys.argv[:], _targets()
+        threads, half_time_s = threading.enumerate(), time.monotonic() + limit_s / 2
+        handlers: list[partial[Any]] = []
+        self._handlers = handlers
+        try:
+            yield
+            _wait_for_threads(threads, min(half_time_s, time.monotonic() + THREADS_S))
+        finally:
+            self._handlers = None
+            # The handlers may tear down what a module has cached for later jobs.
+            self.is_spoiled |= bool(handlers)
+            try:
+                with ExitStack() as stack:
+                    for handler in handlers:
+                        stack.callback(handler)
+            finally:
+                flush_output()
+                self._wrappers += (
+                    each for each in (sys.stdin, sys.stdout, sys.stderr) if each not in streams and _is_standard(each)
+                )
+                (sys.stdin, sys.stdout, sys.stderr), sys.argv = streams, arguments
+                self.is_spoiled |= bool(self._wrappers) or _targets() != targets
+                self._files.flush()
+
+    def _add_handler(self, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+        if self._handlers is None or _is_library(sys._getframe(1).f_globals):
+            return self._register(function, *args, **kwargs)
+        self._handlers.append(partial(_call, function, args, kwargs))
+        return function
+
+    def _remove_handler(self, function: Callable[..., Any], /) -> None:
+        self._unregister(function)
+        if self._handlers:
+            self._handlers[:] = [each for each in self._handlers if each.args[0] != function]
+
+
+def _call(function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+    try:
+        function(*args, **kwargs)
+    except Exception:  # Python also only reports the exception of an exit handler.
+        log.exception("an exit handler of the job has failed")
+
+
+def _is_library(namespace: dict[str, Any]) -> bool:
+    name, path = namespace.get("__name__", ""), namespace.get("__file__") or ""
+    return name != "__main__" and not is_own(name, path, "")
+
+
+def _is_standard(stream: Any) -> bool:
+    with suppress(AttributeError, OSError, ValueError):
+        return bool(stream.fileno() <= 2)
+    return False
+
+
+def _targets() -> list[object]:
+    """Return a value that changes if output or log records go somewhere else."""
+    handlers = (reference() for reference in logging._handlerList)  # type: ignore[attr-defined]
+    found: list[object] = [each for each in handlers if isinstance(each, logging.FileHandler) and each.stream]
+    with suppress(AttributeError, OSError, ValueError):  # A closed stream makes the list shorter.
+        found += (os.fstat(stream.fileno())[1:3] for stream in (sys.stdout, sys.stderr, sys.stdin))
+    return found
+
+
+def _wait_for_threads(earlier: list[threading.Thread], deadline_s: float) -> None:
+    # A thread pool's worker looks idle just before it takes its next call, so all must look idle twice.
+    was_idle = False
+    while new := [each for each in threading.enumerate() if not each.daemon and each not in earlier]:
+        busy = [each.name for each in new if _is_busy(each)]
+        if was_idle and not busy:
+            return
+        if busy and time.monotonic() > deadline_s:
+            log.warning("the job is done, but its threads are still running (%s): join them", ", ".join(busy))
+            return
+        was_idle = not busy
+        time.sleep(POLL_S)
+
+
+def _is_busy(thread: threading.Thread) -> bool:
+    """Return False for the threads of an executor that has nothing to do."""
+    if hasattr(thread, "pending_work_items"):
+        return bool(thread.pending_work_items)
+    frame = sys._current_frames().get(thread.ident or 0)
+    return frame is not None and frame.f_globals.get("__name__") != "concurrent.futures.thread"
