@@ -123,7 +123,7 @@ def test_a_thread_that_never_ends_gets_a_warning_and_does_not_fail_its_job(clien
     directory = with_script(tmp_path, "threading.Thread(target=threading.main_thread().join, name='beat').start()")
     job = client.submit("programs", {"directory": directory}, task="script", time_limit=4)
     job.result(120)
-    assert "its threads are still running (beat)" in str(job.describe().log)
+    assert "its threads are still running (beat)" in str(job.describe().lines)
 
 
 def test_windows_do_not_pile_up(client, tmp_path):
