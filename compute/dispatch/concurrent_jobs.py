@@ -17,7 +17,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
 
 from ...peers.job_needs import NOTHING, Needs
-from ..protocol.frames import Fault, Frame, Jobs, Kind, unpack_ended
+from ..protocol.frames import EndedJob, Fault, Frame, Jobs, Kind, unpack_ended
 from ..protocol.job_errors import over_time
 from ..protocol.running_slots import CONCURRENT, Running
 from ..tasks.task import Task
@@ -49,6 +49,9 @@ class ConcurrentJobs(DispatchStrategy):
         self._long: set[int] = set()  # The chunks that had long-running jobs at the last call of `look`.
         # For each rank that is being killed because of a time limit, the jobs that it had when that was decided.
         self._accused: dict[int, tuple[Running, list[tuple[Assignment, tuple[int, int]]]]] = {}
+        # For each rank, the jobs whose threads have exceeded their time limits. They keep their leases until the
+        # process is dead, so that they can save while they clean up.
+        self._stuck: dict[int, list[tuple[EndedJob, Fault]]] = {}
 
     @staticmethod
     def runs(task: Task[..., Any], needs: Needs) -> bool:
@@ -61,24 +64,30 @@ class ConcurrentJobs(DispatchStrategy):
         ended, results, faults, runs = unpack_ended(frame.payload)
         for batch, run in runs:
             self._jobs.record(batch, run, (frame.rank,))
+        if stuck := [(ended[fault.place], fault) for fault in faults if ended[fault.place].stuck_s]:
+            self._stuck.setdefault(frame.rank, []).extend(stuck)
+            for job, fault in stuck:
+                call = Call((frame.rank,), job.batch, job.place, 1, time.monotonic() - job.stuck_s)
+                self._jobs.spans.broken_off([call], fault.error)
+            self._jobs.workers.restart(frame.rank)
+            others = [place for place, job in enumerate(ended) if not job.stuck_s]
+            faults = [each._replace(place=others.index(each.place)) for each in faults if each.place in others]
+            ended, results = [ended[place] for place in others], [results[place] for place in others]
+        if ended:
+            self._settle(ended, results, faults)
+
+    def _settle(self, ended: Sequence[EndedJob], results: Sequence[bytes | None], faults: Sequence[Fault]) -> None:
         scheduler, in_flight = self._jobs.scheduler, self._jobs.in_flight
         for job in ended:
             scheduler.ended(job.chunk, 1, job.seconds)
         self._jobs.measure(ended[0].batch, len(ended), sum(job.seconds for job in ended))
-        failed = {fault.place: fault for fault in faults}
-        stuck = False
+        failed = {fault.place for fault in faults}
         for place, job in enumerate(ended):
             if place not in failed:
                 task = in_flight.group(job.batch).task
                 self._jobs.time_left.ran(task, job.seconds * scheduler.concurrency[task])
-            elif job.stuck_s:  # The job has failed, but its thread is still running.
-                stuck = True
-                call = Call((frame.rank,), job.batch, job.place, 1, time.monotonic() - job.stuck_s)
-                self._jobs.spans.broken_off([call], failed[place].error)
         messages = [in_flight.settle(job.batch, job.place, 1)[0] for job in ended]
         self._jobs.settlement.settle(messages, results, faults, 0)
-        if stuck:
-            self._jobs.workers.restart(frame.rank)
 
     def running(self) -> Iterator[Call]:
         for chunk in self._chunks():
@@ -126,6 +135,10 @@ class ConcurrentJobs(DispatchStrategy):
         If it was running several jobs, none of them fails. They run again in halves until the crashing job is found.
         """
         running, scheduler = death.running, self._jobs.scheduler
+        if stuck := self._stuck.pop(death.rank, None):
+            for job, fault in stuck:
+                self._settle([job], [None], [fault._replace(place=0)])
+            chunks = [*scheduler.chunks_of(death.rank)]
         since_s = 0.0 if running is None else running.started_ns / 1e9
         calls = (call for chunk in chunks for call in self._calls(chunk, since_s))
         self._jobs.spans.broken_off(calls, death.error)

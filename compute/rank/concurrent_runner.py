@@ -33,9 +33,11 @@ from ..tasks.current_job import Reporter, Running
 from ..tasks.ending import Killed
 from ..tasks.job_metadata import JobMetadata
 from ..tasks.task import Task
+from .kill_notice import claim_cancellation
 from .task_caller import TaskCaller
 
 LOOK_S = 0.2  # The interval between checks for cancelled jobs.
+TOGETHER_S = 0.2  # A stuck thread is reported this late, so that jobs that started with it reach their own limits.
 
 
 class _Job(NamedTuple):
@@ -99,7 +101,8 @@ class ConcurrentRunner:
         self._shares = _ShareClock()
         self._jobs: set[asyncio.Task[None]] = set()
         # The running, cancellable coroutines, by (batch, job index).
-        self._coroutines: dict[tuple[int, int], asyncio.Task[None]] = {}
+        self._coroutines: dict[tuple[int, int], tuple[asyncio.Task[None], Running]] = {}
+        self._has_stuck_thread = False
         # One executor per task. Threads are reused, so they can keep connections open.
         self._threads: dict[str, ThreadPoolExecutor] = {}
 
@@ -114,7 +117,7 @@ class ConcurrentRunner:
             with suppress(SystemExit, KeyboardInterrupt):
                 loop.run_until_complete(serving)
         self._ended.send()
-        if self._is_doomed():
+        if self._has_stuck_thread or self._is_doomed():
             raise Killed
 
     async def _serve(self, frame: Frame) -> None:
@@ -125,7 +128,7 @@ class ConcurrentRunner:
         while not self._idle.done():
             await asyncio.wait([self._idle], timeout=LOOK_S)
             for key in [key for key in self._coroutines if self._caller.cancelled(*key)]:
-                self._coroutines.pop(key).cancel()
+                _cancel(*self._coroutines.pop(key))
         self._idle.result()
 
     def _read(self) -> None:
@@ -190,20 +193,33 @@ class ConcurrentRunner:
 
     async def _await(self, job: _Job) -> bytes | Fault:
         key, stack = (job.frame.batch, job.place), ""
-        time_limit = asyncio.timeout(job.frame.seconds or None)
-        self._coroutines[key] = _this_task()
+        running = Running(self._calling.origin, (job.metadata,), job.reporter, job.place, task=job.task.name)
+        coroutine, is_late = _this_task(), False
+        self._coroutines[key] = coroutine, running
+
+        def expire() -> None:
+            nonlocal is_late
+            is_late = _cancel(coroutine, running)
+
+        timer = coroutine.get_loop().call_later(job.frame.seconds, expire) if job.frame.seconds else None
         try:
-            async with time_limit:
-                with Running(self._calling.origin, (job.metadata,), job.reporter, job.place, task=job.task.name):
-                    outcome: bytes | Fault = await self._calling.acall(job.task, job.body, job.metadata.headers)
+            with running:
+                outcome: bytes | Fault = await self._calling.acall(job.task, job.body, job.metadata.headers)
+        except Killed as error:
+            if not is_late:
+                raise
+            return _over_time(job, _stack_at(error.__context__ or error))
         except BaseException as error:  # This includes SystemExit, which fails the job instead of exiting the process.
             cancelled = isinstance(error, asyncio.CancelledError | JobCancelled) and self._caller.cancelled(*key)
-            failed = None if cancelled or time_limit.expired() else job.metadata  # The supervisor logs timeouts.
+            failed = None if cancelled or is_late else job.metadata  # The supervisor logs timeouts.
             fault = self._caller.fault(job.place, error, job.task, failed)
             outcome = Fault(job.place, job_cancelled(job.frame.rank)) if cancelled else fault
-            stack = stack_of(reversed([*traceback.walk_tb((error.__cause__ or error).__traceback__)]))
-        self._coroutines.pop(key, None)
-        return _over_time(job, stack) if time_limit.expired() else outcome
+            stack = _stack_at(error.__cause__ or error)
+        finally:
+            self._coroutines.pop(key, None)
+            if timer is not None:
+                timer.cancel()
+        return _over_time(job, stack) if is_late else outcome
 
     async def _call_in_thread(self, job: _Job) -> tuple[bytes | Fault, bool]:
         """Run a job in a thread. Return its outcome, and whether the thread is still running after a timeout."""
@@ -222,9 +238,15 @@ class ConcurrentRunner:
             await asyncio.wait([called])
         if called.done():
             return called.result(), False
-        called.cancel()  # Otherwise asyncio would log the exception with which the thread is interrupted.
         frame = sys._current_frames().get(thread[0]) if thread else None
-        return _over_time(job, stack_of(traceback.walk_stack(frame)) if frame is not None else ""), True
+        fault = _over_time(job, stack_of(traceback.walk_stack(frame)) if frame is not None else "")
+        if len(self._jobs) > 1:
+            await asyncio.wait([called], timeout=TOGETHER_S)
+            if called.done() and called.exception() is None:
+                return called.result(), False
+        called.cancel()  # Otherwise asyncio would log the exception with which the thread is interrupted.
+        self._has_stuck_thread = True
+        return fault, True
 
 
 class _EndedJobs:
@@ -284,6 +306,15 @@ def _runs_of(ended: list[_Ended]) -> BatchRuns:
         found.append((batch, run))
         at += count
     return found
+
+
+def _cancel(coroutine: asyncio.Task[None], running: Running) -> bool:
+    """Cancel a job's coroutine and return True, unless it is already cleaning up."""
+    return not running.is_killed and claim_cancellation(running) and coroutine.cancel()
+
+
+def _stack_at(error: BaseException) -> str:
+    return stack_of(reversed([*traceback.walk_tb(error.__traceback__)]))
 
 
 def _over_time(job: _Job, stack: str) -> Fault:

@@ -20,16 +20,33 @@ from collections.abc import Callable
 from traceback import walk_stack
 from types import FrameType
 from typing import Final
+from weakref import WeakKeyDictionary
 
 from ...peers.system import system
 from ..tasks.current_job import Running, open_calls, running_call
-from ..tasks.ending import Killed
+from ..tasks.ending import CLEANUP_S, Killed
 from .progress_reporter import ReportSender
 
 AGAIN_S: Final = 0.02  # The delay before the next try, if a task cannot be interrupted at this moment.
 OWN_CODE_TRIES: Final = 3  # A task that is in Penstock's code this often is waiting there, and is not just returning.
 BLOCKED_TRIES: Final = 10  # A coroutine that has not been cancelled after this many tries is blocking its event loop.
 _OWN_MODULES: Final = __name__.partition(".")[0] + "."
+_cancelled_s: Final[WeakKeyDictionary[Running, float]] = WeakKeyDictionary()
+
+
+def claim_cancellation(call: Running) -> bool:
+    """Return whether the caller may cancel this call's coroutine, which it must then do.
+
+    A second cancellation would end the clean-up that the first one has started, so it has to wait for CLEANUP_S.
+    """
+    if _is_cleaning_up(call):
+        return False
+    _cancelled_s[call] = time.monotonic()
+    return True
+
+
+def _is_cleaning_up(call: Running) -> bool:
+    return call in _cancelled_s and time.monotonic() < _cancelled_s[call] + CLEANUP_S
 
 
 class KillNotice:
@@ -83,7 +100,7 @@ def _interrupt_coroutine(call: Running, frame: FrameType | None) -> bool:
     from asyncio import _get_running_loop, current_task
 
     def cancel() -> None:
-        if call.coroutine is not None and not call.has_returned and call in open_calls:
+        if call.coroutine is not None and not call.has_returned and call in open_calls and claim_cancellation(call):
             call.is_killed = True
             call.coroutine.cancel()
             call.coroutine = None
@@ -93,7 +110,7 @@ def _interrupt_coroutine(call: Running, frame: FrameType | None) -> bool:
     loop = coroutine.get_loop()
     loop.call_soon_threadsafe(cancel)
     is_blocking = call.notices > BLOCKED_TRIES and running_call() is call and _get_running_loop() is loop
-    if not (is_blocking and _may_raise(call, frame)):
+    if _is_cleaning_up(call) or not (is_blocking and _may_raise(call, frame)):
         return False
     call.is_killed = True
     if current_task() is coroutine:

@@ -204,3 +204,20 @@ def test_the_call_of_a_study_saves_and_cleans_up_after_sigterm(tmp_path, whom):
                 os.kill(pid, signal.SIGTERM)
     assert subprocess.check_output(command, cwd=tmp_path, text=True, timeout=60) == "saved at the end\n"
     assert notes(tmp_path) >= CLEANED
+
+
+@slow
+@pytest.mark.parametrize(("limit_s", "how"), [(0.5, "failed"), (1.6, "done")], ids=["limit first", "kill first"])
+def test_a_coroutine_is_cancelled_once_by_its_limit_and_a_stuck_thread(start, tmp_path, limit_s, how):
+    at = {"at": str(tmp_path)}
+    run = start([("thread", at, 0.5), ("cleans_slowly", at, limit_s)], ranks=1, **TOLD).finish()
+    assert (run.outcomes[0][1]["type"], run.outcomes[1][0], notes(tmp_path)) == ("Timeout", how, BOTH_CLEANED)
+
+
+@slow
+def test_a_thread_saves_at_its_time_limit(client, spawn):
+    client.create_queue("told")
+    job = told_tasks.thread_saves.submit(client)
+    spawn(queue="told", ranks=1, **TOLD)
+    wait_until(lambda: job.status() == "dead", "the time limit")
+    assert "has saved" in job.describe().lines

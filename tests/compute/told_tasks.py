@@ -164,3 +164,27 @@ def too_long(comm, jobs):
 def saves(at):
     penstock.current_job().save(until_ending(at))
     raise penstock.Interrupted
+
+
+@task(queue="work", concurrency=4)
+async def cleans_slowly(at):
+    if Path(at, "began1").exists():
+        return "ran again"
+    Path(at, "began1").touch()
+    try:
+        await asyncio.sleep(60)
+    finally:
+        await asyncio.sleep(1.2)
+        Path(at, "cleaned1").touch()
+
+
+@task(queue="told", concurrency=4, time_limit=2, max_failures=1)
+def thread_saves():
+    job = penstock.current_job()
+    try:
+        job.save("at the start")  # This connects to the broker, which may be slow.
+        wait_for(lambda: False)
+    finally:
+        time.sleep(0.3)  # By now, a failure that was reported at the limit would have ended the lease.
+        job.save("at the limit")
+        job.log("has saved")
