@@ -16,8 +16,9 @@ from typing import Final
 
 from ...peers import commands as cmd
 from ...peers.errors import StorageFull
+from ...peers.units import size_text
 from ..state.state import State
-from .turn_context import TurnContext
+from .turn_context import ACK_ROOM_BYTES, TurnContext
 
 OF_OUTCOMES: Final = frozenset({"complete", "nack", "reject", "transact"})
 GROWING: Final = OF_OUTCOMES | {
@@ -44,8 +45,13 @@ def check_growth(context: TurnContext, op: str, command: cmd.Command, size: int)
         if op not in OF_OUTCOMES:
             raise
         context.result_refused_ms = context.now_ms
+        why = f"{error.message.partition(':')[0]}: no results are stored until there is room again"
+        if (room := context.room_bytes - ACK_ROOM_BYTES) > 0:
+            of_node = f" of node {context.full_node}" if context.raft.peers else ""
+            what = "this result needs" if count == 1 else f"these {count} results need"
+            why = f"{what} {size_text(size)}, but the storage{of_node} has room for only {size_text(room)}"
         raise StorageFull(
-            f"{error.message.partition(':')[0]}: no results are stored until there is room again",
+            why,
             "delete results with `penstock job forget`, free some of its disk, or give a larger [storage] map_size",
         ) from None
     context.overdrawn_bytes = 0

@@ -263,6 +263,8 @@ class RequestHandler:
         answer = context.propose(session.id, request.sequence, command, payload, request_crc, act, once)
         if answer.status != "ok":
             context.counters.refused += 1
+            if answer.status in ("StorageFull", "QueueFull") and request.op in ("complete", "nack", "reject"):
+                context.refused_results.note(context.state, session.id, args["lease"], args["ranges"], answer.status)
             return answer
         if type(command) is cmd.AppendMessages:
             context.counters.appended += command.count
@@ -320,7 +322,9 @@ class RequestHandler:
         elif op == "job_explain":
             consumers = self.blocking.consumers(args["queue"], self.pools.serving(args["queue"], context.now_ms))
             consumers = consumers._replace(
-                may_read=only_of(caller, args["queue"]) is None, are_held_up=context.refuses_results
+                may_read=only_of(caller, args["queue"]) is None,
+                are_held_up=context.refuses_results,
+                refused=context.refused_results,
             )
             reasons = job_explain.explain(context.state, args["queue"], args["offset"], context.now_ms, consumers)
             body: dict[str, Any] = {"reasons": reasons}

@@ -22,6 +22,7 @@ from .. import config
 from ..commands.state_machine import title_of
 from ..requests.membership import Disks
 from ..requests.payload_reader import BYTES_OF_WORK, PayloadReader
+from ..requests.refused_results import RefusedResults
 from ..rows.row_store import CheckpointReader
 from ..state.job_figures import Histogram
 from ..state.sessions import Answer, refusal
@@ -168,6 +169,7 @@ class TurnContext:
         self.cluster_room = ClusterRoom(raft)
         self.room_bytes = 1 << 62  # An estimate of how many bytes can still be published.
         self.overdrawn_bytes = 0  # See `full_storage.py`.
+        self.refused_results = RefusedResults()
         self.result_refused_ms: int | None = None  # When a result was last refused because the storage was full.
         self.full_node = raft.node  # The node with the least free space.
         self._aside_bytes = 0  # The bytes that may be published before the disk is checked again.

@@ -22,11 +22,16 @@ from ..queues.queue import Queue
 from ..state.job_status import Jobs, job_queue
 from ..state.state import State
 from ..state.tenants import name_of, shares_of
+from .refused_results import RefusedResults
 
 UNTAKEN_WORK = 8_000  # The most work for `first_untaken`, in the units of `State.work`.
 STORAGE_FULL = (
-    "the broker's storage is full, so pools hold their results and start no further jobs: free some of its disk, or "
-    "delete results with `penstock job forget`"
+    "the broker's storage is full, or too small for a result, so pools hold their results and start no further jobs: "
+    "free some of its disk, delete results with `penstock job forget`, or give a larger [storage] map_size"
+)
+RESULT_QUEUE_FULL = (
+    "the queue that receives the results (`result_queue`) is full, so pools hold their results and start no further "
+    "jobs of this queue: consume or purge its messages, or raise its limits"
 )
 NAMED_MAX = 10  # The most parent jobs or tasks that one sentence of an explanation lists.
 
@@ -41,6 +46,7 @@ class Consumers(NamedTuple):
     window: int
     may_read: bool = True  # Whether the caller may know about the jobs of other users.
     are_held_up: bool = False  # Whether results are being refused because the storage is full.
+    refused: RefusedResults | None = None
 
 
 def explain(state: State, name: str, offset: int, now_ms: int, consumers: Consumers) -> list[dict[str, Any]]:
@@ -51,9 +57,13 @@ def explain(state: State, name: str, offset: int, now_ms: int, consumers: Consum
     status = info["status"]
     if status == JobStatus.UNKNOWN:
         return [_reason("unknown", f"there is no job {name}/{offset}: the next one will be {name}/{queue.next}")]
-    full = [_reason("storage_full", STORAGE_FULL)] if consumers.are_held_up else []
+    refused = [*consumers.refused.of_queue(state, queue.id)] if consumers.refused else []
+    own = next((code for offsets, code in refused if offset in offsets), None)
+    full = [_reason("storage_full", STORAGE_FULL)] if consumers.are_held_up or own == "StorageFull" else []
+    if queue.options.result_queue and any(code == "QueueFull" for _, code in refused):
+        full.append(_reason("result_queue_full", RESULT_QUEUE_FULL))
     if status in IN_HAND:
-        return [*full, _leased_reason(jobs, offset, status)]
+        return [*full, _leased_reason(jobs, offset, status, own is not None)]
     if status not in UNFINISHED:
         why = f": {info['reason']}" if info.get("reason") else ""
         again = f"; it was retried as {info['retried_as']}" if "retried_as" in info else ""
@@ -89,11 +99,13 @@ def _reason(code: str, text: str) -> dict[str, Any]:
     return {"code": code, "text": text}
 
 
-def _leased_reason(jobs: Jobs, offset: int, status: JobStatus) -> dict[str, Any]:
+def _leased_reason(jobs: Jobs, offset: int, status: JobStatus, is_held: bool) -> dict[str, Any]:
     lease = jobs.lease_at(offset)
     assert lease is not None, (jobs.queue.name, offset)
     owner = holder_of(jobs.state, lease).owner or "a client"
     since, ends = (moment_text(jobs.clock.at(stamp_ms)) for stamp_ms in (lease.since_ms, lease.ends_ms))
+    if is_held:
+        return _reason("result_held", f"it has run, and {owner} holds its result until the broker has room for it")
     begun = "it runs" if status == JobStatus.RUNNING else "it is leased, and no start was reported"
     return _reason(status, f"{begun}: {owner} has it since {since}, and lease {lease.id} ends {ends}")
 

@@ -29,7 +29,7 @@ from ..types.job_ids import spans_of
 from ..types.message_options import Shape
 from .completions import WAIT_MS, OutcomeStream, ended_without_outcome, statuses
 from .functions import VERSIONED_CALL
-from .idle import PATIENCE_S, first_untaken, why_not_taken
+from .idle import PATIENCE_S, first_untaken, what_is_wrong
 from .keeping import keep_together
 from .outcomes import REASON_OF_CANCEL, JobOutcome, Unpacker
 from .printed import LogPrinter
@@ -433,9 +433,9 @@ class FutureReader:
         """
         untaken = self._run(first_untaken(self.queue, spans_of(sorted(self._waiting))))
         offset = max(self._waiting) if untaken is None else untaken
-        if why := self._run(why_not_taken(self.queue, offset)):
+        if why := self._run(what_is_wrong(self.queue, offset)):
             calls = f"{len(self._waiting)} calls wait" if len(self._waiting) > 1 else "1 call waits"
-            log.warning("%s, and %s/%d does not run: %s", calls, self.queue, offset, why)
+            log.warning("%s, and %s/%d %s", calls, self.queue, offset, why)
 
     def _fail_all(self, error: Exception) -> None:
         with self._changed:

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 NO_CONSUMER = "no_consumer"
 # reason codes of `Job.explain` that persist until someone acts
-NOT_TAKEN = {NO_CONSUMER, "no_taker", "no_room", "paused", "storage_full"}
+NOT_TAKEN = {NO_CONSUMER, "no_taker", "no_room", "paused", "storage_full", "result_queue_full", "result_held"}
 # reason codes of a job that may just be waiting for a free worker
 FOR_A_RANK = {NO_CONSUMER, "turn", "behind", "next"}
 # Warn after this many seconds in which no job has finished. Restarting a pool takes less time than that.
@@ -54,8 +54,8 @@ def look(queue: str, offset: int, after_s: float = 0) -> Steps[None]:
     with suppress(PenstockError):  # ignore errors here, because the caller that waits for the job gets them too
         if after_s:
             yield Wait(lambda: False, after_s)
-        if why := (yield from why_not_taken(queue, offset)):
-            log.warning("job %s/%d does not run: %s", queue, offset, why)
+        if why := (yield from what_is_wrong(queue, offset)):
+            log.warning("job %s/%d %s", queue, offset, why)
 
 
 class Patience:
@@ -100,9 +100,9 @@ class Patience:
                 offset = yield from first_untaken(queue, spans)
                 if offset is None and is_idle and spans:
                     offset = sum(spans[-1]) - 1 if waits_for is None else waits_for
-                why = "" if offset is None else (yield from why_not_taken(queue, offset))
+                why = "" if offset is None else (yield from what_is_wrong(queue, offset))
                 if why and why != self._warnings.get(queue):
-                    log.warning("job %s/%d does not run: %s", queue, offset, why)
+                    log.warning("job %s/%d %s", queue, offset, why)
                 self._warnings[queue] = why
 
 
@@ -143,12 +143,19 @@ def why_late(queue: str, offset: int) -> Steps[str]:
 
 
 def why_not_taken(queue: str, offset: int) -> Steps[str]:
-    """Return why no pool will take this job and what to do, or "" if nothing is wrong."""
+    """Return why no pool will take or finish this job and what to do, or "" if nothing is wrong."""
+    return (yield from what_is_wrong(queue, offset)).partition(": ")[2]
+
+
+def what_is_wrong(queue: str, offset: int) -> Steps[str]:
+    """Return the words that follow a job's id in a warning, such as "does not run: ...", or "" if nothing is wrong."""
     reasons = yield from explain(queue, offset)
     lend_rank = lending.lend_rank
     if lend_rank is not None and {reason.code for reason in reasons} <= FOR_A_RANK and lend_rank(queue):
         return ""
-    return (yield from _not_taken(queue, offset, reasons))
+    why = yield from _not_taken(queue, offset, reasons)
+    is_taken = any(reason.code in (JobStatus.LEASED, JobStatus.RUNNING, "result_held") for reason in reasons)
+    return why and f"{'is held up' if is_taken else 'does not run'}: {why}"
 
 
 def _not_taken(queue: str, offset: int, reasons: Sequence[Reason]) -> Steps[str]:

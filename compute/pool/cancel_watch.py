@@ -15,7 +15,7 @@ from ...client.connection.steps import Steps, Wait
 from ...client.connection.streams import PARK_MS
 from ...client.messages.events import EventStream
 from ...client.session.session import State
-from ...peers.errors import Closed, PenstockError
+from ...peers.errors import Closed, PenstockError, Timeout
 
 log = logging.getLogger("penstock")
 
@@ -35,6 +35,8 @@ def _watch(client: Client, consumer: Consumer) -> Steps[None]:
             for event in (yield from stream.more(PARK_MS)):
                 if event.queue in consumer.queues and event.count:
                     consumer.note_cancelled(event.first, event.count, event.queue)
+        except Timeout:  # The pool reports an outage itself.
+            yield Wait(lambda: False, RETRY_S)
         except PenstockError as error:
             if isinstance(error, Closed) and client._connection.session.state is State.CLOSED:
                 return

@@ -26,7 +26,18 @@ from ...client.messages.delivery import Delivery
 from ...client.messages.prefetch import Prefetcher
 from ...client.session.request import KeptRequest, Request
 from ...client.session.session import NEVER_MS
-from ...peers.errors import InvalidArgument, LeaseLost, PenstockError, QueueFull, SessionExpired, StorageFull, TooLarge
+from ...peers.errors import (
+    Closed,
+    InvalidArgument,
+    LeaseLost,
+    PenstockError,
+    QueueFull,
+    SessionExpired,
+    StorageFull,
+    Timeout,
+    TooLarge,
+)
+from ...peers.units import size_text
 from ...peers.version import PROTOCOLS, RESULTS_PROTOCOL
 from ..tasks.result_error import DID_RUN
 
@@ -41,6 +52,16 @@ TAKEN_AWAY = "the job was cancelled or has finished, or another consumer has had
 def unstorable(error: PenstockError) -> dict[str, str]:
     """Return the final error of a job whose result the broker will never accept."""
     return {"type": error.code, "message": f"{DID_RUN}, but the broker refused its result: {error}"}
+
+
+def _described(queue: str, settlement: Settlement) -> str:
+    """Name the job with the largest result in a settlement, and the size of that result."""
+    offsets = [at for first, count in settlement.ranges for at in range(first, first + count)]
+    more = f" and {len(offsets) - 1} more" if len(offsets) > 1 else ""
+    if not settlement.bodies:
+        return f"the outcome of job {queue}/{offsets[0]}{more}"
+    size, offset = max(zip(map(len, settlement.bodies), offsets, strict=False))
+    return f"the result of job {queue}/{offset} ({size_text(size)}){more}"
 
 
 class KeepingSender(AckSender):
@@ -136,7 +157,12 @@ class KeepingSender(AckSender):
         elif error.retryable or isinstance(error, QueueFull):
             if (now_ms := self.connection.now_ms()) >= self._log_ms:
                 self._log_ms = now_ms + LOG_MS
-                log.warning("the pool holds its results of %r, and leases no further jobs: %s", delivery.queue, error)
+                log.warning(
+                    "the pool holds its results of %r, and leases no further jobs: the broker refused %s: %s",
+                    delivery.queue,
+                    _described(delivery.queue, settlement),
+                    error,
+                )
             for part in self._halves(settlement) if settlement.count > 1 else (settlement,):  # A part may fit.
                 self.refusals[part] = error
                 self._hold(part)
@@ -158,6 +184,8 @@ class KeepingSender(AckSender):
         self.connection.ask(KeptRequest("reclaim", args, then=lambda request: self._reclaimed(delivery, request)))
 
     def _reclaimed(self, delivery: Delivery, request: Request) -> None:
+        if self._is_abandoned:
+            return
         if isinstance(request.error, SessionExpired):
             self._ask_back(delivery)
             return
@@ -236,6 +264,10 @@ class KeepingPrefetcher(Prefetcher):
     def give_up(self, lease: int) -> None:
         if lease in self.open:
             super().lose(self.open[lease], TAKEN_AWAY)
+
+    def _renewed(self, request: Request) -> None:
+        if not isinstance(request.error, (Closed, Timeout)):  # The pool reports an outage and its own exit once.
+            super()._renewed(request)
 
     def _pulled(self, request: Request, credit: int, asked_ms: int) -> None:
         if (lease := request.body.get("lease")) is not None:

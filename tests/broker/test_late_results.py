@@ -131,3 +131,25 @@ def test_rule_23_only_what_frees_space_uses_the_rest_of_the_reserve(world):
     world.disk.room = 1 << 30
     world.advance(2_000)
     assert pool.do("describe", name="q").ok["next"] > 3
+
+
+def codes(client, offset):
+    return [each["code"] for each in client.do("job_explain", queue="q", offset=offset).ok["reasons"]]
+
+
+def test_a_result_that_is_larger_than_the_room_is_refused_for_its_size(world):
+    pool, lease = leased(world)
+    world.disk.room = 100_000
+    world.advance(200)
+    refusal = str(pool.do("complete", pack_payload([bytes(200_000)]), lease=lease, ranges=[[0, 1]]))
+    assert ("has room for only" in refusal, "90 %" in refusal) == (True, False)
+    assert (codes(pool, 0), codes(pool, 1)) == (["storage_full", "result_held"], ["storage_full", "leased"])
+
+
+def test_a_full_result_queue_is_the_reason_until_the_result_is_stored(world):
+    assert Client(world, "admin").do("create", name="out", kind="queue", options={"max_messages": 1}).ok
+    pool, lease = leased(world, result_queue="out")
+    assert (complete(pool, lease), complete(pool, lease, 1)) == ("ok", "QueueFull")
+    assert codes(pool, 1) == ["result_queue_full", "result_held"]
+    assert pool.do("purge", name="out").ok
+    assert (complete(pool, lease, 1), codes(pool, 2)) == ("ok", ["leased"])

@@ -5,6 +5,7 @@
 
 import os
 import random
+import re
 import signal
 import subprocess
 import sys
@@ -18,6 +19,7 @@ from kit.waiting import wait_until
 import penstock
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.cli.local.processes import PENSTOCK
+from penstock.client.jobs.idle import what_is_wrong
 
 from .cluster import NODES, Cluster
 from .conftest import a_folder
@@ -125,6 +127,7 @@ def test_a_pool_that_has_to_stop_counts_its_undelivered_results(tmp_path):
         pool.process.terminate()
         assert pool.process.wait(60) == 1
         assert "2 results could not be delivered" in pool.log
+        assert not re.search("client is closed|could not be renewed|cannot watch", pool.log)
 
 
 def test_jobs_continue_and_save_after_the_session_of_their_pool_has_ended(tmp_path):
@@ -161,6 +164,9 @@ def test_results_wait_for_room_in_their_result_queue(tmp_path):
         pool.client.configure("work", result_queue="results")
         jobs = pool.client.submit_many("work", [{"name": name} for name in "abcd"])
         wait_until(lambda: "the pool holds its results" in pool.log, "a refusal")
+        assert re.search(r"the result of job work/\d \(\d+ ?\w+\)", pool.log)
+        warnings = lambda: [pool.client._run(what_is_wrong("work", offset)) for offset in range(4)]  # noqa: E731
+        wait_until(lambda: any(re.match("is held up: .*result_queue.*it has run", each) for each in warnings()), "why")
         with pool.client.consumer("results", prefetch=0) as consumer:
             for _ in jobs:
                 consumer.receive(60).ack().wait()

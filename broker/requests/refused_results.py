@@ -1,0 +1,43 @@
+"""Remembers which results the primary has refused for lack of room, so that `job_explain` can say so.
+
+This is not replicated. A new primary learns it when the pools offer their results again.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Iterator
+from typing import Final
+
+from ...peers.commands import Ranges
+from ..state.state import State
+
+RANGES_KEPT: Final = 5_000
+
+
+class RefusedResults:
+    """The latest refusals. A refusal applies for as long as the same lease holds its jobs."""
+
+    def __init__(self) -> None:
+        self._codes: OrderedDict[tuple[int, int, int], str] = OrderedDict()  # The keys are (lease, first, end).
+
+    def note(self, state: State, session: int, lease_id: int, ranges: Ranges, code: str) -> None:
+        """Record that the outcomes of these jobs were refused with the error `code`."""
+        if (lease := state.leases.get(lease_id)) is None or lease.session != session:
+            return
+        for first, count in ranges:
+            key = lease_id, first, first + count
+            self._codes[key] = code
+            self._codes.move_to_end(key)
+            if len(self._codes) > RANGES_KEPT:
+                self._codes.popitem(last=False)
+
+    def of_queue(self, state: State, queue_id: int) -> Iterator[tuple[range, str]]:
+        """Yield the offsets and the error code of each refusal that still applies, newest first."""
+        state.work += len(self._codes)
+        for key, code in [*reversed(self._codes.items())]:
+            lease_id, first, end = key
+            if (lease := state.leases.get(lease_id)) is None or lease.split(((first, end - first),)) is None:
+                del self._codes[key]
+            elif lease.queue_id == queue_id:
+                yield range(first, end), code
