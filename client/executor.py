@@ -369,8 +369,10 @@ class Executor(futures.Executor):
     def __exit__(
         self, error_type: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        if isinstance(error, KeyboardInterrupt):
+        if isinstance(error, KeyboardInterrupt) or (self._is_study and not isinstance(error, Exception | None)):
             with suppress(PenstockError):
+                for reader in self._readers.values():
+                    reader.let_calls_save()
                 self.cancel_all()
         self.shutdown()
 
@@ -509,6 +511,8 @@ class Executor(futures.Executor):
             self._client._run(with_queue(queue, create, lambda: describe(queue), task))
             prints = self._broker is None or not self._broker.prints
             self._readers[queue] = FutureReader(self._client.producer(queue), prints, self._broker is not None)
+            if self._is_study and self._broker is not None:
+                self._readers[queue].interrupt_study = self._broker.interrupt
         return self._readers[queue]
 
 

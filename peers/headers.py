@@ -42,7 +42,9 @@ EXECUTABLE = "penstock.executable"  # The file that the submitter's shell would 
 CODE = "penstock.code"  # The version of the bundle that computed a result. The broker sets it.
 REUSE = "penstock.reuse"  # A digest of the submitter's code for a job whose result may be reused.
 LABELS = "penstock.labels"  # A packed dictionary of values that tables of results show beside the arguments.
-FOR_POOLS = frozenset({LABELS, REUSE, ONLY_TASK, CHECKED, TYPED, BUNDLE, TARGET, EXECUTABLE, CODE})
+# Marks a call of a study. The value is the path of a file with the stamps of the declared files, or is empty.
+STUDY = "penstock.study"
+FOR_POOLS = frozenset({STUDY, LABELS, REUSE, ONLY_TASK, CHECKED, TYPED, BUNDLE, TARGET, EXECUTABLE, CODE})
 
 # The built-in tasks, which a pool runs without a tasks module, and the `penstock pool start` options that enable them.
 FUNCTION = "penstock.function"  # Calls a function that the pool can import.

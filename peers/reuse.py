@@ -5,7 +5,8 @@ from __future__ import annotations
 from enum import StrEnum
 from typing import Final
 
-# A worker saves a value with this name if its code differs from the fingerprint in the job's header REUSE.
+# A worker saves a value with this name if its code differs from the fingerprint in the job's header REUSE, or if a
+# declared file of a study has changed. Neither the job's result nor its saved values are then reused.
 OTHER_CODE: Final = "penstock.other-code"
 TESTING_WORKER: Final = "penstock-testing"  # The worker of `penstock.testing` compares fingerprints as a pool does.
 # The argument of `append` for the calls of a study. It says what becomes of the values that earlier jobs have saved.

@@ -22,6 +22,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+from ...client.code.local_broker import OPENED
 from ...client.jobs.functions import EVERYTHING, FUNCTIONS_QUEUE
 from ...compute.process import program_runner
 from ...compute.process.process_table import freeze
@@ -39,9 +40,8 @@ SAVE_S: Final = 2.0  # How long the running calls of a study may take to save th
 POOL_STOP_S: Final = SAVE_S + CLEANUP_S + 0.5
 KEPT: Final = "36500d"  # How long a study keeps results.
 ABANDONED_S: Final = 90 * 86_400  # How long a study keeps an interrupted call that no program submits again.
-OPENED: Final = "opened"  # The file that shows that a study is ready for new calls.
 RESULT_BYTES_MAX: Final = 1_000 << 20
-_ENDS: Final = {signal.SIGTERM, signal.SIGHUP, signal.SIGINT, signal.SIGCHLD}
+_ENDS: Final = {signal.SIGTERM, signal.SIGHUP, signal.SIGINT, signal.SIGCHLD, signal.SIGUSR1}
 
 
 def main(asked: Mapping[str, Any]) -> int:
@@ -60,15 +60,22 @@ def main(asked: Mapping[str, Any]) -> int:
         fork, data = partial(_fork, directory, asked["answer"]), Path(asked["study"] or directory / "data")
         children = {broker := fork(partial(_serve, data, endpoint, asked["study"] is not None))}
         is_ready = partial(_is_serving, data, endpoint)
+        run_pool = partial(_run_pool, directory, is_ready, endpoint, ranks, asked)
         if ranks:
-            children.add(pool := fork(partial(_run_pool, directory, is_ready, endpoint, ranks, asked)))
+            children.add(pool := fork(run_pool))
         has_answered = False
         while os.getppid() == asked["parent"]:
             if not has_answered and ((directory / OPENED).exists() if ranks and asked["study"] else is_ready()):
                 answer = {"endpoint": endpoint, "ranks": ranks, "directory": str(directory)}
                 os.write(asked["answer"], json.dumps(answer).encode() + b"\n")
                 has_answered = True
-            if system.wait_for_signal(_ENDS, LOOK_S if has_answered else START_LOOK_S) not in (None, signal.SIGCHLD):
+            number = system.wait_for_signal(_ENDS, LOOK_S if has_answered else START_LOOK_S)
+            # `LocalBroker.interrupt` deletes the file first, unlike a batch system that sends the same signal.
+            if number == signal.SIGUSR1 and pool is not None and asked["study"] and not (directory / OPENED).exists():
+                _stop(pool, signal.SIGTERM, POOL_STOP_S)
+                _stop(pool, signal.SIGKILL, POOL_STOP_S)
+                children = {broker, pool := fork(run_pool)}  # The new pool first cancels all unfinished calls.
+            elif number not in (None, signal.SIGCHLD, signal.SIGUSR1):
                 break
             if not children.isdisjoint(_exited()):
                 last = (directory / "log").read_text(errors="replace").splitlines()[-30:]

@@ -5,16 +5,21 @@ from __future__ import annotations
 import atexit
 import json
 import os
+import signal
 import subprocess
 import sys
 import threading
-from collections.abc import Callable
+import time
+from collections.abc import Callable, Iterable
+from hashlib import sha256
 from pathlib import Path
 
 from ...peers.errors import InvalidArgument, PenstockError
 from .study import DATA, lock
 
 PROGRAM = "penstock.cli.local.private_pool"
+OPENED = "opened"  # The file that shows that a study is ready for new calls.
+LOOK_S = 0.01
 
 
 class LocalBroker:
@@ -76,6 +81,27 @@ class LocalBroker:
                 call()
 
         threading.Thread(target=watch, name="penstock local broker", daemon=True).start()
+
+    def list_stamps(self, stamps: Iterable[object]) -> str:
+        """Write the stamps of a study's declared files where its workers can read them, and return the path."""
+        data = json.dumps([*stamps]).encode()
+        path = Path(self.secrets, f"stamps-{sha256(data).hexdigest()[:16]}")
+        if not path.exists():
+            draft = path.with_suffix(f".{threading.get_ident()}")
+            draft.write_bytes(data)
+            draft.replace(path)
+        return str(path)
+
+    def interrupt(self) -> None:
+        """Let the running calls of a study save their state, and then cancel all its unfinished calls.
+
+        The pool stops as it does after SIGTERM. A new pool replaces it, because the program may continue.
+        """
+        opened = Path(self.secrets, OPENED)
+        opened.unlink(missing_ok=True)
+        self._process.send_signal(signal.SIGUSR1)
+        while not opened.exists() and self._process.poll() is None:
+            time.sleep(LOOK_S)
 
     def close(self) -> None:
         """Stop the private broker and its pool, and wait until their processes and files are gone."""

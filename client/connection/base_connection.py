@@ -38,6 +38,7 @@ SILENT_S = 2.0  # `reach` logs a warning after this many seconds without an answ
 ASKING_MS = 2_000  # if `retry_for` is shorter, as in shell completion, ssh must not prompt for a password
 # If `retry_for` is shorter, `reach` does not warn that it is still waiting, because its error comes soon.
 PATIENT_MS = 10_000
+ENDLESS_MS = 365 * 86_400_000  # A client that retries for this long has no limit worth mentioning.
 NS_PER_MS = 1_000_000
 
 Consistency = Literal["primary", "local"]
@@ -120,7 +121,9 @@ class BaseConnection(ABC):
         self.limit(request)
         self.tell(request)
         if self.retry_for_ms >= PATIENT_MS and not (yield Wait(lambda: request.done, SILENT_S)):
-            log.warning("%s yet: waiting up to %g s", self.session.missing, self.retry_for_ms / 1000)
+            is_endless = self.retry_for_ms >= ENDLESS_MS
+            how_long = "until the broker is back" if is_endless else f"up to {self.retry_for_ms / 1000:g} s"
+            log.warning("%s yet: waiting %s", self.session.missing, how_long)
         yield Wait(lambda: request.done)
         request.error = self._io_loop.ssh_logins.explained(request.error)
         self._read(request)

@@ -181,13 +181,15 @@ def _ctrl_c_has_ended_this() -> bool:
 
 
 def withdraw(futures: Iterable[JobFuture | StoredResult], running: bool = False) -> None:
-    """Cancel the calls that no pool has leased yet. If `running` is true, cancel the leased calls too.
+    """Cancel the calls that no pool has leased yet. After Ctrl-C, pass `running` to stop the leased calls too.
 
     All futures must belong to one queue. Errors from the broker are ignored.
     """
     waiting = [future for future in futures if isinstance(future, JobFuture) and not future.done()]
     if waiting:
         with suppress(PenstockError):
+            if running:
+                waiting[0]._reader.let_calls_save()
             waiting[0]._reader.withdraw(waiting, running)
 
 
@@ -206,6 +208,7 @@ class FutureReader:
         self.why_never: Callable[[], Exception | None] = lambda: None
         # the error for all futures, set when the broker of `Executor.local` has exited
         self.lost: Exception | None = None
+        self.interrupt_study: Callable[[], None] | None = None  # `LocalBroker.interrupt`, if this is a study
         self._printer = LogPrinter(self.queue, prints)
         self._is_patient = is_patient
         self._printed_s = 0.0
@@ -303,6 +306,15 @@ class FutureReader:
             futures = dict.fromkeys(self._pending())  # `_admit` can have a future in both
         self.withdraw(futures, running)
 
+    def let_calls_save(self) -> None:
+        """In a study, give the running calls time to save their state or to return, and then cancel all calls."""
+        if self.interrupt_study is not None:
+            with self._changed:
+                futures = self._pending()
+            offsets = sorted({it._receipt.wait() for it in futures if self._is_durable(it)})
+            if any(info.status in UNFINISHED for info in self._run(statuses(self.queue, offsets))):
+                self.interrupt_study()
+
     def is_leased(self, future: JobFuture) -> bool:
         offset = future._receipt.wait()
         return self._run(statuses(self.queue, [offset]))[0].status in IN_HAND
@@ -337,6 +349,7 @@ class FutureReader:
         while self._is_needed():
             try:
                 if _ctrl_c_has_ended_this():
+                    self.let_calls_save()
                     self.withdraw_all(running=True)
                 while self._arrays:
                     self._declare(self._arrays.popleft())

@@ -12,7 +12,7 @@ from itertools import groupby, islice
 from typing import Any, Protocol
 
 from ...peers import values
-from ...peers.headers import REUSE
+from ...peers.headers import REUSE, STUDY
 from ..code.calls import NO_HEADER, CallMaker, CallOptions, Prepared
 from ..code.program import stamp_of
 from ..code.surroundings import matching_files, named_variables, script
@@ -145,6 +145,8 @@ class Reuser:
             # A pool that calls the function by its name may run its own files, so it has to compare the code.
             is_checked = not executor._calls.is_pickled and reuse.version is None
             headers = {REUSE: check_of(fingerprint)} if is_checked else NO_HEADER
+            if executor._is_study:  # The workers compare the files too, because this program may be killed.
+                headers = {**headers, STUDY: executor._broker.list_stamps(stamps.values()) if stamps else ""}
             return _planned(
                 some, fingerprint, prefix, partial(make, headers=headers), is_lazy, partial(stored.warn, name)
             )

@@ -24,7 +24,8 @@ _WHY: Final = {
     Stored.GONE: "the earlier result is no longer kept",
     Stored.OLD: "the earlier result is older than `reuse` allows",
     Stored.RETRIED: "the earlier job was retried",
-    Stored.OTHER_CODE: "the earlier result came from a pool with other code, other globals or another Python",
+    Stored.OTHER_CODE: "the earlier result came from a pool with other code, other globals or another Python, "
+    "or a declared file changed during its call",
     FORCED: "it has reuse=False",
 }
 

@@ -25,6 +25,7 @@ from ...client.types.job_ids import array_id
 from ...peers.errors import InvalidArgument, JobCancelled
 from ...peers.headers import AFTER, BUNDLED, KEY, NEEDS, TASK, client_header, of_users, pool_option
 from ...peers.job_needs import Needs
+from ...peers.job_status import UNFINISHED
 from ...peers.limits import REASON_KEPT_MAX
 from ...peers.log_lines import STDERR
 from ...peers.units import Duration
@@ -38,7 +39,7 @@ from .saved_values import JobOrigin, SavedValues, check_loop, check_name
 if TYPE_CHECKING:
     import asyncio
 
-    from ...client import JobOutcome
+    from ...client import Client, JobOutcome
 
 # The output of a batch task goes to the logs of at most this many of its jobs, to limit the log volume.
 LOGGED_MAX: Final = 10
@@ -131,12 +132,13 @@ class CurrentJob:
 
         The seed depends only on the job's id. Every attempt draws the same numbers, and every other job draws different
         ones. That includes the new job from `Job.retry`, so pass the seed as an argument if you need reproducible
-        results.
+        results. A call of a study that continues from a checkpoint keeps the seed of the call that saved it.
 
         All ranks of a collective job have the same seed. Use `default_rng([comm.rank, current_job().seed])` to give
         each rank its own numbers.
         """
-        return int.from_bytes(sha256(self.id.encode()).digest()[:16], "big")
+        id = self._saved.first_id if self._saved.is_of_study else self.id
+        return int.from_bytes(sha256(id.encode()).digest()[:16], "big")
 
     @property
     def parents(self) -> tuple[str, ...]:
@@ -147,14 +149,16 @@ class CurrentJob:
     def parent_results(self, timeout: Duration | None = 60) -> list[Any]:
         """Fetch the results of all parent jobs from the broker, and return them in the order of `parents`.
 
+        If the broker is unreachable, the method waits until it is back.
+
         Args:
-            timeout: How long to wait for each entry of `parents`. `None` waits forever.
+            timeout: How long to wait for each entry of `parents` that has unfinished jobs. `None` waits forever.
 
         Raises:
             JobFailed: A parent is dead, which is possible with `on_failure="release"`.
             JobCancelled: A parent was cancelled or has expired.
             NotFound: A result is no longer kept.
-            Timeout: The results did not arrive in time.
+            Timeout: A parent did not finish in time.
         """
         return [outcome.result() for outcome in self.parent_outcomes(timeout)]
 
@@ -162,12 +166,15 @@ class CurrentJob:
         """Fetch the outcomes of all parent jobs from the broker, and return them in the order of `parents`.
 
         Each outcome has a `status`, and a `value` or an `error`. Use this with `on_failure="release"`, where parents
-        may have failed. Raises `Timeout` if the outcomes do not arrive within `timeout`.
+        may have failed. Raises `Timeout` if a parent does not finish within `timeout`. If the broker is unreachable,
+        the method waits until it is back.
         """
-        from ...client import connect
 
-        with connect(self._origin.endpoints, name="penstock-task") as client:
-            return [outcome for parent in self.parents for outcome in client.job_array(parent).outcomes(timeout)]
+        def fetch(parent: str, client: Client) -> list[JobOutcome]:
+            jobs = client.job_array(parent)
+            return jobs.outcomes(None if UNFINISHED.isdisjoint(jobs.statuses()) else timeout)
+
+        return [outcome for parent in self.parents for outcome in self._origin.read(partial(fetch, parent))]
 
     # -- values saved for the next attempt ---------------------------------------------------------------------------
 
@@ -225,9 +232,11 @@ class CurrentJob:
         """Return an idempotency key for the step with this name, to pass to an external service.
 
         The key is unique to this job and step. It stays the same in every attempt, and after `Job.retry` unless you
-        give `fresh`. Raises `InvalidArgument` if the name is empty or too long.
+        give `fresh`. In a study, it also stays the same when a later run continues the call. Raises `InvalidArgument`
+        if the name is empty or too long.
         """
         check_name(name)
+        self._saved.keep_first_id()
         return f"{self._saved.first_id}/{name}"
 
     def save(self, state: Any) -> None:

@@ -19,7 +19,7 @@ from ...client.jobs.functions import EVERYTHING, PYTHON, VERSIONED_CALL, appendi
 from ...client.types.job_errors import ARGUMENTS_MAX, WithoutInit, keep_pickle
 from ...peers.bundles import Reference, reference_in
 from ...peers.errors import InvalidArgument, PenstockError
-from ...peers.headers import BUNDLED, CALL, FUNCTION, PICKLED, REUSE
+from ...peers.headers import BUNDLED, CALL, FUNCTION, PICKLED, REUSE, STUDY
 from ..process.lone_mpi import lone_mpi
 from .current_job import mark_returned, running_call
 from .ending import Killed
@@ -220,6 +220,8 @@ def _call(function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str
             raise FinalError from error
         raise
     mark_returned()
+    if (running := running_call()) is not None and running.headers.get(STUDY):
+        running.first_job()._saved.check_files()
     return result
 
 

@@ -12,11 +12,13 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
-from ...peers.errors import InvalidArgument, LeaseLost, SessionExpired, StorageFull, shown
-from ...peers.headers import FIRST_JOB
+from ...peers.errors import InvalidArgument, LeaseLost, NotFound, PermissionDenied, SessionExpired, StorageFull, shown
+from ...peers.headers import FIRST_JOB, STUDY
+from ...peers.job_status import JobStatus
 from ...peers.limits import SAVED_BYTES, SAVED_NAME_MAX
+from ...peers.reuse import OTHER_CODE
 from ...peers.values import pack
 from .ending import NEVER, Ending
 from .job_metadata import JobMetadata
@@ -29,6 +31,9 @@ if TYPE_CHECKING:
 RETRY_FOR = "365d"
 RECLAIM_S = 15.0  # After an outage, the pool gets this long to reclaim the job's lease.
 FULL_PAUSE_S = 1.0
+STARTED = "penstock.started"  # The name of the value that `keep_first_id` saves.
+
+T = TypeVar("T")
 
 
 class JobOrigin:
@@ -66,6 +71,14 @@ class JobOrigin:
                 self._pid = os.getpid()
             return self._client
 
+    def read(self, ask: Callable[[Client], T]) -> T:
+        """Return what `ask` reads from the broker, even if an outage outlasts the client's session."""
+        while True:
+            try:
+                return ask(self.client)
+            except SessionExpired:
+                time.sleep(FULL_PAUSE_S)
+
     def close(self) -> None:
         """Close the client, if one was created."""
         with self._lock:
@@ -82,6 +95,7 @@ class SavedValues:
 
     def __init__(self, origin: JobOrigin, job: JobMetadata, comm: Any = None) -> None:
         self.first_id: str = (job.headers or {}).get(FIRST_JOB) or f"{job.queue}/{job.offset}"
+        self.is_of_study = STUDY in (job.headers or {})
         self._origin = origin
         self._job = job
         self._comm = comm
@@ -116,8 +130,10 @@ class SavedValues:
             return here[name]
         from ...client.connection.operations import saved_value  # Imported late to keep startup fast.
 
-        steps = saved_value(self._job.queue, self._job.offset, name)
-        found: bytes | None = self._on_first_rank(lambda: self._origin.client._run(steps))
+        def ask(client: Client) -> bytes | None:
+            return client._run(saved_value(self._job.queue, self._job.offset, name))
+
+        found: bytes | None = self._on_first_rank(lambda: self._origin.read(ask))
         return found
 
     def save(self, name: str, make: Callable[[], Any]) -> bytes:
@@ -126,20 +142,47 @@ class SavedValues:
         self._names.add(name)
         return data
 
+    def keep_first_id(self) -> None:
+        """Make sure that the next run of a study continues this call, even if the call dies in its first step."""
+        if self.is_of_study and self._is_new and not self._names:
+            self.save(STARTED, lambda: True)
+
+    def check_files(self) -> None:
+        """Keep later runs from using this job's result and saved values if a declared file of its study has changed."""
+        if (listing := (self._job.headers or {}).get(STUDY)) and OTHER_CODE not in self._names:
+            from .study_checks import has_changed_file  # Imported late to keep startup fast.
+
+            if has_changed_file(listing):
+                self._store(OTHER_CODE, pack(True))
+                self._names.add(OTHER_CODE)
+
     def _save(self, name: str, value: Any) -> bytes:
         """Pack and store a value. Raises InvalidArgument if it cannot be saved.
 
         That error makes the job dead at once, because a retry would repeat the side effects and fail again.
         """
-        data = pack(value)
+        what = f"the step {name!r} did run, but its result" if name else "the state"
+        try:
+            data = pack(value)
+        except InvalidArgument as error:
+            raise InvalidArgument(f"{what} cannot be saved: {error.message}", error.hint) from error
         if len(data) > SAVED_BYTES:
             raise InvalidArgument(
-                f"the value for {name!r} has {len(data)} bytes, at most {SAVED_BYTES} are saved",
+                f"{what} has {len(data)} bytes, at most {SAVED_BYTES} are saved",
                 "write large data to a file, and save its path",
             )
+        if self.is_of_study and name not in self._names:
+            from .study_checks import warn_of_changed_types  # Imported late to keep startup fast.
+
+            warn_of_changed_types(value, data)
+        self.check_files()  # This comes first, because the process may be killed right after the value is stored.
+        self._store(name, data)
+        return data
+
+    def _store(self, name: str, data: bytes) -> None:
         if self._origin.saved_here is not None:
             self._origin.saved_here[name] = data
-            return data
+            return
         from ...client.connection.operations import save_value  # Imported late to keep startup fast.
 
         job, patience_s = self._job, 0.0
@@ -147,16 +190,25 @@ class SavedValues:
             asked_s = time.monotonic()
             try:
                 self._origin.client._run(save_value(job.queue, job.offset, job.lease, name, data))
-                return data
+                return
             # The broker's disk is full. Keep trying, because failing would make the job repeat finished work.
             except StorageFull:
                 time.sleep(FULL_PAUSE_S)
             except (LeaseLost, SessionExpired) as error:
                 if isinstance(error, SessionExpired) or time.monotonic() - asked_s > FULL_PAUSE_S:
                     patience_s = time.monotonic() + RECLAIM_S
+                if isinstance(error, LeaseLost) and self._is_cancelled():
+                    raise LeaseLost(f"job {job.queue}/{job.offset} was cancelled, so it can save nothing") from None
                 if time.monotonic() >= patience_s:
                     raise
                 time.sleep(FULL_PAUSE_S)
+
+    def _is_cancelled(self) -> bool:
+        id = f"{self._job.queue}/{self._job.offset}"
+        try:
+            return self._origin.read(lambda client: client.job(id).status()) == JobStatus.CANCELLED
+        except (NotFound, PermissionDenied):  # The caller then raises the broker's more general error.
+            return False
 
     def _on_first_rank(self, act: Callable[[], Any]) -> Any:
         if self._comm is None:

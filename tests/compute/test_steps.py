@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from typing import Any
 
 import pytest
+from kit.waiting import wait_until
 from sample_tasks import resumes, resumes_together
 
 import penstock
@@ -16,6 +19,7 @@ from penstock.compute.tasks import saved_values
 from penstock.compute.tasks.current_job import Running
 from penstock.compute.tasks.job_metadata import JobMetadata
 from penstock.compute.tasks.saved_values import JobOrigin
+from penstock.peers.headers import AFTER
 from penstock.testing import Broker
 from penstock.testing.run_tasks import Ran
 
@@ -191,3 +195,37 @@ def test_a_job_keeps_its_steps_when_its_process_dies(client: Client, spawn: Call
     assert alone.result(timeout=WAIT_S) >= 1
     assert together.result(timeout=WAIT_S) == [[True, 0, 0]] * 2
     assert (alone.describe().failures, together.describe().failures) == (1, 1)
+
+
+def test_errors_say_why_a_value_was_not_saved(broker: Broker) -> None:
+    job = broker.connect().submit("work", 1)
+    with (
+        closing(JobOrigin(tuple(broker.endpoints))) as origin,
+        Running(origin, [JobMetadata("work", 0, 1, None, lease=9)]),
+    ):
+        with pytest.raises(penstock.InvalidArgument, match=r"the step 'mail' did run, but .* cannot be packed"):
+            penstock.current_job().step("mail", object)
+        with pytest.raises(penstock.LeaseLost, match="does not hold job"):
+            penstock.current_job().save(1)
+        job.cancel()
+        with pytest.raises(penstock.LeaseLost, match="job work/0 was cancelled"):
+            penstock.current_job().save(1)
+
+
+@pytest.mark.slow
+def test_the_results_of_parents_wait_for_the_broker(broker: Broker, caplog: pytest.LogCaptureFixture) -> None:
+    fetch.submit(broker.connect())
+    broker.run_tasks("work", fetch)
+    child = JobMetadata("work", 1, 1, {AFTER: [["work", 0, 1]]})
+    with (
+        closing(JobOrigin(tuple(broker.endpoints))) as origin,
+        Running(origin, [child]),
+        ThreadPoolExecutor() as threads,
+    ):
+        broker.crash()
+        results = threads.submit(penstock.current_job().parent_results, 0.001)
+        try:
+            wait_until(lambda: "waiting until the broker is back" in caplog.text, "the warning")
+        finally:
+            broker.restart()
+        assert results.result(WAIT_S) == [7]

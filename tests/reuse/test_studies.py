@@ -286,3 +286,96 @@ def test_checkpoints_that_later_runs_have_ignored_for_months_are_deleted():
         new = client.submit("functions", 2)
         _open_study(broker.endpoints[0])
         assert (old.status(), new.status()) == ("expired", "cancelled")
+
+
+EDITED = """
+import os, sys, time, penstock
+from pathlib import Path
+
+def read(how, program):
+    job, data = penstock.current_job(), Path("data.txt")
+    if os.environ["RUN"] == "first":
+        data.write_text("edited")
+        os.kill(int(os.environ[program]), 9)
+    if how == "save":
+        job.save(job.saved or data.read_text())
+    text = job.step("read", data.read_text) if how == "step" else job.saved or data.read_text()
+    Path("read").touch()
+    assert how == "return" or os.environ["RUN"] == "last"
+    return text
+
+os.environ["PID"] = str(os.getpid())
+with penstock.Executor.local("study", max_workers=1, files=["data.txt"]) as executor:
+    print(repr(executor.submit(read, HOW, "PID").result()))
+"""
+
+
+@pytest.mark.parametrize("how", ["save", "step", "return"])
+def test_what_came_from_an_edited_file_is_not_used_although_the_program_was_killed(desk, how):
+    program = EDITED.replace("HOW", repr(how))
+    train(desk, "first", program)
+    assert (desk.directory / "read").exists()
+    assert train(desk, "last", program) == "''"
+
+
+IDENTITY = """
+import collections, os, penstock
+
+def call():
+    job = penstock.current_job()
+    found = job.seed, job.step_id("charge")
+    if os.environ["RUN"] == "1":
+        job.step("count", collections.Counter)
+        job.save({"counts": [collections.Counter()]})
+    raise ValueError(*found)
+
+seen = []
+for run in range(4):
+    os.environ["RUN"] = str(run)
+    with penstock.Executor.local("study", max_workers=1, reuse=run < 3) as executor:
+        seen.append(executor.submit(call).exception().args)
+assert seen[0] == seen[1] == seen[2] and not {*seen[0]} & {*seen[3]}, seen
+"""
+
+
+def test_a_continued_call_keeps_its_seed_and_its_keys_and_changed_types_are_reported(desk):
+    assert desk.python(IDENTITY).stderr.count("a saved Counter comes back as dict") == 1
+
+
+INTERRUPTED = """
+import os, signal, sys, time, penstock
+
+def call(x):
+    job, run = penstock.current_job(), os.environ["RUN"]
+    open(f"saved-{x}-{run}", "w").close()
+    if run == "last":
+        return job.saved
+    for _ in range(3000):
+        time.sleep(0 if job.ending else 0.01)
+    if x == 0:
+        return "returned"
+    job.save("saved")
+    raise penstock.Interrupted()
+
+signal.signal(signal.SIGINT, signal.default_int_handler)
+signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
+executor = penstock.Executor.local("study", max_workers=2)
+"""
+SUBMITS = "print([it.result() for it in [executor.submit(call, x) for x in range(4)]])"
+CATCHES = "try: print([*executor.map(call, range(4))])\nexcept KeyboardInterrupt: print(*executor.map(abs, [-7]))"
+
+
+@pytest.mark.parametrize(
+    ("run", "end"),
+    [
+        ("SIGINT", f"with executor: {SUBMITS}"),
+        ("SIGTERM", f"with executor: {SUBMITS}"),
+        ("SIGINT", SUBMITS),
+        ("SIGINT", CATCHES),
+    ],
+    ids=["block", "exit", "program", "map"],
+)
+def test_running_calls_can_save_or_return_after_an_interrupt(desk, run, end):
+    assert train(desk, run, INTERRUPTED + end) == ("7" if end == CATCHES else "")
+    assert len([*desk.directory.glob("saved-*")]) == 2, "no waiting call has started"
+    assert train(desk, "last", INTERRUPTED + end) == "['returned', 'saved', None, None]"

@@ -1,0 +1,41 @@
+"""Checks what a call of a study is about to store for later runs."""
+
+from __future__ import annotations
+
+import json
+import logging
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+from ...client.code.program import stamp_of
+from ...peers.values import unpack
+
+log = logging.getLogger("penstock")
+
+
+def has_changed_file(listing: str) -> bool:
+    """Return whether a declared file differs from its stamp in the file `listing`, which the executor has written."""
+    try:
+        stamps = json.loads(Path(listing).read_bytes())
+    except FileNotFoundError:  # Without the stamps, nothing shows that the files are the same.
+        return True
+    return any([*stamp_of(stamp[0])] != stamp for stamp in stamps)
+
+
+def warn_of_changed_types(value: Any, data: bytes) -> None:
+    """Warn once for each type in `value` that its packed form does not keep. An executor's results keep all types."""
+    pairs = [(value, unpack(data))]
+    while pairs:
+        before, after = pairs.pop()
+        if type(before) is not type(after):
+            _warn(type(before).__name__, type(after).__name__)
+        elif type(before) is dict:
+            pairs += zip(before.items(), after.items(), strict=False)
+        elif type(before) in (list, tuple):
+            pairs += zip(before, after, strict=False)
+
+
+@cache
+def _warn(before: str, after: str) -> None:
+    log.warning("a saved %s comes back as %s: convert it when you read it, or save pickle.dumps(value)", before, after)
