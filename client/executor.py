@@ -369,7 +369,7 @@ class Executor(futures.Executor):
     def __exit__(
         self, error_type: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        if isinstance(error, KeyboardInterrupt) or (self._is_study and not isinstance(error, Exception | None)):
+        if isinstance(error, KeyboardInterrupt):
             with suppress(PenstockError):
                 for reader in self._readers.values():
                     reader.let_calls_save()

@@ -189,7 +189,7 @@ def withdraw(futures: Iterable[JobFuture | StoredResult], running: bool = False)
     if waiting:
         with suppress(PenstockError):
             if running:
-                waiting[0]._reader.let_calls_save()
+                waiting[0]._reader.let_calls_save(waiting)
             waiting[0]._reader.withdraw(waiting, running)
 
 
@@ -306,11 +306,16 @@ class FutureReader:
             futures = dict.fromkeys(self._pending())  # `_admit` can have a future in both
         self.withdraw(futures, running)
 
-    def let_calls_save(self) -> None:
-        """In a study, give the running calls time to save their state or to return, and then cancel all calls."""
+    def let_calls_save(self, only: Iterable[JobFuture] | None = None) -> None:
+        """In a study, give the running calls time to save their state or to return, and then cancel all calls.
+
+        With `only`, do nothing if other calls are unfinished, because the program may still need those.
+        """
         if self.interrupt_study is not None:
             with self._changed:
                 futures = self._pending()
+            if only is not None and any(not it.done() for it in {*futures} - {*only}):
+                return
             offsets = sorted({it._receipt.wait() for it in futures if self._is_durable(it)})
             if any(info.status in UNFINISHED for info in self._run(statuses(self.queue, offsets))):
                 self.interrupt_study()

@@ -358,7 +358,6 @@ def call(x):
     raise penstock.Interrupted()
 
 signal.signal(signal.SIGINT, signal.default_int_handler)
-signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
 executor = penstock.Executor.local("study", max_workers=2)
 """
 SUBMITS = "print([it.result() for it in [executor.submit(call, x) for x in range(4)]])"
@@ -373,9 +372,40 @@ CATCHES = "try: print([*executor.map(call, range(4))])\nexcept KeyboardInterrupt
         ("SIGINT", SUBMITS),
         ("SIGINT", CATCHES),
     ],
-    ids=["block", "exit", "program", "map"],
+    ids=["block", "sigterm", "program", "map"],
 )
 def test_running_calls_can_save_or_return_after_an_interrupt(desk, run, end):
     assert train(desk, run, INTERRUPTED + end) == ("7" if end == CATCHES else "")
     assert len([*desk.directory.glob("saved-*")]) == 2, "no waiting call has started"
     assert train(desk, "last", INTERRUPTED + end) == "['returned', 'saved', None, None]"
+
+
+GOES_ON = """
+import os, signal, sys, time, penstock
+
+def other():
+    for _ in range(6000):
+        time.sleep(0 if os.path.exists("caught") else 0.01)
+    return penstock.current_job().ending
+
+def interrupt(pid):
+    os.kill(pid, signal.SIGINT)
+    time.sleep(60)
+
+signal.signal(signal.SIGINT, signal.default_int_handler)
+try:
+    with penstock.Executor.local("study", max_workers=2) as executor:
+        futures = [executor.submit(other)]
+        try:
+            list(executor.map(interrupt, [os.getpid()]))
+        except KeyboardInterrupt:
+            futures += [executor.submit(time.sleep, 0.1 + n / 100) for n in range(4)]
+            open("caught", "w").close()
+        sys.exit(0)
+finally:
+    print([it.result() for it in futures])
+"""
+
+
+def test_other_calls_survive_an_interrupted_map_and_sys_exit(desk):
+    assert desk.python(GOES_ON).stdout.strip() == "[False, None, None, None, None]"
