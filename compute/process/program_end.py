@@ -12,8 +12,9 @@ import os
 import sys
 import threading
 import time
+import weakref
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any
 
@@ -25,6 +26,8 @@ log = logging.getLogger("penstock")
 
 THREADS_S = 10.0  # The wait for threads is limited, because a task may start one that serves all later jobs.
 POLL_S = 0.005
+_FINALIZERS: dict[Any, Any] = vars(weakref.finalize)["_registry"]
+_LOG_HANDLERS: list[Any] = vars(logging)["_handlerList"]  # The logging module keeps a weak reference to each handler.
 
 
 class ProgramEnd:
@@ -47,18 +50,18 @@ class ProgramEnd:
         streams, arguments, targets = (sys.stdin, sys.stdout, sys.stderr), sys.argv[:], _targets()
         threads, half_time_s = threading.enumerate(), time.monotonic() + limit_s / 2
         handlers: list[partial[Any]] = []
-        self._handlers = handlers
+        self._handlers, log_handlers, finalizers = handlers, _LOG_HANDLERS[:], {*_FINALIZERS}
         try:
             yield
             _wait_for_threads(threads, min(half_time_s, time.monotonic() + THREADS_S))
         finally:
             self._handlers = None
+            handlers += (partial(_call, each, (), {}) for each in _finalizers_of_script(finalizers))
             # The handlers may tear down what a module has cached for later jobs.
             self.is_spoiled |= bool(handlers)
             try:
-                with ExitStack() as stack:
-                    for handler in handlers:
-                        stack.callback(handler)
+                while handlers:
+                    handlers.pop()()
             finally:
                 flush_output()
                 self._wrappers += (
@@ -66,6 +69,10 @@ class ProgramEnd:
                 )
                 (sys.stdin, sys.stdout, sys.stderr), sys.argv = streams, arguments
                 self.is_spoiled |= bool(self._wrappers) or _targets() != targets
+                for each in _added_log_handlers(log_handlers):
+                    self.is_spoiled = True
+                    with suppress(ValueError):  # The job has closed the handler's file.
+                        each.flush()
                 self._files.flush()
 
     def _add_handler(self, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
@@ -87,6 +94,12 @@ def _call(function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str,
         log.exception("an exit handler of the job has failed")
 
 
+def _finalizers_of_script(before: set[Any]) -> list[Any]:
+    """Return the new finalizers whose function is in a script. Such a function keeps the script's objects alive."""
+    new = [(each, about) for each, about in _FINALIZERS.copy().items() if each not in before]
+    return [each for each, about in new if about.atexit and getattr(about.func, "__module__", "") == "__main__"]
+
+
 def _is_library(namespace: dict[str, Any]) -> bool:
     name, path = namespace.get("__name__", ""), namespace.get("__file__") or ""
     return name != "__main__" and not is_own(name, path, "")
@@ -98,10 +111,22 @@ def _is_standard(stream: Any) -> bool:
     return False
 
 
+def _added_log_handlers(before: list[Any]) -> list[logging.Handler]:
+    """Return the new handlers that are attached to a logger, except those that would suit the next job too."""
+    if not (new := {reference() for reference in _LOG_HANDLERS if reference not in before}):
+        return []
+    loggers = logging.root, *logging.root.manager.loggerDict.values()
+    attached = new.intersection(each for logger in loggers for each in getattr(logger, "handlers", ()))
+    return [
+        each
+        for each in attached
+        if not isinstance(each, logging.NullHandler) and not _is_standard(getattr(each, "stream", None))
+    ]
+
+
 def _targets() -> list[object]:
-    """Return a value that changes if output or log records go somewhere else."""
-    handlers = (reference() for reference in logging._handlerList)  # type: ignore[attr-defined]
-    found: list[object] = [each for each in handlers if isinstance(each, logging.FileHandler) and each.stream]
+    """Return a value that changes if a standard stream is closed or leads somewhere else."""
+    found: list[object] = []
     with suppress(AttributeError, OSError, ValueError):  # A closed stream makes the list shorter.
         found += (os.fstat(stream.fileno())[1:3] for stream in (sys.stdout, sys.stderr, sys.stdin))
     return found

@@ -23,7 +23,7 @@ class OpenFiles:
     def __init__(self) -> None:
         self._own = {*system.descriptors()}
         self._files: WeakSet[io.IOBase] = WeakSet()
-        self._has_opened = False
+        self._has_opened = self._has_run_script = False
         self._flush_c = ctypes.CDLL(None).fflush
         self._writing = os.O_WRONLY | os.O_RDWR
         sys.addaudithook(self._note)
@@ -34,6 +34,12 @@ class OpenFiles:
         # Searching all objects takes many milliseconds, so a job that has closed its files is spared that.
         if is_new := has_opened and any(map(os.path.isfile, {*system.descriptors()} - self._own)):
             self._search()
+        if is_new or self._has_run_script:
+            self._has_run_script = False
+            self._flush_python()  # An error would go unnoticed if the collector closed the file.
+            files = [*self._files]  # These stay open while the objects of a script are finalized, which may write more.
+            gc.collect()
+            del files
         self._flush_python()
         self._flush_c(None)
         if is_new:
@@ -53,3 +59,5 @@ class OpenFiles:
     def _note(self, event: str, about: tuple[Any, ...]) -> None:
         if event == "open" and about[2] & self._writing:
             self._has_opened = True
+        elif event == "exec" and sys._getframe(1).f_globals.get("__name__") == "runpy":
+            self._has_run_script = True

@@ -11,7 +11,7 @@ import math
 import os
 import sys
 from collections.abc import Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from functools import reduce
 from operator import or_
 from typing import Any
@@ -55,7 +55,9 @@ class WorldMember:
         self._supply, self._compiled, self._counts = CommunicatorSupply(mpi), CompiledCode(mpi), CountedCalls(mpi)
         self._guard = WorldGuard(mpi, settings.why_shared) if settings.why_shared else None
         # Programs that start and end MPI themselves must be able to do so in every job.
-        mpi.Init = mpi.Finalize = lambda: None
+        mpi.Init, mpi.Finalize = lambda: None, self._finalize
+        self._keys_of_self: list[int] = []
+        replace_attribute(mpi.Comm, "Set_attr", self._noting_keys)
         mpi.Init_thread = lambda required=None: mpi.Query_thread()
         replace_attribute(mpi.Comm, "Abort", lambda _: _abort)
 
@@ -118,6 +120,21 @@ class WorldMember:
         if self._carrier.Get_rank() == 0:
             self._report(reply, found)
         return others
+
+    def _noting_keys(self, set_attr: Any) -> Any:
+        def call(comm: Any, keyval: int, attrval: Any) -> None:
+            set_attr(comm, keyval, attrval)
+            if comm == self._mpi.COMM_SELF and keyval not in self._keys_of_self:
+                self._keys_of_self.append(keyval)
+
+        return call
+
+    def _finalize(self) -> None:
+        """Delete the attributes of COMM_SELF as MPI_Finalize does, because programs use their callbacks to clean up."""
+        while self._keys_of_self:
+            key, self._program.is_spoiled = self._keys_of_self.pop(), True
+            with suppress(self._mpi.Exception):  # The program may have deleted the attribute itself.
+                self._mpi.COMM_SELF.Delete_attr(key)
 
     def _leave(self) -> None:
         """Wait until all ranks have run their exit handlers, and discard the unread messages.

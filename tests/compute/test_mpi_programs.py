@@ -96,6 +96,11 @@ HABITS = {
     "descriptor": "sys.stdout = os.fdopen(1, 'w', 1); write()",
     "dup2": "os.dup2(os.open(name, os.O_CREAT | os.O_WRONLY), 1); os.system('printf written')",
     "logging": "logging.basicConfig(filename=name); logging.warning('written')",
+    "closed log": "logging.basicConfig(filename=name, filemode='w'); logging.warning('written'); logging.shutdown()",
+    "log stream": "logging.basicConfig(stream=open(name, 'w')); logging.warning('written')",
+    "finalizer": "kept = type('Saver', (), {'__del__': lambda _, open=open: open(name, 'w').write('written')})()",
+    "weak reference": "import weakref; weakref.finalize(write, write)",
+    "attribute": "MPI.COMM_SELF.Set_attr(MPI.Comm.Create_keyval(delete_fn=lambda *_: write()), 1); MPI.Finalize()",
 }
 
 
