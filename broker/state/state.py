@@ -16,6 +16,7 @@ from __future__ import annotations
 
 from collections import deque
 from itertools import islice, takewhile
+from operator import attrgetter
 from typing import Any, NamedTuple
 
 from ...peers.commands import JobKinds, Runs
@@ -383,7 +384,7 @@ class State(Meter):
 
     def leases_of(self, queue: Queue) -> list[Lease]:
         """Return the leases of all groups of a queue or topic, sorted by id as they are after a restart."""
-        return sorted([lease for lease in self.leases.values() if lease.queue_id == queue.id], key=lambda it: it.id)
+        return sorted([lease for lease in self.leases.values() if lease.queue_id == queue.id], key=attrgetter("id"))
 
     def is_held_by(self, lease: Lease, session: int) -> bool:
         """Return whether this session may ack, fail or release the messages of a lease."""

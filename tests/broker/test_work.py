@@ -38,6 +38,8 @@ ARGS: dict[str, dict[str, Any]] = {
     "job_cancel": {"offset": 9},
     "job_notify": {"queue": "jobs", "to": "me"},
     "queue_notify": {"queue": "jobs", "to": "me"},
+    "job_keep": {"queue": "jobs", "jobs": [[0, 2]]},
+    "reclaim": {"jobs": [[0, 1, 1, 0]], "lease_ms": HOUR_MS},
     "job_forget": {"queue": "leased"},
     "job_rerun": {"queue": "leased", "offset": 2},
     "job_retry": {"queue": "leased", "offset": 1},
