@@ -316,8 +316,8 @@ class Supervisor:
         return MpiWorlds(self._plan, settings, variables, self._cancel_flags, self._selector, self._dispatcher)
 
     def _add_workers(self) -> None:
-        """Start the missing worker processes. A pool that has only MPI tasks needs none."""
-        if not all(task.collective for task in self._plan.all_tasks.values()):
+        """Start the missing worker processes. A pool on several hosts runs only MPI tasks, and needs none."""
+        if not self._plan.config.hosts:
             self._workers.add(set(range(self.ranks)) - self._workers.pids.keys())
 
     def _look_whether_ready(self) -> None:

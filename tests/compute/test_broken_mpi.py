@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import subprocess
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from selectors import DefaultSelector
 from typing import Any
@@ -77,7 +77,7 @@ def test_ranks_that_are_not_one_world_never_become_ready(ranks: tuple[int, ...],
         variables: Mapping[str, str] = {}
         processes: Mapping[int, int] = {}
 
-        def end(self, status: int | None, overdue: Collection[int]) -> Cause:
+        def end(self, status: int | None) -> Cause:
             return Cause()
 
         def close(self) -> None:
