@@ -320,7 +320,9 @@ class CurrentJob:
         seconds before its end time, 60 by default. Reading it takes less than a microsecond. The ranks of a collective
         job may see the change at different times, so write `if comm.bcast(job.ending):`.
         """
-        return self._origin.ending.is_near(time.monotonic()) or pool_stop.deadline_s() < math.inf
+        is_ending = self._origin.ending.is_near(time.monotonic()) or pool_stop.deadline_s() < math.inf
+        self._saved.has_seen_end |= is_ending
+        return is_ending
 
     def time_left(self) -> float:
         """Return the seconds until the pool's time or grace period is over, or `math.inf` if there is no end.

@@ -213,6 +213,8 @@ def _pickled_error(error: Exception, dumps: Callable[[Any], bytes]) -> bytes:
 def _call(function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any], final: bool) -> Any:
     try:
         result = function(*args, **kwargs)
+        if (running := running_call()) is not None and STUDY in running.headers:
+            running.first_job()._saved.check_return()
     except Killed:
         raise
     except BaseException as error:  # including SystemExit, which argparse raises
@@ -220,7 +222,7 @@ def _call(function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str
             raise FinalError from error
         raise
     mark_returned()
-    if (running := running_call()) is not None and running.headers.get(STUDY):
+    if running is not None and running.headers.get(STUDY):
         running.first_job()._saved.check_files()
     return result
 

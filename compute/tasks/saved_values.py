@@ -7,20 +7,31 @@ saved.
 
 from __future__ import annotations
 
+import math
 import os
+import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from ...peers.errors import InvalidArgument, LeaseLost, NotFound, PermissionDenied, SessionExpired, StorageFull, shown
+from ...peers.errors import (
+    Interrupted,
+    InvalidArgument,
+    LeaseLost,
+    NotFound,
+    PermissionDenied,
+    SessionExpired,
+    StorageFull,
+    shown,
+)
 from ...peers.headers import FIRST_JOB, STUDY
 from ...peers.job_status import JobStatus
 from ...peers.limits import SAVED_BYTES, SAVED_NAME_MAX
 from ...peers.reuse import OTHER_CODE
 from ...peers.values import pack
-from .ending import NEVER, Ending
+from .ending import NEVER, Ending, pool_stop
 from .job_metadata import JobMetadata
 
 if TYPE_CHECKING:
@@ -96,6 +107,7 @@ class SavedValues:
     def __init__(self, origin: JobOrigin, job: JobMetadata, comm: Any = None) -> None:
         self.first_id: str = (job.headers or {}).get(FIRST_JOB) or f"{job.queue}/{job.offset}"
         self.is_of_study = STUDY in (job.headers or {})
+        self.has_seen_end = False  # Whether `CurrentJob.ending` has been true.
         self._origin = origin
         self._job = job
         self._comm = comm
@@ -146,6 +158,16 @@ class SavedValues:
         """Make sure that the next run of a study continues this call, even if the call dies in its first step."""
         if self.is_of_study and self._is_new and not self._names:
             self.save(STARTED, lambda: True)
+
+    def check_return(self) -> None:
+        """Keep a study from silently reusing what a call returns if it may have stopped early because of `ending`."""
+        if self.is_of_study and self.has_seen_end:
+            if (self._names or not self._is_new) and pool_stop.deadline_s() < math.inf:
+                raise Interrupted("the call returned after it saw `ending`, so the next run continues it")
+            sys.stderr.write(
+                "penstock: a call returned after it saw `ending`, and its result will be reused. If it stopped early, "
+                "it must raise penstock.Interrupted instead.\n"
+            )
 
     def check_files(self) -> None:
         """Keep later runs from using this job's result and saved values if a declared file of its study has changed."""

@@ -30,6 +30,8 @@ def warn_of_changed_types(value: Any, data: bytes) -> None:
         before, after = pairs.pop()
         if type(before) is not type(after):
             _warn(type(before).__name__, type(after).__name__)
+        elif type(before).__name__ == "ndarray" and before.flags.f_contiguous and not after.flags.f_contiguous:
+            _warn("array in Fortran order", "an array in C order")
         elif type(before) is dict:
             pairs += zip(before.items(), after.items(), strict=False)
         elif type(before) in (list, tuple):

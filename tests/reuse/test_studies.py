@@ -319,13 +319,14 @@ def test_what_came_from_an_edited_file_is_not_used_although_the_program_was_kill
 
 
 IDENTITY = """
-import collections, os, penstock
+import collections, os, numpy, penstock
 
 def call():
     job = penstock.current_job()
     found = job.seed, job.step_id("charge")
     if os.environ["RUN"] == "1":
         job.step("count", collections.Counter)
+        job.step("grid", numpy.ones, (2, 2), order="F")
         job.save({"counts": [collections.Counter()]})
     raise ValueError(*found)
 
@@ -339,7 +340,8 @@ assert seen[0] == seen[1] == seen[2] and not {*seen[0]} & {*seen[3]}, seen
 
 
 def test_a_continued_call_keeps_its_seed_and_its_keys_and_changed_types_are_reported(desk):
-    assert desk.python(IDENTITY).stderr.count("a saved Counter comes back as dict") == 1
+    warnings = desk.python(IDENTITY).stderr
+    assert warnings.count("a saved Counter comes back as dict") == warnings.count("in Fortran order") == 1
 
 
 INTERRUPTED = """
@@ -378,6 +380,12 @@ def test_running_calls_can_save_or_return_after_an_interrupt(desk, run, end):
     assert train(desk, run, INTERRUPTED + end) == ("7" if end == CATCHES else "")
     assert len([*desk.directory.glob("saved-*")]) == 2, "no waiting call has started"
     assert train(desk, "last", INTERRUPTED + end) == "['returned', 'saved', None, None]"
+
+
+def test_a_call_that_saves_and_returns_early_is_continued(desk):
+    program = INTERRUPTED.replace("raise penstock.Interrupted()", "return 'incomplete'") + SUBMITS
+    train(desk, "SIGTERM", program)
+    assert train(desk, "last", program) == "['returned', 'saved', None, None]"
 
 
 GOES_ON = """
