@@ -157,7 +157,7 @@ class Worker:
                     ran = ran.plus(Ran(lost=1))
                 else:
                     ran = ran.plus(self._fail(source, task, message, fault, given_back))
-        confirmed = 0
+        confirmed = source.take_confirmed(CONFIRM_S)  # This also waits through a failover, unlike the loop.
         while source.has_pending():
             confirmed += source.take_confirmed(CONFIRM_S)
         return ran.plus(Ran(done=confirmed, lost=completed - confirmed))
