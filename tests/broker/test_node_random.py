@@ -36,7 +36,7 @@ WEIGHTS = {
     "job_retry_dead": 5, "move": 6, "job_progress": 9, "job_log": 9, "job_forget": 3, "call": 4, "job_info": 2,
     "job_explain": 2, "transact": 14, "hold": 3, "rows_get": 2, "rows_scan": 3, "rows_changes": 4, "answered": 1,
     "job_save": 3, "trim": 2, "tasks_declare": 2, "job_rerun": 4, "job_notify": 2, "queue_notify": 2, "pool_report": 3,
-    "job_keep": 4,
+    "job_keep": 4, "reclaim": 3,
 }  # fmt: skip
 JOB_VERBS = ("job_rerun", "job_cancel", "job_retry", "job_forget", "job_info", "job_explain")
 
@@ -106,6 +106,9 @@ class Crowd:
         if verb in ("job_notify", "queue_notify"):
             jobs = {"jobs": [[0, dice.randint(1, 3)]]} if verb == "job_notify" else {}
             return {"queue": queue, "to": "me", "off": dice.random() < 0.3, **jobs}
+        if verb == "reclaim":
+            jobs = [[dice.randint(0, 5), dice.randint(1, 3), dice.randint(1, 2), 0]]
+            return {"queue": queue, "lease": dice.randint(1, 60), "jobs": jobs, "lease_ms": 3_000}
         if verb == "job_keep":
             return {"queue": queue, "jobs": [[dice.randint(0, 5), dice.randint(1, 6)] for _ in range(2)]}
         if verb == "pool_report":
