@@ -33,8 +33,9 @@ def test_concurrent_jobs_end_in_any_order_and_one_in_a_stuck_thread_costs_its_pr
     assert (stage.source.done, stage.source.failed, stage.workers.killed) == ([103], [101], [])
     payload = pack_ended([ended[0]._replace(place=0, stuck_s=60.0)], [None], [Fault(0, ERROR)])
     stage.dispatcher.handle(Frame(Kind.ENDED, batch=chunk.batch, payload=payload))
-    assert (stage.source.failed, stage.workers.killed) == ([101, 100], [(0, "restart")])
+    assert (stage.source.failed, stage.workers.killed) == ([101], [(0, "restart")])  # The stuck job can still save.
     assert not stage.dispatcher.worker_died(Death(0, None, ERROR))
+    assert stage.source.failed == [101, 100]
     stage.turn()
     assert (stage.chunk().first, stage.chunk().size) == (2, 1)
 
