@@ -321,7 +321,7 @@ class CurrentJob:
         job may see the change at different times, so write `if comm.bcast(job.ending):`.
         """
         is_ending = self._origin.ending.is_near(time.monotonic()) or pool_stop.deadline_s() < math.inf
-        self._saved.has_seen_end |= is_ending
+        self._saved.ends_seen += is_ending
         return is_ending
 
     def time_left(self) -> float:

@@ -214,7 +214,7 @@ def _call(function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str
     try:
         result = function(*args, **kwargs)
         if (running := running_call()) is not None and STUDY in running.headers:
-            running.first_job()._saved.check_return()
+            running.first_job()._saved.check_return(getattr(function, "__name__", "a call"))
     except Killed:
         raise
     except BaseException as error:  # including SystemExit, which argparse raises

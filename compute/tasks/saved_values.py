@@ -107,14 +107,15 @@ class SavedValues:
     def __init__(self, origin: JobOrigin, job: JobMetadata, comm: Any = None) -> None:
         self.first_id: str = (job.headers or {}).get(FIRST_JOB) or f"{job.queue}/{job.offset}"
         self.is_of_study = STUDY in (job.headers or {})
-        self.has_seen_end = False  # Whether `CurrentJob.ending` has been true.
+        self.ends_seen = 0  # How often the task has found `CurrentJob.ending` true.
         self._origin = origin
         self._job = job
         self._comm = comm
         self._is_new = job.attempt == 1 and FIRST_JOB not in (job.headers or {})
         self._names: set[str] = set()  # The names of the values that this attempt of the job has saved.
-        # The names of the `CurrentJob.step` calls that this attempt has run or is running.
-        self._steps: set[str] = set()
+        # The names of the `CurrentJob.step` calls that this attempt has run or is running, each with the value that
+        # `ends_seen` had at its start.
+        self._steps: dict[str, int] = {}
 
     @contextmanager
     def step(self, name: str) -> Iterator[None]:
@@ -127,11 +128,11 @@ class SavedValues:
                 f"this attempt has done the step {name!r} already",
                 f"give each step its own name, such as f'{name} {{number}}'",
             )
-        self._steps.add(name)
+        self._steps[name] = self.ends_seen
         try:
             yield
         except BaseException:
-            self._steps.discard(name)  # The step has failed, so free its name and let the task try it again.
+            del self._steps[name]  # The step has failed, so free its name and let the task try it again.
             raise
 
     def find(self, name: str) -> bytes | None:
@@ -159,13 +160,13 @@ class SavedValues:
         if self.is_of_study and self._is_new and not self._names:
             self.save(STARTED, lambda: True)
 
-    def check_return(self) -> None:
-        """Keep a study from silently reusing what a call returns if it may have stopped early because of `ending`."""
-        if self.is_of_study and self.has_seen_end:
-            if (self._names or not self._is_new) and pool_stop.deadline_s() < math.inf:
-                raise Interrupted("the call returned after it saw `ending`, so the next run continues it")
+    def check_return(self, what: str, ends_seen_before: int = 0) -> None:
+        """Refuse or warn about the value of a call or step that may have stopped early because of `ending`."""
+        if self.ends_seen > ends_seen_before:
+            if self.is_of_study and pool_stop.deadline_s() < math.inf:
+                raise Interrupted(f"{what} returned after it saw `ending`, so the next run continues it")
             sys.stderr.write(
-                "penstock: a call returned after it saw `ending`, and its result will be reused. If it stopped early, "
+                f"penstock: {what} returned after it saw `ending`, and its result will be reused. If it stopped early, "
                 "it must raise penstock.Interrupted instead.\n"
             )
 
@@ -183,6 +184,8 @@ class SavedValues:
 
         That error makes the job dead at once, because a retry would repeat the side effects and fail again.
         """
+        if name in self._steps:
+            self.check_return(f"the step {name!r}", self._steps[name])
         what = f"the step {name!r} did run, but its result" if name else "the state"
         try:
             data = pack(value)

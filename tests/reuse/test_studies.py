@@ -353,7 +353,7 @@ def call(x):
     if run == "last":
         return job.saved
     for _ in range(3000):
-        time.sleep(0 if job.ending else 0.01)
+        time.sleep(0 if (job.ending if x else job.time_left() < 60) else 0.01)
     if x == 0:
         return "returned"
     job.save("saved")
@@ -386,6 +386,13 @@ def test_a_call_that_saves_and_returns_early_is_continued(desk):
     program = INTERRUPTED.replace("raise penstock.Interrupted()", "return 'incomplete'") + SUBMITS
     train(desk, "SIGTERM", program)
     assert train(desk, "last", program) == "['returned', 'saved', None, None]"
+
+
+@pytest.mark.parametrize("value", ["'incomplete'", "job.step('a', lambda: job.ending and 'incomplete')"])
+def test_a_call_or_step_without_a_checkpoint_that_returns_early_runs_again(desk, value):
+    program = INTERRUPTED.replace('job.save("saved")', f"return {value}").replace("job.saved", "job.step('a', int)")
+    train(desk, "SIGTERM", program + SUBMITS)
+    assert train(desk, "last", program + SUBMITS) == "['returned', 0, 0, 0]"
 
 
 GOES_ON = """
