@@ -107,6 +107,8 @@ class SavedValues:
     def __init__(self, origin: JobOrigin, job: JobMetadata, comm: Any = None) -> None:
         self.first_id: str = (job.headers or {}).get(FIRST_JOB) or f"{job.queue}/{job.offset}"
         self.is_of_study = STUDY in (job.headers or {})
+        # Whether a step was refused. The task may catch that exception, and must then not save it as a failure.
+        self._is_cut_off = False
         self.ends_seen = 0  # How often the task has found `CurrentJob.ending` true.
         self._origin = origin
         self._job = job
@@ -128,6 +130,8 @@ class SavedValues:
                 f"this attempt has done the step {name!r} already",
                 f"give each step its own name, such as f'{name} {{number}}'",
             )
+        self._is_cut_off = self._may_have_stopped_early  # The step might work on incomplete data.
+        self._check_cut_off()
         self._steps[name] = self.ends_seen
         try:
             yield
@@ -160,15 +164,25 @@ class SavedValues:
         if self.is_of_study and self._is_new and not self._names:
             self.save(STARTED, lambda: True)
 
+    @property
+    def _may_have_stopped_early(self) -> bool:
+        """Whether this is a call of a study that has ended, and the call has noticed that."""
+        return self.ends_seen > 0 and self.is_of_study and pool_stop.deadline_s() < math.inf
+
     def check_return(self, what: str, ends_seen_before: int = 0) -> None:
         """Refuse or warn about the value of a call or step that may have stopped early because of `ending`."""
-        if self.ends_seen > ends_seen_before:
-            if self.is_of_study and pool_stop.deadline_s() < math.inf:
-                raise Interrupted(f"{what} returned after it saw `ending`, so the next run continues it")
+        if self._may_have_stopped_early or self.ends_seen > ends_seen_before:
+            self._is_cut_off = self._may_have_stopped_early
+            fate = "the next run continues from the last save" if self._is_cut_off else "its result will be reused"
             sys.stderr.write(
-                f"penstock: {what} returned after it saw `ending`, and its result will be reused. If it stopped early, "
-                "it must raise penstock.Interrupted instead.\n"
+                f"penstock: {what} returned after it saw `ending`, and {fate}. If it stopped early, it must save its "
+                "position and raise penstock.Interrupted instead.\n"
             )
+        self._check_cut_off()
+
+    def _check_cut_off(self) -> None:
+        if self._is_cut_off:
+            raise Interrupted("the study has been stopped, so the next run continues this call")
 
     def check_files(self) -> None:
         """Keep later runs from using this job's result and saved values if a declared file of its study has changed."""
@@ -184,6 +198,7 @@ class SavedValues:
 
         That error makes the job dead at once, because a retry would repeat the side effects and fail again.
         """
+        self._check_cut_off()
         if name in self._steps:
             self.check_return(f"the step {name!r}", self._steps[name])
         what = f"the step {name!r} did run, but its result" if name else "the state"

@@ -388,11 +388,19 @@ def test_a_call_that_saves_and_returns_early_is_continued(desk):
     assert train(desk, "last", program) == "['returned', 'saved', None, None]"
 
 
-@pytest.mark.parametrize("value", ["'incomplete'", "job.step('a', lambda: job.ending and 'incomplete')"])
+@pytest.mark.parametrize("value", ["'incomplete'", "job.step('a', lambda: 'incomplete')"])
 def test_a_call_or_step_without_a_checkpoint_that_returns_early_runs_again(desk, value):
     program = INTERRUPTED.replace('job.save("saved")', f"return {value}").replace("job.saved", "job.step('a', int)")
     train(desk, "SIGTERM", program + SUBMITS)
     assert train(desk, "last", program + SUBMITS) == "['returned', 0, 0, 0]"
+
+
+def test_a_step_that_stops_early_is_not_saved_even_as_a_failure(desk):
+    catches = "try: job.step('a', lambda: job.ending)\n    except Exception: job.save('failed')"
+    program = INTERRUPTED.replace("job.ending if x else ", "").replace('job.save("saved")', catches)
+    program = program.replace("job.saved", "job.saved or job.step('a', int)") + SUBMITS
+    train(desk, "SIGTERM", program)
+    assert train(desk, "last", program) == "['returned', 0, 0, 0]"
 
 
 GOES_ON = """
