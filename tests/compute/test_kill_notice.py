@@ -217,7 +217,9 @@ def test_a_coroutine_is_cancelled_once_by_its_limit_and_a_stuck_thread(start, tm
 @slow
 def test_a_thread_saves_at_its_time_limit(client, spawn):
     client.create_queue("told")
-    job = told_tasks.thread_saves.submit(client)
     spawn(queue="told", ranks=1, **TOLD)
+    # The first save of a process imports the client, which can outlast the time limit on a busy machine.
+    told_tasks.thread_saves.options(time_limit=60).submit(client, only_connects=True).result(60)
+    job = told_tasks.thread_saves.submit(client)
     wait_until(lambda: job.status() == "dead", "the time limit")
     assert "has saved" in job.describe().lines

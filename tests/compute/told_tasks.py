@@ -179,10 +179,12 @@ async def cleans_slowly(at):
 
 
 @task(queue="told", concurrency=4, time_limit=2, max_failures=1)
-def thread_saves():
+def thread_saves(only_connects=False):
     job = penstock.current_job()
+    if only_connects:
+        job.save("connected")
+        return
     try:
-        job.save("at the start")  # This connects to the broker, which may be slow.
         wait_for(lambda: False)
     finally:
         time.sleep(0.3)  # By now, a failure that was reported at the limit would have ended the lease.
