@@ -216,8 +216,8 @@ def test_a_coroutine_is_cancelled_once_by_its_limit_and_a_stuck_thread(start, tm
 
 @slow
 def test_a_thread_saves_at_its_time_limit(client, spawn):
-    client.create_queue("told")
-    spawn(queue="told", ranks=1, **TOLD)
+    client.create_queue("threads")
+    spawn(queue="threads", ranks=1, **TOLD)
     # The first save of a process imports the client, which can outlast the time limit on a busy machine.
     told_tasks.thread_saves.options(time_limit=60).submit(client, only_connects=True).result(60)
     job = told_tasks.thread_saves.submit(client)

@@ -178,7 +178,7 @@ async def cleans_slowly(at):
         Path(at, "cleaned1").touch()
 
 
-@task(queue="told", concurrency=4, time_limit=2, max_failures=1)
+@task(queue="threads", concurrency=4, time_limit=2, max_failures=1)
 def thread_saves(only_connects=False):
     job = penstock.current_job()
     if only_connects:
