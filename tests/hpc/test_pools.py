@@ -43,9 +43,13 @@ class Desk:
         for step in steps[:first]:
             self.follow(step)
         self.rest = steps[first:]
-        token = site.ok("head", "penstock token add tests")
-        self.client = connect(self._socket, token=token)
+        self._token = site.ok("head", "penstock token add tests")
+        self.client = connect(self._socket, token=self._token)
         self.gate = site.home / "gate"
+
+    def reopen(self) -> None:
+        self.serve()
+        self.client = connect(self._socket, token=self._token)
 
     def follow(self, example):
         return as_shown(example, lambda line: self.site.ok("head", line))
@@ -81,9 +85,16 @@ class Desk:
         wait_until(lambda: not self.site.ok("head", "squeue -h"), "the end of the allocation")
 
 
+DESKS: dict[object, Desk] = {}
+
+
 @pytest.fixture(scope="module")
 def desk(site: Site) -> Iterator[Desk]:
-    desk = Desk(site)
+    # A worker of pytest can return to this module, but the first steps of the guide work only once on a site.
+    if desk := DESKS.get(site.home):
+        desk.reopen()
+    else:
+        desk = DESKS[site.home] = Desk(site)
     yield desk
     desk.client.close()
     desk.kill_daemon()
