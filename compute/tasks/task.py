@@ -191,6 +191,12 @@ class Task(Generic[P, R]):
         except (ValueError, TypeError) as error:
             raise InvalidArgument(f"{self.name}: {error}") from error
 
+    def _prepare(self, values: Sequence[Any], arguments: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
+        """Check one call, and return the body of its job and the headers that depend on the call."""
+        named = self.by_name(values, arguments)
+        plain = self._converted(named)
+        return (named, {}) if plain is None else (plain, {TYPED: True})
+
     def _converted(self, arguments: Mapping[str, Any]) -> dict[str, Any] | None:
         """Check a job's arguments, and return them as plain values, or None if they need no conversion."""
         signature = self._signature
@@ -494,9 +500,10 @@ class TaskSubmitter(Generic[P, R]):
 
     def _prepare(self, values: Sequence[Any], arguments: Mapping[str, Any]) -> tuple[dict[str, Any], TaskName]:
         """Check one job's arguments, and return them ready for sending, together with the task's name."""
-        named = self.task.by_name(values, arguments)
-        plain = self.task._converted(named)
-        return plain or named, self._name(plain is not None)
+        body, headers = self.task._prepare(values, arguments)
+        name = self._name(False)
+        name.headers = {**headers, **name.headers}
+        return body, name
 
     def _name(self, is_typed: bool) -> TaskName:
         """Return the task's name, carrying the headers and the result decoder for its jobs."""
