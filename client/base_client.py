@@ -13,31 +13,23 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack
 
 from ..peers import values
 from ..peers.errors import InvalidArgument, PenstockError
-from ..peers.headers import COMMAND
+from ..peers.headers import BUNDLED, COMMAND
 from ..peers.queue_options import pack_options
 from ..peers.transport.curve import raw
 from ..peers.units import Duration
-from .code.program import BundledTask, Program, Wishes, delay_of
+from .code.program import Program, Wishes, delay_of
 from .connection import operations
 from .connection.base_connection import BaseConnection, Consistency
 from .connection.steps import Steps
 from .jobs.call import call
 from .jobs.commands import COMMANDS_QUEUE, command_job
-from .jobs.functions import TaskLike, function_job
+from .jobs.functions import function_job
 from .jobs.job import BaseJob
 from .jobs.job_array import BaseJobArray
 from .jobs.schedules import BaseSchedules
-from .jobs.submit import (
-    SEVERAL_STEPS,
-    Gather,
-    PackedJobs,
-    TaskName,
-    submit_many,
-    submit_one,
-    unpacker_of,
-    with_queue,
-    with_starting_pool,
-)
+from .jobs.spec import JobSpec, is_task, job_for, spec_for
+from .jobs.submit import SEVERAL_STEPS, Gather, PackedJobs, submit_many, submit_one, with_queue, with_starting_pool
+from .jobs.support import ARRAY, CALL, JOB
 from .messages.base_consumer import BaseConsumer
 from .messages.delivery import Delivery
 from .messages.events import BaseWatch, EventStream
@@ -89,7 +81,6 @@ class BaseClient(Generic[P, C, M, J, A, S, W, U]):
         self._submitters: dict[str, P] = {}
         self._programs: dict[tuple[str, bool], Program] = {}  # keyed by (queue, is_isolated)
         self._stored: dict[str, StoredResults] = {}  # by queue
-        self._compared: set[tuple[str, str]] = set()  # the (queue, rate) pairs that `_compare_rate` has checked
         self._lock = threading.Lock()
 
     @property
@@ -238,48 +229,44 @@ class BaseClient(Generic[P, C, M, J, A, S, W, U]):
     def _retry_dead(self, queue: str, limit: int | None, fresh: bool) -> Steps[A]:
         return self._array(queue, (yield from operations.retry_dead(queue, limit, fresh)))
 
-    def _submit(
-        self, queue: str, args: Any, *, task: str | None = None, once: str | None = None, **options: Unpack[JobOptions]
-    ) -> Steps[J]:
-        given: dict[str, Any] = dict(options)
-        if (id := given.pop("id", None)) is not None:
-            given["ids"] = [id]
-        is_special = isinstance(task, BundledTask) or (isinstance(task, TaskName) and task.reuse is not None)
-        if is_special or once is not None or self._connection.tracing is not None or SEVERAL_STEPS & given.keys():
-            job: J = (yield from self._submit_all(queue, [args], task, {**given, "once": once}, is_single=True))[0]
+    # -- submitting: all entry points end in `_submit_one` or `_submit_packed` --------------------------------------
+
+    def _submit(self, queue: Any, args: Any, task: Any, options: Mapping[str, Any]) -> Steps[J]:
+        return (yield from self._submit_one(*job_for(JOB, queue, args, task, options)))
+
+    def _submit_one(self, spec: JobSpec, body: bytes) -> Steps[J]:
+        if spec.task == BUNDLED or spec.reuse or self._connection.tracing or not SEVERAL_STEPS.isdisjoint(spec.options):
+            job: J = (yield from self._submit_packed(spec, [body], is_single=True))[0]
             return job
-        create = given.pop("create", False)
-        steps = partial(submit_one, self._submitter(queue), values.pack(args), task, given)
-        job = self.JOB(self._connection, queue, *(yield from self._into_queue(queue, create, steps, task)))
-        job._unpack = unpacker_of(task)
+        steps = partial(submit_one, self._submitter(spec.queue), spec, body)
+        job = self.JOB(self._connection, spec.queue, *(yield from self._into_queue(spec, steps)))
+        job._unpack = spec.unpack
         return job
 
-    def _into_queue(self, queue: str, create: Any, steps: Callable[[], Steps[T]], task: str | None) -> Steps[T]:
+    def _submit_packed(self, spec: JobSpec, packed: PackedJobs, is_single: bool = False) -> Steps[A]:
+        """Store the jobs' code, find their stored results, and submit the remaining jobs."""
+        jobs = self._submitter(spec.queue), (yield from self._with_code(spec)), packed, is_single
+        steps = partial(submit_many, *jobs)
+        if spec.reuse is not None:
+            from .reuse.tasks import submit_reusing  # imported here because few programs need it
+
+            steps = partial(submit_reusing, self._stored_results(spec.queue), *jobs)
+        array = self._array(spec.queue, *(yield from self._into_queue(spec, steps)))
+        array._unpack = spec.unpack
+        return array
+
+    def _into_queue(self, spec: JobSpec, steps: Callable[[], Steps[T]], timeout: Duration | None = None) -> Steps[T]:
         """Run `steps()`, which submits jobs. If the queue is missing, create it or wait for a starting pool."""
-        if create is False:
-            steps = partial(with_starting_pool, self._connection, steps)
-        submitted = yield from with_queue(queue, create, steps, task)
-        if create and isinstance(task, TaskName) and isinstance(create, Mapping) and create.get("rate") is not None:
-            yield from self._compare_rate(queue, create["rate"])
-        return submitted
+        if spec.options.get("create", False) is False:
+            steps = partial(with_starting_pool, self._connection, steps, timeout)
+        return with_queue(self._connection, spec, steps)
 
     def _call(
-        self,
-        queue: str,
-        args: Any,
-        task: str | None,
-        timeout: Duration | None,
-        keep: bool,
-        options: Mapping[str, Any],
+        self, queue: Any, args: Any, task: Any, timeout: Duration | None, keep: bool, options: Mapping[str, Any]
     ) -> Steps[Any]:
-        given = dict(options)
-        create = given.pop("create", False)
-        if isinstance(task, BundledTask):
-            given = yield from self._with_bundle(queue, task, given)
-        steps = partial(call, self._connection, queue, args, task, timeout, keep, given)
-        if create is False:
-            steps = partial(with_starting_pool, self._connection, steps, timeout)
-        return (yield from with_queue(queue, create, steps, task))
+        spec, body = job_for(CALL, queue, args, task, options)
+        steps = partial(call, self._connection, (yield from self._with_code(spec)), body, timeout, keep)
+        return (yield from self._into_queue(spec, steps, timeout))
 
     def _program(self, queue: str, is_isolated: bool) -> Program:
         key = queue, is_isolated
@@ -287,123 +274,58 @@ class BaseClient(Generic[P, C, M, J, A, S, W, U]):
             self._programs[key] = Program(self._connection, queue, Wishes(is_isolated))
         return self._programs[key]
 
-    def _with_bundle(self, queue: str, task: BundledTask, options: Mapping[str, Any]) -> Steps[dict[str, Any]]:
-        """Upload the code of a task with `bundle=True`, and return the options with headers that refer to the code."""
-        return with_headers(options, (yield from self._program(queue, True).for_task(task, delay_of(options))))
-
-    def _submit_command(self, queue: str, command: Any, cwd: Any, env: Any, options: JobOptions) -> Steps[J]:
-        call = command_job(command, cwd, env, final="max_failures" not in options)
-        # Create a missing queue only if it has the default name, because any other name may be a typo.
-        given: JobOptions = {"create": queue == COMMANDS_QUEUE, **options}
-        return self._submit(queue, call, task=COMMAND, **given)
-
-    def _submit_commands(self, queue: str, commands: Any, cwd: Any, env: Any, options: Mapping[str, Any]) -> Steps[A]:
-        final = "max_failures" not in options
-        each = several(commands, "commands", 'commands, each a list such as [["./simulate", "--x", "3"]]')
-        calls = [command_job(command, cwd, env, final) for command in each]
-        return self._submit_all(queue, calls, COMMAND, {"create": queue == COMMANDS_QUEUE, **options})
-
-    def _submit_many(
-        self,
-        queue: str,
-        many_args: Iterable[Any],
-        task: str | None,
-        gather: Gather | None,
-        options: Mapping[str, Any],
-    ) -> Steps[A]:
-        if gather is not None and not isinstance(gather[0], str):
-            gather[0].options()._prepare((), gather[1])  # check the gather job's arguments before any job is sent
-        if is_frame(many_args):
-            from .jobs.frames import rows_of
-
-            many_args = rows_of(many_args, options.get("labels"))
-        jobs = yield from self._submit_all(queue, many_args, task, options)
-        if gather is not None:
-            target, args, *more = gather
-            last: dict[str, Any] = {"after": jobs, **(more[0] if more else {})}
-            if (once := options.get("once")) is not None:
-                last["once"] = f"{once}/gather"
-            jobs.gather = yield from (
-                self._submit(target, args, **last)
-                if isinstance(target, str)
-                else target.options(**last).submit(_Submitting(self), **args)
-            )
-        return jobs
-
-    def _map(
-        self,
-        function: Callable[..., Any],
-        iterables: Sequence[Iterable[Any]],
-        queue: str,
-        pickled: bool,
-        options: Mapping[str, Any],
-    ) -> Steps[A]:
-        calls = zip(*iterables, strict=False)
-        if isinstance(function, TaskLike):
-            named = [function.by_name(each, {}) for each in calls]
-            jobs: A = yield from function.options(**options).submit_many(_Submitting(self), named)
-            return jobs
-        packed = [function_job(function, each, {}, pickled, "max_failures" not in options) for each in calls]
-        task = packed[0][0] if packed else None
-        if packed:
-            header = yield from self._program(queue, False).for_map(function, pickled, delay_of(options))
-            options = with_headers(options, header)
-        return (yield from self._submit_all(queue, [call for _, call in packed], task, options))
-
-    def _submit_all(
-        self,
-        queue: str,
-        many_args: Iterable[Any],
-        task: str | None,
-        options: Mapping[str, Any],
-        is_single: bool = False,
-    ) -> Steps[A]:
-        packed = [values.pack(args) for args in several(many_args, "many_args", "values, one for each job")]
-        return (yield from self._submit_packed(queue, packed, task, options, is_single))
-
-    def _submit_packed(
-        self, queue: str, packed: PackedJobs, task: str | None, options: Mapping[str, Any], is_single: bool = False
-    ) -> Steps[A]:
-        given = dict(options)
-        create = given.pop("create", False)
-        if isinstance(task, BundledTask):
-            given = yield from self._with_bundle(queue, task, given)
-        steps = partial(submit_many, self._submitter(queue), packed, task, given, is_single)
-        if isinstance(task, TaskName) and task.reuse is not None:
-            from .reuse.tasks import submit_reusing  # imported here because few programs need it
-
-            stored = self._stored_results(queue)
-            steps = partial(submit_reusing, stored, self._submitter(queue), packed, task, given, is_single)
-        jobs = self._array(queue, *(yield from self._into_queue(queue, create, steps, task)))
-        jobs._unpack = unpacker_of(task)
-        return jobs
+    def _with_code(self, spec: JobSpec) -> Steps[JobSpec]:
+        """Upload the code of a task with `bundle=True`, and return the spec with headers that refer to the code."""
+        if "bundle" not in spec.features:
+            return spec
+        program, task = self._program(spec.queue, True), spec.source
+        return spec.with_headers((yield from program.for_task(task.__module__, task.name, delay_of(spec.options))))
 
     def _stored_results(self, queue: str) -> StoredResults:
         from .reuse.stored import StoredResults
 
         return self._stored.get(queue) or self._stored.setdefault(queue, StoredResults(self._connection, queue))
 
-    def _compare_rate(self, queue: str, rate: str) -> Steps[None]:
-        """Warn once if the queue's rate limit differs from `rate`, the limit that the submitted task declares."""
-        if (queue, rate) not in self._compared:
-            self._compared.add((queue, rate))
-            # The jobs are already stored, so this check must not fail the submit. A user who may only push jobs is not
-            # allowed to describe the queue.
-            with suppress(PenstockError):
-                operations.warn_of_other_options((yield from operations.describe(queue)), pack_options({"rate": rate}))
+    def _submit_command(self, queue: str, command: Any, cwd: Any, env: Any, options: JobOptions) -> Steps[J]:
+        call = command_job(command, cwd, env, final="max_failures" not in options)
+        # Create a missing queue only if it has the default name, because any other name may be a typo.
+        return self._submit(queue, call, COMMAND, {"create": queue == COMMANDS_QUEUE, **options})
 
+    def _submit_commands(self, queue: str, commands: Any, cwd: Any, env: Any, options: Mapping[str, Any]) -> Steps[A]:
+        each = several(commands, "commands", 'commands, each a list such as [["./simulate", "--x", "3"]]')
+        calls = [command_job(command, cwd, env, "max_failures" not in options) for command in each]
+        return self._submit_many(queue, calls, COMMAND, None, {"create": queue == COMMANDS_QUEUE, **options})
 
-class _Submitting:
-    """A stand-in for the client, passed to a task's `submit` and `submit_many`.
+    def _submit_many(
+        self, queue: Any, many_args: Iterable[Any], task: Any, gather: Gather | None, options: Mapping[str, Any]
+    ) -> Steps[A]:
+        spec = spec_for(ARRAY, queue, task, options)
+        if gather is not None:  # Check the gather job before any job is sent.
+            last, body = job_for(JOB, *gather[:2], None, dict(*gather[2:]))
+            last._replace(options={"after": (), **last.options}).pack(body)
+        if spec.source is not None and type(task) is not JobSpec:
+            spec, many_args = spec.for_rows(many_args)
+        elif is_frame(many_args):
+            from .jobs.frames import rows_of
 
-    Its methods do not block. They return generators of requests ("steps") for the caller to run.
-    """
+            many_args = rows_of(many_args, options.get("labels"))
+        packed = [*map(values.pack, several(many_args, "many_args", "values, one for each job"))]
+        jobs = yield from self._submit_packed(spec, packed)
+        if gather is not None:
+            once = {} if spec.options.get("once") is None else {"once": f"{spec.options['once']}/gather"}
+            jobs.gather = yield from self._submit_one(last._replace(options={"after": jobs, **last.options, **once}), body)
+        return jobs
 
-    def __init__(self, client: BaseClient[Any, Any, Any, Any, Any, Any, Any, Any]) -> None:
-        self.submit = client._submit
-        self._submit_many = client._submit_many
-
-    def submit_many(
-        self, queue: str, many_args: Iterable[Any], *, task: str | None, gather: Gather | None, **options: Any
-    ) -> Steps[Any]:
-        return self._submit_many(queue, many_args, task, gather, options)
+    def _map(
+        self, function: Any, iterables: Sequence[Iterable[Any]], queue: str, pickled: bool, options: Mapping[str, Any]
+    ) -> Steps[A]:
+        calls = zip(*iterables, strict=False)
+        if is_task(function):
+            spec, bodies = spec_for(ARRAY, function, None, options).for_calls([(each, {}) for each in calls])
+        else:
+            made = [function_job(function, each, {}, pickled, "max_failures" not in options) for each in calls]
+            spec, bodies = spec_for(ARRAY, queue, made[0][0] if made else None, options), [body for _, body in made]
+            if made:
+                program = self._program(queue, False)
+                spec = spec.with_headers((yield from program.for_map(function, pickled, delay_of(options))))
+        return (yield from self._submit_packed(spec, [*map(values.pack, bodies)]))

@@ -30,6 +30,7 @@ from .jobs.job import Job
 from .jobs.job_array import JobArray
 from .jobs.outcomes import JobOutcome
 from .jobs.schedules import Schedules
+from .jobs.spec import TaskLike
 from .jobs.submit import Gather
 from .messages.base_consumer import TaskNames
 from .messages.batcher import BATCH_BYTES, BATCH_MAX
@@ -727,12 +728,12 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
     # -- jobs ------------------------------------------------------------------------------------------------------
 
     def submit(
-        self, queue: str, args: Any, *, task: str | None = None, once: str | None = None, **options: Unpack[JobOptions]
+        self, queue: str | TaskLike, args: Any, *, task: str | None = None, once: str | None = None, **options: Unpack[JobOptions]
     ) -> Job:
         """Submit a job, and return it once it is stored durably.
 
         Args:
-            queue: The name of the queue.
+            queue: The name of the queue, or a task. With a task, this method behaves like `Task.submit`.
             args: The arguments of the job, usually a dictionary of keyword arguments for its task. Values may be
                 numbers, strings, bytes, lists, tuples, sets, dictionaries, dates, times, NumPy arrays, SciPy sparse
                 matrices, and pandas data frames and series.
@@ -748,11 +749,11 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
             TooLarge: The arguments exceed `max_message`, which is 64 MiB by default.
             InvalidArgument: An option is invalid, or a value cannot be sent.
         """
-        return self._run(self._submit(queue, args, task=task, once=once, **options))
+        return self._run(self._submit(queue, args, task, options if once is None else {**options, "once": once}))
 
     def submit_many(
         self,
-        queue: str,
+        queue: str | TaskLike,
         many_args: Iterable[Any],
         *,
         task: str | None = None,
@@ -767,7 +768,7 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
         safe to repeat the call.
 
         Args:
-            queue: The name of the queue.
+            queue: The name of the queue, or a task.
             many_args: The arguments of each job, as for `submit`. A data frame of pandas or polars makes a job of each
                 row, with an argument for each column in which the row has a value.
             task: The name of the task, if the queue has several.
@@ -836,7 +837,7 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
 
     def call(
         self,
-        queue: str,
+        queue: str | TaskLike,
         args: Any,
         *,
         task: str | None = None,
@@ -850,7 +851,7 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
         from the errors below, it raises the same errors as `submit`.
 
         Args:
-            queue: The name of the queue.
+            queue: The name of the queue, or a task. A call never reuses a stored result.
             args: The arguments of the job, as for `submit`.
             task: The name of the task, if the queue has several.
             timeout: How long to wait. `None` waits forever. Unless you pass `ttl` or `keep`, the timeout is also the

@@ -14,30 +14,32 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent import futures
 from contextlib import contextmanager, suppress
 from functools import partial
-from itertools import islice
+from itertools import groupby, islice
 from operator import index
 from types import BuiltinFunctionType, FunctionType, TracebackType
 from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack
 
 from ..peers import values
 from ..peers.errors import Closed, InvalidArgument, PenstockError, shown
-from ..peers.headers import FUNCTION, PICKLED
+from ..peers.headers import AS_TASK, FUNCTION, PICKLED
 from ..peers.reuse import DISCARD, SAVED_VALUES
 from ..peers.units import Duration
 from .client import Client
-from .code.calls import NO_HEADER, CallMaker, CallOptions, Prepared
+from .code.calls import CallMaker, CallOptions, Prepared
 from .code.local_broker import LocalBroker
-from .code.program import BundledTask, Wishes, delay_of
+from .code.program import Wishes, delay_of
 from .code.study import study_in
 from .code.surroundings import matching_files, named_variables
 from .connection.forks import after_fork_in_child
 from .connection.operations import describe
 from .connection.steps import Deadline
 from .factory import connect
-from .jobs.functions import FUNCTIONS_QUEUE, TaskLike
+from .jobs.functions import FUNCTIONS_QUEUE
 from .jobs.futures import Begun, FutureReader, JobFuture, StoredResult, as_future, broken_pool, withdraw
-from .jobs.submit import PackedJob, pack_job, unpacker_of, with_queue
-from .reuse.options import ExecutorReuse, check_version, keeping, reuse_ms_of
+from .jobs.spec import Arguments, JobSpec, Reuse, is_task, spec_for
+from .jobs.submit import with_queue
+from .jobs.support import EXECUTOR, LOCAL, warn_once
+from .reuse.options import check_version, keeping, reuse_ms_of
 
 # The reading thread would otherwise import these on first use, perhaps while the program exits after Ctrl-C. Defining a
 # named tuple then makes CPython forget the interrupt, and exit with 1 instead of by the signal.
@@ -47,10 +49,8 @@ from .types.headers import with_headers
 from .types.message_options import JobOptions
 
 if TYPE_CHECKING:
-    from .reuse.calls import Made
-    from .reuse.code import Parts
-    from .reuse.executors import Arguments, Reuser
-    from .reuse.values import Doubt
+    from .reuse.executors import Reuser
+    from .reuse.reports import Tally
 
 T = TypeVar("T")
 
@@ -60,8 +60,6 @@ NOT_HERE = {
     "for processes of your own, use Executor.local(max_workers=N)",
     "mp_context": "the pool starts the processes",
     "max_tasks_per_child": "start the pool with --jobs-per-process N",
-    "id": "each call is a job of its own",
-    "if_exists": "each call is a job of its own",
 }
 
 
@@ -148,32 +146,36 @@ class Executor(futures.Executor):
         for name in NOT_HERE.keys() & {name for name, value in options.items() if value is not None}:
             raise InvalidArgument(f"a Penstock executor has no {name}", NOT_HERE[name])
         self._options: dict[str, Any] = {name: value for name, value in options.items() if name not in NOT_HERE}
-        pack_job(None, None, self._options)  # reject invalid options early
         if initializer is not None and not callable(initializer):
             raise TypeError("initializer must be a callable")
         patterns = _patterns(files)
         wishes = _wishes(bundle, initializer is not None, env, patterns, self._broker)
         age_ms = reuse_ms_of(reuse)
         check_version(version, age_ms is not None)
-        self._reuse = None if age_ms is None else ExecutorReuse(age_ms, False, version, patterns, os.getcwd())
+        self._files = patterns, os.getcwd()
         self._reuser: Reuser | None = None
-        self._first_start: Parts | Doubt = {}  # the fingerprint of the initializer, from when it was pickled
+        self._tallies: dict[str, Tally] = {}  # the counts of reused calls to report at shutdown, by the function's name
         self._calls = CallOptions(
             wishes,
             is_pickled=pickled or pickled_results or (wishes is not None and wishes.is_isolated),
             pickled_results=pickled_results,
-            is_final="max_failures" not in options,
             delay_s=delay_of(options),
             initializer=None if initializer is None else partial(initializer, *initargs),
             is_local=self._broker is not None,
+            is_study=self._is_study,
         )
-        self._queue = queue
+        create = options.get("create", queue == FUNCTIONS_QUEUE)
+        given = {**self._options, "create": keeping([age_ms]) if create is True else create}
+        spec = spec_for(LOCAL if self._broker else EXECUTOR, queue, PICKLED if self._calls.is_pickled else FUNCTION, given)
+        spec.pack(b"")  # reject invalid options early
+        # the spec for calls of plain functions
+        self._spec = spec._replace(reuse=None if age_ms is None else Reuse(age_ms, False, version))
+        self._spec = self._spec if self._broker is None else self._broker.fitted(self._spec)
+        self._latest: tuple[object, JobSpec] = None, spec  # the latest task of a local executor, and its spec
         self._owns_client = not isinstance(endpoint, Client)
         self._client = endpoint if isinstance(endpoint, Client) else connect(endpoint)
         self._maker: CallMaker | None = None
         self._readers: dict[str, FutureReader] = {}
-        # The task and headers of the latest call, and a job with these headers, so that they are packed only once.
-        self._latest: tuple[str, Mapping[str, str], Mapping[str, str], PackedJob] | None = None
         self._lock = threading.RLock()
         self._closed = False
         self._fork_error: Closed | None = None  # set in the child after a fork
@@ -195,6 +197,9 @@ class Executor(futures.Executor):
         Arguments and results may be any picklable objects. The worker processes inherit your environment and working
         directory. The script needs no `if __name__ == "__main__":`, and notebooks work too. No other user can reach the
         broker. Its processes and files disappear at `shutdown`, or when your program exits, even after `kill -9`.
+
+        A task runs with the options that it sets, such as its time limit, retries, cores, `validate`, `reuse` and
+        `version`. If this machine lacks what a call needs, you get a warning, and the call runs with what there is.
 
         Args:
             directory: A directory in which results are kept for later runs, even after a crash or a reboot. It is
@@ -234,7 +239,7 @@ class Executor(futures.Executor):
         except BaseException:
             broker.close()
             raise
-        executor._reuse = executor._reuse and executor._reuse._replace(is_forced=is_forced)
+        executor._spec = _forced(executor._spec, is_forced)
         parts = executor._readers, executor._client
         broker.when_lost(partial(_give_up, *parts))
         weakref.finalize(executor, _close_later, *parts, broker, os.getpid()).atexit = False
@@ -245,7 +250,7 @@ class Executor(futures.Executor):
         """The number of calls that can run at once, which is the number of ranks in all pools of the queue."""
         if self._broker is not None:
             return self._broker.ranks
-        return sum(pool.ranks for pool in self._client.pools() if self._queue in pool.queues)
+        return sum(pool.ranks for pool in self._client.pools() if self._spec.queue in pool.queues)
 
     @property
     def _max_workers(self) -> int:
@@ -263,10 +268,10 @@ class Executor(futures.Executor):
                 automatically.
             RuntimeError: The executor has been shut down.
         """
-        is_task = _is_task(fn)
-        if self._reuse is None and not (is_task and self._has_own_reuse(fn)):
-            return self._submit(fn, args, kwargs, is_task)
-        return as_future(self._submit_reusing(fn, [(args, kwargs)], deque())[0])
+        spec = self._spec_of(fn)
+        if spec.reuse is None:
+            return self._submit(spec, fn, None, None, args, kwargs)
+        return as_future(self._submit_reusing(spec, fn, None, deque(), [(args, kwargs)])[0])
 
     def map(
         self,
@@ -295,7 +300,7 @@ class Executor(futures.Executor):
             reuse: If false, these calls run even if results are stored, and their results replace the stored ones.
         """
         calls: Iterable[Any] = zip(*iterables, strict=False)
-        if self._reuse is not None and buffersize is None and all(map(_is_ready, iterables)):
+        if self._spec_of(fn).reuse is not None and buffersize is None and all(map(_is_ready, iterables)):
             calls = [*calls]
         return self.starmap(fn, calls, timeout, chunksize, buffersize, unordered, reuse)
 
@@ -321,18 +326,19 @@ class Executor(futures.Executor):
             raise ValueError("buffersize must be 1 or more, and cannot be combined with unordered")
         deadline = Deadline(timeout)
         begun: Begun = deque()
-        is_task = _is_task(fn)
-        prepared = None if is_task or buffersize is not None else self._call_maker().prepare(fn)
-        calls: Iterator[object] = (self._submit(fn, tuple(each), {}, is_task, prepared, begun) for each in iterable)
+        spec, prepared = self._spec_of(fn), None
+        if spec.reuse is not None and not isinstance(reuse, bool):
+            raise InvalidArgument(f"reuse is {shown(reuse)}", "give True or False")
+        if buffersize is None and (spec.source is None or self._broker is not None):
+            prepared = self._call_maker().prepare(fn if spec.source is None else spec.source.function)
+        calls: Iterator[object] = (self._submit(spec, fn, prepared, begun, tuple(each), {}) for each in iterable)
         try:
             with _withdrawn(begun):
-                if self._reuse is not None or (is_task and self._has_own_reuse(fn)):
-                    if not isinstance(reuse, bool):
-                        raise InvalidArgument(f"reuse is {shown(reuse)}", "give True or False")
-                    send = partial(self._submit_reusing, fn, begun=begun, is_forced=not reuse)
+                if spec.reuse is not None:
+                    send = partial(self._submit_reusing, _forced(spec, not reuse), fn, prepared, begun)
                     arguments: Iterator[Arguments] = ((tuple(each), {}) for each in iterable)
                     if buffersize is None:
-                        send(arguments, prepared=prepared, is_lazy=not _is_ready(iterable), reports=True)
+                        send(arguments, is_lazy=not _is_ready(iterable), reports=True)
                     calls = (send([each]) for each in arguments)
                 deque(islice(calls, buffersize), maxlen=0)
                 # The results in a private broker are read only by this program, as soon as they exist.
@@ -377,7 +383,7 @@ class Executor(futures.Executor):
         self.shutdown()
 
     def _forked(self) -> None:
-        self._lock, self._maker, self._reuser = threading.RLock(), None, None
+        self._lock, self._maker, self._tallies = threading.RLock(), None, {}
         self._fork_error = Closed(
             "this executor was made in the parent process", "create a new executor after the fork"
         )
@@ -387,8 +393,8 @@ class Executor(futures.Executor):
     def _finish(self) -> None:
         for reader in self._readers.values():
             reader.join()
-        if self._reuser is not None:
-            self._reuser.report()
+        while self._tallies:
+            self._tallies.pop(next(iter(self._tallies))).report("run")
         maker, self._maker = self._maker, None
         if maker is not None and self._broker is None and not any(it.has_failures for it in self._readers.values()):
             maker.remove()
@@ -397,123 +403,101 @@ class Executor(futures.Executor):
         if self._broker is not None:
             self._broker.close()
 
+    def _spec_of(self, function: Any) -> JobSpec:
+        """Describe the jobs for the calls of a function or a task."""
+        own, wishes = self._spec, self._calls.wishes
+        if not is_task(function):
+            return own
+        if self._latest[0] is function:
+            return self._latest[1]
+        age_ms, is_forced, version = own.reuse or (None, False, None)
+        spec = spec_for(LOCAL if self._broker else EXECUTOR, function, None, self._options, age_ms)
+        if self._broker is None:
+            if version or (wishes and wishes.is_isolated):
+                warn_once(f"the executor's version, bundle, initializer, env and files do not apply to the task {spec}")
+            return spec
+        # The private pool knows no tasks, so it gets the task's function as a pickle.
+        spec, reuse = spec.source._as_function(spec)._replace(queue=own.queue, unpack=None), spec.reuse
+        reuse = reuse and reuse._replace(version=" ".join(filter(None, (version, reuse.version))) or None)
+        self._latest = function, (spec := self._broker.fitted(_forced(spec._replace(reuse=reuse), is_forced)))
+        return spec
+
     def _submit(
-        self,
-        function: Any,
-        args: Sequence[Any],
-        kwargs: Mapping[str, Any],
-        is_task: bool,
-        prepared: Prepared | None = None,
-        begun: Begun | None = None,
+        self, spec: JobSpec, function: Any, prepared: Prepared | None, begun: Begun | None, args: Any, kwargs: Any
     ) -> JobFuture:
-        if is_task and self._broker is None:
-            sender = _Sender(partial(self._send_task, begun))
-            future: JobFuture = function.options(**self._options).submit(sender, *args, **kwargs)
-            return future
-        if is_task:  # the private pool knows no tasks, so it runs the task's function like any other function
-            function = function.function
+        if spec.source is not None and self._broker is None:
+            spec, (body,) = spec.for_calls([(args, kwargs)])
+            with self._lock:
+                reader = self._reader(spec)
+                spec = reader._run(self._client._with_code(spec)) if "bundle" in spec.features else spec
+                return reader.submit(spec.pack(values.pack(body)), False, begun, spec.unpack)
+        if spec.source is not None:
+            function, (args, kwargs) = spec.source.function, spec.source._for_function(args, kwargs)
         with self._lock:
-            job, when_done = self._job_of(function, prepared, args, kwargs, NO_HEADER)
-            future = self._readers[self._queue].submit(job, self._calls.pickled_results, begun)
+            job, when_done = self._call_maker().make(spec, function, prepared, args, kwargs)
+            future = self._readers[spec.queue].submit(job, self._calls.pickled_results, begun)
         if when_done is not None:
             future.add_done_callback(when_done)
         return future
 
-    def _job_of(
-        self,
-        function: Any,
-        prepared: Prepared | None,
-        args: Sequence[Any],
-        kwargs: Mapping[str, Any],
-        more: Mapping[str, str],
-    ) -> Made:
-        """Return the job for a call of a plain function, with the headers `more`. The caller holds the lock."""
-        maker = self._call_maker()
-        task, body, header, used = maker.make(function, args, kwargs, prepared)
-        if self._latest is None or self._latest[0] != task or self._latest[1] is not header or self._latest[2] != more:
-            job = pack_job(None, task, with_headers(self._options, {**header, **more}))
-            if self._is_study:
-                job = job._replace(args={**job.args, SAVED_VALUES: DISCARD})
-            self._latest = task, header, more, job
-        same = self._latest[3]
-        return PackedJob(values.pack(body), same.header, same.args), partial(_release, maker, used) if used else None
-
-    def _has_own_reuse(self, task: Any) -> bool:
-        return self._broker is None and getattr(task, "_reuse_ms", None) is not None
-
     def _submit_reusing(
-        self,
-        function: Any,
-        calls: Iterable[Arguments],
-        begun: Begun,
-        is_forced: bool = False,
-        prepared: Prepared | None = None,
-        is_lazy: bool = False,
-        reports: bool = False,
-    ) -> Begun:
+        self, spec: JobSpec, function: Any, prepared: Prepared | None, begun: Begun, calls: Iterable[Arguments],
+        is_lazy: bool = False, reports: bool = False,
+    ) -> Begun:  # fmt: skip
         """Add the futures of these calls to `begun`, and return it. With `reports`, print the counts at once."""
-        from .reuse.executors import Reuser  # imported here because few programs need it
+        # These modules are imported here because few programs need them.
+        from .reuse.calls import Target, submit_planned
+        from .reuse.executors import name_of, plan_jobs
+        from .reuse.reports import Tally
 
-        with self._lock:
-            self._check_open()
-            reuser = self._reuser = self._reuser or Reuser(self)
-        reuser.submit(function, calls, begun, is_forced, prepared, is_lazy, reports)
+        task, stored = spec.source, self._client._stored_results(spec.queue)
+        name = name_of(function := function if task is None else task.function)
+        tally = Tally(name) if reports else self._tallies.setdefault(name, Tally(name))
+        if task is not None and self._broker is None:
+            target = Target(self._reader(spec), stored, self._client._run(self._client._with_code(spec)))
+            planned = plan_jobs(target, calls, tally)
+        else:
+            self._call_maker(reuses=True)
+            assert self._reuser is not None
+            target = Target(self._readers[spec.queue], stored, spec, self._calls.pickled_results)
+            calls = calls if task is None else (task._for_function(*each) for each in calls)
+            planned = self._reuser.plan(target, function, prepared, calls, is_lazy, tally)
+        submit_planned(target, planned, tally, begun)
+        if reports:
+            tally.report()
         return begun
 
-    def _call_maker(self) -> CallMaker:
+    def _call_maker(self, reuses: bool = False) -> CallMaker:
         with self._lock:
-            self._check_open()
+            reader, reuse = self._reader(self._spec), self._spec.reuse
             if self._maker is None:
-                task = PICKLED if self._calls.is_pickled else FUNCTION
-                create = self._options.get("create", self._queue == FUNCTIONS_QUEUE)
-                if create is True and self._reuse is not None:
-                    create = keeping([self._reuse.age_ms])
-                reader = self._reader(self._queue, task, create)
-                maker = CallMaker(self._client._connection, self._queue, self._calls)
-                if self._reuse is not None:
-                    from .reuse.executors import start_parts
+                self._maker = CallMaker(self._client._connection, reader.queue, self._calls)
+                reader.why_never = self._maker.why_never
+            if self._reuser is None and (reuses or reuse):
+                from .reuse.executors import Reuser
 
-                    self._first_start = start_parts(maker, self._calls, self._reuse)
-                self._maker, reader.why_never = maker, maker.why_never
+                study = self._broker if self._is_study else None
+                self._reuser = Reuser(self._maker, reuse and reuse.version, *self._files, study)
             return self._maker
 
-    def _send_task(
-        self, begun: Begun | None, queue: str, args: Any, *, task: str | None = None, **options: Any
-    ) -> JobFuture:
-        self._check_open()
-        reader, options = self._for_task(queue, task, options)
-        job = pack_job(args, task, options)
+    def _reader(self, spec: JobSpec) -> FutureReader:
+        """Return the FutureReader for the queue of some new jobs, creating the reader on first use."""
+        queue, broker = spec.queue, self._broker
         with self._lock:
-            self._check_open()
-            return reader.submit(job, False, begun, unpacker_of(task))
+            if self._fork_error is not None or self._closed:
+                raise self._fork_error or RuntimeError("cannot schedule new futures after shutdown")
+            if queue not in self._readers:
+                # Describe the queue, so that a missing queue raises an error or is created now.
+                self._client._run(with_queue(self._client._connection, spec, partial(describe, queue)))
+                prints = broker is None or not broker.prints
+                self._readers[queue] = FutureReader(self._client.producer(queue), prints, broker is not None)
+                if self._is_study and broker is not None:
+                    self._readers[queue].interrupt_study = broker.interrupt
+            return self._readers[queue]
 
-    def _for_task(self, queue: str, task: str | None, options: dict[str, Any]) -> tuple[FutureReader, dict[str, Any]]:
-        """Return the reader for a task's queue, and the options of its jobs with the headers for its bundle."""
-        create = options.pop("create", False)
-        if isinstance(task, BundledTask):
-            options = self._client._run(self._client._with_bundle(queue, task, options))
-        with self._lock:
-            return self._reader(queue, task, create), options
 
-    def _check_open(self) -> None:
-        if self._fork_error is not None:
-            raise self._fork_error
-        if self._closed:
-            raise RuntimeError("cannot schedule new futures after shutdown")
-
-    def _reader(self, queue: str, task: str | None, create: Any) -> FutureReader:
-        """Return the FutureReader for a queue, creating the reader on first use.
-
-        With `create`, also create a missing queue.
-        """
-        if queue not in self._readers:
-            # Describe the queue, so that a missing queue raises an error or is created now.
-            self._client._run(with_queue(queue, create, lambda: describe(queue), task))
-            prints = self._broker is None or not self._broker.prints
-            self._readers[queue] = FutureReader(self._client.producer(queue), prints, self._broker is not None)
-            if self._is_study and self._broker is not None:
-                self._readers[queue].interrupt_study = self._broker.interrupt
-        return self._readers[queue]
+def _forced(spec: JobSpec, is_forced: bool) -> JobSpec:
+    return spec._replace(reuse=spec.reuse._replace(is_forced=True)) if is_forced and spec.reuse else spec
 
 
 def _patterns(files: Iterable[Any]) -> list[str]:
@@ -539,23 +523,9 @@ def _wishes(
     return None if bundle is False else Wishes(is_isolated, is_isolated, names, patterns)
 
 
-def _is_task(function: object) -> bool:
-    """Return whether `function` is a task. Plain functions are ruled out first, because the protocol check is slow."""
-    return not isinstance(function, FunctionType | BuiltinFunctionType | partial) and isinstance(function, TaskLike)
-
-
 def _is_ready(iterable: object) -> bool:
     """Return whether all items already exist, so that iterating runs no code that could change an earlier item."""
     return type(iterable) in (list, tuple, range, set) or type(iterable).__name__ in ("ndarray", "Series")
-
-
-def _release(maker: CallMaker, used: Sequence[str], future: futures.Future[Any]) -> None:
-    """Release the large stored values that a finished call has used.
-
-    A failed call keeps its values, because its job may be retried.
-    """
-    if future.cancelled() or future.exception() is None:
-        maker.release(used)
 
 
 def _give_up(readers: Mapping[str, FutureReader], client: Client) -> None:
@@ -621,10 +591,3 @@ def _after_fork_in_child() -> None:
 
 
 after_fork_in_child(_after_fork_in_child)
-
-
-class _Sender:
-    """A stand-in for the client, passed to a task's `submit` so that the job goes through the executor."""
-
-    def __init__(self, send: Callable[..., Any]) -> None:
-        self.submit = send

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     import asyncio
 
     from .async_client import AsyncClient
+    from .jobs.spec import JobSpec
 
 log = logging.getLogger("penstock")
 
@@ -41,8 +42,8 @@ class Outbox(Protocol):
     Both methods return None if no transaction is active.
     """
 
-    def store(self, queue: str, args: Any, task: str, options: Mapping[str, Any]) -> Any: ...
-    async def astore(self, queue: str, args: Any, task: str, options: Mapping[str, Any]) -> Any: ...
+    def store(self, spec: JobSpec, args: Any) -> Any: ...
+    async def astore(self, spec: JobSpec, args: Any) -> Any: ...
 
 
 class Defaults:

@@ -44,7 +44,9 @@ REUSE = "penstock.reuse"  # A digest of the submitter's code for a job whose res
 LABELS = "penstock.labels"  # A packed dictionary of values that tables of results show beside the arguments.
 # Marks a call of a study. The value is the path of a file with the stamps of the declared files, or is empty.
 STUDY = "penstock.study"
-FOR_POOLS = frozenset({STUDY, LABELS, REUSE, ONLY_TASK, CHECKED, TYPED, BUNDLE, TARGET, EXECUTABLE, CODE})
+# Marks a call of `Executor.local` whose function belongs to a task. The value says whether that is a batch task.
+AS_TASK = "penstock.as-task"
+FOR_POOLS = frozenset({AS_TASK, STUDY, LABELS, REUSE, ONLY_TASK, CHECKED, TYPED, BUNDLE, TARGET, EXECUTABLE, CODE})
 
 # The built-in tasks, which a pool runs without a tasks module, and the `penstock pool start` options that enable them.
 FUNCTION = "penstock.function"  # Calls a function that the pool can import.

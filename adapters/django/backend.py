@@ -17,6 +17,7 @@ from django.apps import apps
 from django.core.exceptions import ImproperlyConfigured
 
 from ...client import default_client
+from ...client.jobs.spec import JobSpec
 from ...compute.tasks.current_job import cancellable, current_job, mark_returned, running_call
 from ...compute.tasks.result_error import unsendable
 from ...compute.tasks.retry_later import OtherVersion
@@ -25,6 +26,7 @@ from ...compute.tasks.task import Task as PoolTask
 from ...compute.tasks.task_mistakes import QUEUE
 from ...peers.errors import Interrupted, InvalidArgument, NotFound
 from ...peers.job_status import JobStatus
+from ...peers.values import unpack
 from .discovery import framework_task
 from .framework import BaseTaskBackend, InvalidTask, TaskResultDoesNotExist, base, normalize_json, signals
 from .results import add_details, body_of, change, moment, new_result
@@ -47,11 +49,13 @@ class Task(base.Task):
     retry_jitter: Any = ...
     time_limit: Any = ...
 
-    def _as_job(self, arguments: Any, options: Mapping[str, Any]) -> tuple[str, Any, str, dict[str, Any]]:
-        """Return the queue, arguments, task name and options of the job that a schedule creates for this task."""
-        _check_call(self, (), arguments)
-        own = {"create": True, **self.get_backend().options_of(self), **options}
-        return self.queue_name, {"kwargs": normalize_json(arguments)}, self.module_path, own
+    def _job_spec(self, options: Mapping[str, Any], reuse_ms: int | None = None) -> JobSpec:
+        return _spec_of(self, self.get_backend(), options)
+
+    def _prepare(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
+        """Return the body and the headers of a job that does not come from `enqueue`."""
+        _check_call(self, args, kwargs)
+        return normalize_json({"args": args, "kwargs": kwargs} if args else {"kwargs": kwargs}), {}
 
 
 class Backend(BaseTaskBackend):
@@ -85,10 +89,10 @@ class Backend(BaseTaskBackend):
         token, queue = outbox.new_token(), task.queue_name
         body = body_of(task, f"{queue}-{token}", normalize_json(args), normalize_json(kwargs), time.time())
         due_s = body["about"]["run_after"]
-        options = {"create": True, "id": token, "due": due_s, **self.options_of(task)}
-        if outbox.store(queue, body, task.module_path, options, token) is None:
+        spec = _spec_of(task, self, {"id": token, "due": due_s})
+        if outbox.store(spec, body, token) is None:
             client = default_client()
-            job = client.submit(queue, body, task=task.module_path, **options)
+            job = client.submit(queue, body, task=spec.task, **spec.options)
             # Store the job's offset, because the broker may have forgotten the job's deduplication id by the time a
             # deferred job runs.
             if due_s is not None:
@@ -144,6 +148,13 @@ class Backend(BaseTaskBackend):
         made = PoolTask(run, queue=task.queue_name, name=task.module_path, **self.options_of(task))
         made._queues, made._shares_limit = queues, False
         return made
+
+
+def _spec_of(task: Any, backend: Backend, options: Mapping[str, Any]) -> JobSpec:
+    own = {"create": True, **backend.options_of(task), **options}
+    return JobSpec(
+        task.queue_name, task.module_path, own, {}, None, lambda it: unpack(it)["return_value"], task, ["backend"]
+    )
 
 
 def _modules() -> tuple[Any, Any]:

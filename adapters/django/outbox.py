@@ -13,8 +13,9 @@ from asgiref.sync import sync_to_async
 from django.db import DEFAULT_DB_ALIAS, connections
 from django.utils import timezone
 
-from ...client.code.program import BundledTask
-from ...client.jobs.submit import REPLACE, TaskName, check_replacing, if_exists_of, pack_job, unpacker_of
+from ...client.jobs.spec import JobSpec, job_for
+from ...client.jobs.submit import REPLACE, if_exists_of
+from ...client.jobs.support import OUTBOX
 from ...client.types.headers import with_headers
 from ...client.types.job_ids import array_id
 from ...peers import values
@@ -33,28 +34,28 @@ def new_token() -> str:
     return secrets.token_hex(TOKEN_LENGTH // 2)
 
 
-def store(queue: str, args: Any, task: str, options: Mapping[str, Any], token: str = "") -> PendingJob | None:
+def store(spec: JobSpec, args: Any, token: str = "") -> PendingJob | None:
     """Store a job in the current transaction, and return its handle. Return None outside a transaction."""
     connection = _in_transaction()
     if connection is None:
         return None
-    call = _call_of(queue, args, task, options)
+    call = _call_of(spec, args)
     row = OutboxJob.objects.using(connection.alias).create(
         token=token or new_token(),
-        queue=queue,
+        queue=spec.queue,
         call=values.pack(call._asdict()),
-        replaces=call.options["id"] if call.options.get("if_exists") == REPLACE else "",
+        replaces=call.options["id"] if if_exists_of(call.options) == REPLACE else "",
         sweep_at=timezone.now() + FIRST_SWEEP,
     )
     # Without `atomic`, Django has no on_commit hook, so `manage.py penstock_pool` submits the job later.
     if connection.in_atomic_block:
         connection.on_commit(partial(relay_after_commit, row))
-    return PendingJob(row, unpacker_of(task))
+    return PendingJob(row, spec.unpack)
 
 
-async def astore(queue: str, args: Any, task: str, options: Mapping[str, Any]) -> AsyncPendingJob | None:
+async def astore(spec: JobSpec, args: Any) -> AsyncPendingJob | None:
     """Call `store` from a coroutine. A coroutine is in a transaction if synchronous code called it from one."""
-    pending = await sync_to_async(store)(queue, args, task, options)
+    pending = await sync_to_async(store)(spec, args)
     return None if pending is None else AsyncPendingJob(pending)
 
 
@@ -69,22 +70,13 @@ def _in_transaction() -> Any:
     return None
 
 
-def _call_of(queue: str, args: Any, task: str, options: Mapping[str, Any]) -> Call:
+def _call_of(spec: JobSpec, args: Any) -> Call:
     """Validate a job as submitting it would, and return it in a form that can be stored.
 
     A relative delay becomes an absolute due time, so that it does not depend on when the job is relayed.
     """
-    if isinstance(task, BundledTask):
-        raise InvalidArgument(
-            "a task with bundle=True cannot be enqueued inside a transaction", "enqueue it in transaction.on_commit()"
-        )
-    given = with_headers(options, task.headers if isinstance(task, TaskName) else {})
-    checked = {name: value for name, value in given.items() if name not in ("id", "create")}
-    if given.get("id") is not None:
-        checked["ids"] = [given["id"]]
-    if if_exists_of(checked) == REPLACE:
-        check_replacing(checked)
-    properties = pack_job(args, task, checked).args
+    spec, body = job_for(OUTBOX, spec.queue, args, spec, spec.options)
+    given, properties = with_headers(spec.options, spec.headers), spec.pack(body).args
     if "tenant" in properties:
         given["tenant"] = properties["tenant"]
     given.pop("delay", None)
@@ -92,4 +84,4 @@ def _call_of(queue: str, args: Any, task: str, options: Mapping[str, Any]) -> Ca
         given["due"] = properties.get("due_ms", 1000 * time.time() + properties.get("delay_ms", 0)) / 1000
     if "after" in properties:
         given["after"] = [array_id(name, [(first, count)]) for name, first, count in properties["after"]]
-    return Call(str(task), args, given)
+    return Call(str(spec.task), args, given)

@@ -110,7 +110,7 @@ def _listed(info: dict[str, Any]) -> dict[str, Any]:
 def find_jobs(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
     queue = job_queue(state, args["queue"])
     if (age_ms := args.get("reuse_ms")) is not None:
-        return ReadResult(find_reusable(state, queue, args["ids"], now_ms - age_ms, caller))
+        return ReadResult(find_reusable(state, queue, args["ids"], age_ms, now_ms, payload, caller))
     offsets, user = [holder_of(state, queue, id) for id in args["ids"]], only_of(caller, queue.name)
     if user is not None:
         # Sort the offsets, because adjacent jobs are read from disk together.

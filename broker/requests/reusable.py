@@ -7,6 +7,8 @@ from typing import Any
 
 from ...peers.bundles import code_of_owner
 from ...peers.errors import InvalidArgument
+from ...peers.headers import NEEDS, TIME_LIMIT, client_header
+from ...peers.job_needs import kind_of
 from ...peers.job_status import JobStatus
 from ...peers.reuse import FOUND_MAX, OTHER_CODE, TESTING_WORKER, Stored
 from ..commands.continued_calls import left_by
@@ -15,15 +17,24 @@ from ..queues.message_ranges import Outcome
 from ..queues.queue import Queue
 from ..state.access import Caller
 from ..state.state import State
+from .job_codes import WORK_MAX
+from .payload_reader import PayloadReader
 from .permissions import is_of
 
 
 def find_reusable(
-    state: State, queue: Queue, ids: Sequence[str], since_ms: int, caller: Caller | None
+    state: State,
+    queue: Queue,
+    ids: Sequence[str],
+    age_ms: int,
+    now_ms: int,
+    payloads: PayloadReader,
+    caller: Caller | None,
 ) -> dict[str, Any]:
-    """Return the offset and the `Stored` state for each id. `since_ms` is the earliest log time of a result.
+    """Return the offset and the `Stored` state for each id. `age_ms` is the greatest age of a result.
 
-    `saved` in the reply lists the failed jobs that have saved a value since that time.
+    `saved` in the reply lists the failed jobs that have saved a value within that time. `terms` has a row for each
+    unfinished job, with which the client decides whether to join the job.
 
     Jobs of other users count as missing, even for an admin. Otherwise anyone who may push could plant a result.
     """
@@ -32,13 +43,14 @@ def find_reusable(
     state.work += len(ids)
     offsets, group = [holder_of(state, queue, id) for id in ids], queue.groups[""]
     states: dict[int | None, str] = {}
-    with_values: list[int] = []
+    with_values, terms, since_ms, work_max = list[int](), list[Any](), now_ms - age_ms, state.work + WORK_MAX
     outcome, of_outcome = None, Stored.GONE
     for offset in sorted({at for at in offsets if at is not None}):  # Adjacent jobs usually share one outcome.
         if caller is not None and not is_of(queue, caller.user, offset):
             continue
         if not group.has_ended(offset):
             states[offset] = Stored.UNFINISHED
+            terms.append(_terms_of(state, queue, offset, now_ms, payloads if state.work < work_max else None))
             continue
         if outcome is None or offset >= outcome.first + outcome.count:
             outcome = queue.outcomes.at(offset)
@@ -55,7 +67,23 @@ def find_reusable(
         "offsets": [at if at in states else None for at in offsets],
         "stored": [states.get(at, Stored.NOTHING) for at in offsets],
         **({"saved": with_values} if with_values else {}),
+        **({"terms": terms} if terms else {}),
     }
+
+
+def _terms_of(state: State, queue: Queue, offset: int, now_ms: int, payloads: PayloadReader | None) -> list[Any]:
+    """Return an unfinished job's offset, needs, time limit and priority, and the milliseconds until it may start.
+
+    The index of kinds has rounded values. The exact ones are in the log, which is read only with `payloads`.
+    """
+    group, extent = queue.groups[""], queue.extents.at(offset)
+    _, needs, limit_ms = kind_of(group.kinds.between(offset, offset + 1) or None)
+    if payloads is not None and (limit_ms or needs.memory_bytes):
+        (header,) = payloads.messages(extent.entry_index, extent.start + offset - extent.first, 1)[1] or [None]
+        needs, limit_ms = client_header(header, NEEDS) or needs, client_header(header, TIME_LIMIT) or 0
+    item = group.pending.at(offset)
+    wait_ms = state.clock.stamp_ms(item.due_ms) - now_ms if item and item.due_ms > 0 and not item.attempt else 0
+    return [offset, [*needs], limit_ms, (extent.properties or {}).get("priority", 0), wait_ms]
 
 
 def _state_of(outcome: Outcome | None, since_ms: int) -> Stored:

@@ -13,7 +13,7 @@ from ..common.json_text import parse_json
 from ..common.message_flags import message_flags
 from ..common.options import Command, Options, complete_names
 from .idle import explain_if_idle, queued
-from .submit import arguments_for, pool_flags, task_of, task_options
+from .submit import arguments_for, pool_flags, spec_of, task_of, task_options
 
 queue_argument = click.argument("queue", shell_complete=complete_names("queue"))
 
@@ -47,14 +47,12 @@ def call(
     """
     value, chosen = parse_json(arguments, "ARGUMENTS"), given(values)
     known = task_of(options, queue, tasks, task)
-    name = task
+    spec = spec_of(queue, task, known, chosen)
     if known is not None:
         known.check(arguments_for(known, value))
-        chosen = {**known.job_options, **chosen}
-        name = known.options()._name(is_typed=False)
     with options.connect() as client:
         with explain_if_idle(client, lambda: queued(client, queue, own=True), options):
-            result = client.call(queue, value, task=name, timeout=options.timeout, keep=keep, **chosen)
+            result = client._run(client._call(queue, value, spec, options.timeout, keep, spec.options))
         output.print_json(result)
 
 

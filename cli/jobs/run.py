@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ...client.jobs.commands import COMMANDS_QUEUE, command_job, other_executable, whole_environment
+from ...client.jobs.spec import JobSpec
 from ...peers.errors import CommandFailed, InvalidArgument, PenstockError
 from ...peers.headers import COMMAND, EXECUTABLE
 from ..common import output
@@ -153,7 +154,7 @@ def run(
         with options.connect() as client:
             check_notify(client, notify)
             with stored_jobs(options, values["once"], array or range(1, len(packed) + 1), NUMBER):
-                jobs = client._run(client._submit_packed(queue, packed, COMMAND, chosen))
+                jobs = client._run(client._submit_packed(JobSpec(queue, COMMAND, chosen), packed))
             watch_submitted(client, jobs.id, notify)
             note_retention(client, jobs, options)
             if wait:

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from ...client.jobs.submit import TaskName
+from ...client.jobs.spec import JobSpec
 from ...peers.errors import InvalidArgument
 from ...peers.headers import TYPED
 from ...peers.job_needs import NEED_OPTIONS
@@ -183,23 +183,20 @@ def submit(
             _pack([parse_json(arguments, "ARGUMENTS")], known, packed)
         else:
             raise InvalidArgument("ARGUMENTS is missing", "give a JSON value, - for the lines of stdin, or --from FILE")
-        chosen = options_for(len(packed), **values)
-        if known is not None:
-            task, chosen = known.options(**chosen).submit_many(_Asked(), [])
-            if source is not None and isinstance(task, TaskName) and known._signature and known._signature.converts:
-                task.headers = {**task.headers, TYPED: True}
+        chosen = options_for(len(packed), **values) | ({"labels": labelled} if labelled else {})
+        spec = spec_of(queue, task, known, chosen)
+        if source is not None and known is not None and known._signature and known._signature.converts:
+            spec = spec.with_headers({TYPED: True})
         if dry_run:
             first = [{"arguments": unpack(body)} for body in islice(packed, SHOWN_MAX)]
             for each, own in zip(first, labelled, strict=False):
                 each["labels"] = own
             print_dry_run(first, len(packed), options.json)
             return OK
-        if labelled:
-            chosen["labels"] = labelled
         with options.connect() as client:
             check_notify(client, notify)
             with stored_jobs(options, values["once"], array or lines, LINE if lines else NUMBER):
-                jobs = client._run(client._submit_packed(queue, packed, task, chosen))
+                jobs = client._run(client._submit_packed(spec, packed))
             watch_submitted(client, jobs.id, notify)
             note_retention(client, jobs, options)
             if wait:
@@ -250,19 +247,9 @@ def _pack(many: Iterable[Any], task: Task[..., Any] | None, packed: PackedJobs, 
             raise InvalidArgument(f"line {lines[-1]}: {error.message}", error.hint) from error
 
 
-class _Asked:
-    """A fake client for finding out which task name and options a task would submit. It sends nothing."""
-
-    def submit(self, queue: str, args: Any, **options: Any) -> None:
-        raise NotImplementedError
-
-    def submit_many(
-        self, queue: str, many_args: Iterable[Any], *, task: str | None = None, gather: Any = None, **options: Any
-    ) -> tuple[str | None, dict[str, Any]]:
-        if isinstance(task, TaskName):
-            # The command prints results as plain values, so skip the conversion to the task's return type.
-            task.unpack = None
-        return task, options
+def spec_of(queue: str, name: str | None, task: Task[..., Any] | None, options: dict[str, Any]) -> JobSpec:
+    """Describe a command's jobs. Commands print plain values, so results are not converted to the return type."""
+    return JobSpec(queue, name, options) if task is None else task._job_spec(options)._replace(unpack=None)
 
 
 def arguments_for(task: Task[..., Any], value: Any) -> dict[str, Any]:

@@ -26,7 +26,7 @@ from ...client.code.local_broker import OPENED
 from ...client.jobs.functions import EVERYTHING, FUNCTIONS_QUEUE
 from ...compute.process import program_runner
 from ...compute.process.process_table import freeze
-from ...compute.process.resources import cores_of
+from ...compute.process.resources import Resources, cores_of, gpus_of, memory_of
 from ...compute.tasks.ending import CLEANUP_S
 from ...peers.system import system
 
@@ -66,7 +66,8 @@ def main(asked: Mapping[str, Any]) -> int:
         has_answered = False
         while os.getppid() == asked["parent"]:
             if not has_answered and ((directory / OPENED).exists() if ranks and asked["study"] else is_ready()):
-                answer = {"endpoint": endpoint, "ranks": ranks, "directory": str(directory)}
+                room = Resources(cores_of(), memory_of(os.environ), gpus_of(os.environ)[1]).room(ranks or 1)
+                answer = {"endpoint": endpoint, "ranks": ranks, "directory": str(directory), "room": room}
                 os.write(asked["answer"], json.dumps(answer).encode() + b"\n")
                 has_answered = True
             number = system.wait_for_signal(_ENDS, LOOK_S if has_answered else START_LOOK_S)

@@ -27,10 +27,12 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from ...peers import values
 from ...peers.errors import InvalidArgument, PenstockError
 from ...peers.headers import CALL
+from ...peers.reuse import DISCARD, SAVED_VALUES
 from ..connection.connection import Connection
 from ..connection.operations import pool_offers
 from ..connection.steps import Deadline, within
 from ..jobs.functions import VERSIONED_CALL, function_job, other_python, unpicklable
+from ..jobs.spec import JobSpec, PackedJob
 from ..types.info import PoolOffer
 from . import rows
 from .constants import constants_of
@@ -46,6 +48,8 @@ log = logging.getLogger("penstock")
 
 ASK_S: Final = 2.0  # the seconds between requests for the list of pools, until a pool can run this Python's pickles
 NO_HEADER: Final[Mapping[str, str]] = {}
+# The job for a call, and a function to call with its future once the call has finished.
+Made = tuple[PackedJob, Callable[[Any], object] | None]
 
 
 class CallOptions(NamedTuple):
@@ -57,26 +61,14 @@ class CallOptions(NamedTuple):
     wishes: Wishes | None
     is_pickled: bool
     pickled_results: bool
-    is_final: bool
     delay_s: float
     initializer: Callable[[], object] | None = None
     is_local: bool = False
+    is_study: bool = False
     # Executors with the same `namespace` share the globals of `__main__` in a worker process. With "", the executor
     # gets globals of its own.
     namespace: str = ""
     writes_mapped: bool = False
-
-
-class Call(NamedTuple):
-    """The job for one call of an executor.
-
-    `used` has the hashes of the large, separately stored values that the job needs.
-    """
-
-    task: str
-    body: dict[str, Any]
-    header: Mapping[str, str]
-    used: Sequence[str] = ()
 
 
 class Prepared(NamedTuple):
@@ -114,23 +106,33 @@ class CallMaker:
         self._start: Findings | None = None  # the modules and code that were found while pickling the initializer
         # The cache of `_constant`: the size of `sys.modules`, the objects that the function depends on, and its pickle.
         self._latest: tuple[int, list[object], Prepared | None] = 0, [], None
+        # The spec, task and headers of the latest call, and a job with these, so that they are packed only once.
+        self._packed: tuple[JobSpec, str, Mapping[str, str], PackedJob] | None = None
 
     def make(
-        self, function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any], prepared: Prepared | None
-    ) -> Call:
+        self, spec: JobSpec, function: Any, prepared: Prepared | None, args: Sequence[Any], kwargs: Mapping[str, Any]
+    ) -> Made:
         """Return the job for a call. Raises InvalidArgument if the call cannot be sent."""
-        options = self._options
+        options, final, used = self._options, "max_failures" not in spec.options, list[str]()
         with self._lock:
             if options.wishes is not None:
                 self._look_around()
-                if options.is_pickled and not self._program.is_refused:
-                    return self._pickled(function, args, kwargs, prepared)
-            task, body = function_job(
-                function, args, kwargs, options.is_pickled, options.is_final, options.pickled_results
-            )
-            if options.wishes is None or options.is_pickled:
-                return Call(task, body, NO_HEADER)
-            return Call(task, body, self._header([body["function"].partition(":")[0]], False))
+            if options.wishes is not None and options.is_pickled and not self._program.is_refused:
+                task, body, header = self._pickled(function, args, kwargs, prepared, final, used)
+            else:
+                task, body = function_job(function, args, kwargs, options.is_pickled, final, options.pickled_results)
+                has_bundle = options.wishes is not None and not options.is_pickled
+                header = self._header([body["function"].partition(":")[0]], False) if has_bundle else NO_HEADER
+            if (same := self._packed) is None or same[0] is not spec or same[1] != task or same[2] is not header:
+                same = self._packed = spec, task, header, spec.with_headers(header)._replace(task=task).pack(b"")
+                if options.is_study:
+                    same[3].args[SAVED_VALUES] = DISCARD
+        return PackedJob(values.pack(body), *same[3][1:]), partial(self._finished, used) if used else None
+
+    def _finished(self, used: Sequence[str], future: Any) -> None:
+        """Release the large stored values of a call. A failed call keeps them, because its job may be retried."""
+        if future.cancelled() or future.exception() is None:
+            self.release(used)
 
     def prepare(self, function: Callable[..., Any]) -> Prepared | None:
         """Pickle a function once for all calls of a `map`. Return None if each call has to pickle the function itself.
@@ -241,8 +243,9 @@ class CallMaker:
         return prepared
 
     def _pickled(
-        self, function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any], prepared: Prepared | None
-    ) -> Call:
+        self, function: Any, args: Sequence[Any], kwargs: Any, prepared: Prepared | None, final: bool, used: list[str]
+    ) -> tuple[str, dict[str, Any], Mapping[str, str]]:
+        """Return the task, body and header of a pickled call, and add the hashes of its stored values to `used`."""
         options, findings = self._options, self._findings()
         prepared = prepared or self._constant(function)
         pickled = self._dump(function, findings, None) if prepared is None else prepared.pickled
@@ -251,10 +254,10 @@ class CallMaker:
         every = [each for each in (findings, prepared and prepared.findings, self._start) if each]
         has_code = any(each.has_code for each in every)
         header = self._header(set[str]().union(*(each.modules for each in every)), has_code)
-        classic = partial(function_job, function, args, kwargs, True, options.is_final, options.pickled_results)
+        classic = partial(function_job, function, args, kwargs, True, final, options.pickled_results)
         if self._program.is_refused or self._has_only_old_pools:
-            return Call(*classic(), header)
-        used = [] if prepared is None else [*prepared.used]
+            return *classic(), header
+        used += [] if prepared is None else prepared.used
         self._values.hold(used)
         body = {
             "function": self._values.pack(pickled, used) if prepared is None else prepared.packed,
@@ -264,10 +267,8 @@ class CallMaker:
         task = VERSIONED_CALL if has_code else CALL
         needs_new_pool = pickled.is_large or arguments.is_large or any(each.has_cache for each in every)
         if task in self._runs or self._wishes.is_isolated or needs_new_pool:
-            return Call(
-                task, body | {"final": options.is_final, "pickled_results": options.pickled_results}, header, used
-            )
-        return Call(*classic(body), header)
+            return task, body | {"final": final, "pickled_results": options.pickled_results}, header
+        return *classic(body), header
 
     def _header(self, modules: Any, has_code: bool) -> Mapping[str, str]:
         program, options = self._program, self._options

@@ -15,6 +15,10 @@ from hashlib import sha256
 from pathlib import Path
 
 from ...peers.errors import InvalidArgument, PenstockError
+from ...peers.job_needs import NEED_OPTIONS, pack_needs
+from ...peers.units import size_text
+from ..jobs.spec import JobSpec
+from ..jobs.support import warn_once
 from .study import DATA, lock
 
 PROGRAM = "penstock.cli.local.private_pool"
@@ -71,6 +75,16 @@ class LocalBroker:
         self.endpoint: str = reply["endpoint"]
         self.ranks: int = reply["ranks"]
         self.secrets: str = "" if study is None else reply["directory"]
+        self._room: list[int] = reply["room"]
+
+    def fitted(self, spec: JobSpec) -> JobSpec:
+        """Lower the needs of some jobs to what this machine has, with a warning. They would wait forever otherwise."""
+        for name, need, most in zip(NEED_OPTIONS, pack_needs(spec.options) or (), self._room, strict=False):
+            if need > most:
+                has, asked = size_text(most) if name == "memory" else most, f"{name}={spec.options[name]!r}"
+                warn_once(f"{spec} needs {asked}, but Executor.local can give it only {has}; the calls run anyway")
+                spec = spec._replace(options={**spec.options, name: most})
+        return spec
 
     def when_lost(self, call: Callable[[], object]) -> None:
         """Arrange for `call` to run in another thread if the broker or the pool exits before `close`."""

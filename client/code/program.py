@@ -20,7 +20,6 @@ from ..connection.base_connection import BaseConnection
 from ..connection.operations import pool_offers
 from ..connection.steps import Steps
 from ..jobs.functions import EVERYTHING
-from ..jobs.submit import TaskName
 from ..session.request import Request
 from ..types.info import PoolOffer
 from . import rows
@@ -32,18 +31,6 @@ log = logging.getLogger("penstock")
 
 LOOK_S: Final = 0.1  # the minimum seconds between two full scans for changed modules and files
 _SPEC: Final = attrgetter("__spec__")
-
-
-class BundledTask(TaskName):
-    """The task name for the jobs of a task with `bundle=True`. It also records where the task is defined."""
-
-    module: str
-    task: str
-
-    def __new__(cls, module: str, task: str) -> BundledTask:
-        made = super().__new__(cls, BUNDLED)
-        made.module, made.task = module, task
-        return made
 
 
 class Wishes(NamedTuple):
@@ -144,14 +131,13 @@ class Program:
             user = (yield Request("whoami", {})).body["user"]
             self.place = self.place._replace(user=user or NO_USER)
 
-    def for_task(self, task: BundledTask, delay_s: float) -> Steps[dict[str, str]]:
+    def for_task(self, module: str, task: str, delay_s: float) -> Steps[dict[str, str]]:
         """Return the headers for the jobs of a task with `bundle=True`. Raises InvalidArgument."""
-        module = task.module
         if module == "__main__":
             module = self._add_script(task)
         bundle = self.look([module])
         header = self.header(bundle, True, delay_s) or (yield from self.store(bundle, True, delay_s))
-        return {**header, TARGET: f"{module}:{task.task}"}
+        return {**header, TARGET: f"{module}:{task}"}
 
     def for_map(self, function: Any, is_pickled: bool, delay_s: float) -> Steps[dict[str, str]]:
         """Return the job header that refers to the bundle for `Client.map`.
@@ -176,12 +162,12 @@ class Program:
             json.dump(bundle.variables, file)
         return bundle._replace(variables=(), variables_file=path)
 
-    def _add_script(self, task: BundledTask) -> str:
+    def _add_script(self, task: str) -> str:
         """Add the `__main__` script to the bundle as a module, and return the name of that module."""
         main, spec = script(), sys.modules["__main__"].__spec__
         if main is None:
             raise InvalidArgument(
-                f"task {task.task!r} has bundle=True, but is not defined in a file",
+                f"task {task!r} has bundle=True, but is not defined in a file",
                 "move it into a module, or call a plain function with penstock.Executor(pickled=True)",
             )
         name = spec.name if spec is not None and spec.name != "__main__" else "__penstock_script__"

@@ -65,6 +65,7 @@ class BaseConnection(ABC):
         # The highest log index at which this client has read or written a table. Later reads must not return older
         # data.
         self.seen = 0
+        self.compared_rates: set[tuple[str, str]] = set()  # the (queue, rate) pairs that were checked at submission
         known = None if credentials is None else credentials.token.address
         self.session = Session(endpoints, hello, retry_for_ms, random.Random(), self.now_ms(), known, network_id())
         self.credentials = credentials

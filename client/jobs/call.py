@@ -25,49 +25,26 @@ from ..types.headers import with_own
 from . import idle
 from .idle import why_late
 from .outcomes import PARK_MS, JobOutcome
-from .submit import properties_of, work_header
+from .spec import JobSpec
 
 TTL_OVER = "its time to live was over"  # the broker's reason for a job whose ttl has expired
 
 
-def call(
-    connection: BaseConnection,
-    queue: str,
-    args: Any,
-    task: str | None,
-    timeout: Duration | None,
-    keep: bool,
-    options: Mapping[str, Any],
-) -> Steps[Any]:
+def call(connection: BaseConnection, spec: JobSpec, body: bytes, timeout: Duration | None, keep: bool) -> Steps[Any]:
     """Submit a job, wait, and return its result. With `keep`, the job continues after a timeout or cancellation."""
     deadline = Deadline(timeout)
-    steps = partial(_call, connection, queue, args, task, deadline, keep, options)
-    return within(deadline, traced(connection, "call", queue, steps))
+    steps = partial(_call, connection, spec, body, deadline, keep)
+    return within(deadline, traced(connection, "call", spec.queue, steps))
 
 
-def _call(
-    connection: BaseConnection,
-    queue: str,
-    args: Any,
-    task: str | None,
-    deadline: Deadline,
-    keep: bool,
-    options: Mapping[str, Any],
-    pack: Pack,
-) -> Steps[Any]:
-    given = dict(options)
-    if given.pop("if_exists", None) is not None:
-        raise InvalidArgument("call has no if_exists", "a call always runs its own job: leave it out")
-    if (id := given.pop("id", None)) is not None:
-        given["ids"] = [id]
-    properties = properties_of(given, 1)
+def _call(connection: BaseConnection, spec: JobSpec, body: bytes, deadline: Deadline, keep: bool, pack: Pack) -> Steps[Any]:
+    queue, (_, header, properties) = spec.queue, spec.pack(body, is_checked=False)
     # The job must not start after the caller has given up, even if the connection is lost and `job_cancel` cannot be
     # sent. So the job gets a ttl as long as the timeout.
     bounded = deadline.timeout_s is not None and not keep and "ttl_ms" not in properties
     if bounded:
         properties["ttl_ms"] = max(1, deadline.wait_ms(DELAY_MAX_MS))
-    header = with_own(work_header(options, task), properties)
-    payload = pack([values.pack(args)], None if header is None else [header])
+    payload = pack([body], None if header is None else [header])
     # Keep the first wait short: checking whether a pool takes the job needs the job's offset, which comes with the
     # reply.
     wait_ms = deadline.wait_ms(round(idle.PATIENCE_S * 1000))
@@ -92,7 +69,9 @@ def _call(
         wait_ms = deadline.wait_ms(PARK_MS)
         request = yield Request("job_result", {**job_args, "wait_ms": wait_ms}, wait_ms=wait_ms, orphaned=abandon)
     yield OneWayRequest("job_forget", job_args)
-    return JobOutcome.from_answer(queue, offset, request).result()
+    outcome = JobOutcome.from_answer(queue, offset, request)
+    outcome._unpack = spec.unpack
+    return outcome.result()
 
 
 def _give_up(job_args: Mapping[str, Any]) -> Steps[None]:

@@ -34,16 +34,6 @@ _HOW_ELSE = (
 )
 
 
-@runtime_checkable
-class TaskLike(Protocol):
-    """The interface of a `@task`. The client package must not import the `Task` class itself."""
-
-    queue: str
-
-    def by_name(self, values: Sequence[Any], arguments: Mapping[str, Any]) -> dict[str, Any]: ...
-    def options(self, **options: Any) -> Any: ...
-
-
 def function_job(
     function: Callable[..., Any],
     args: Sequence[Any],

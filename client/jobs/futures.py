@@ -33,7 +33,7 @@ from .idle import PATIENCE_S, first_untaken, what_is_wrong
 from .keeping import keep_together
 from .outcomes import REASON_OF_CANCEL, JobOutcome, Unpacker
 from .printed import LogPrinter
-from .submit import PackedJob
+from .spec import PackedJob
 
 log = logging.getLogger("penstock")
 

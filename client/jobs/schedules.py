@@ -17,7 +17,9 @@ from ..types.headers import Header
 from ..types.info import ScheduleInfo
 from ..types.message_options import PoolOptions, RepeatableOptions
 from .job import BaseJob, Job
-from .submit import properties_of, with_queue, work_header
+from .spec import TaskLike, is_task, job_for
+from .submit import with_queue
+from .support import SCHEDULE
 
 J = TypeVar("J", bound=BaseJob)
 Missed = Literal["once", "all", "skip"]
@@ -49,13 +51,6 @@ class ScheduleOptions(RepeatableOptions, PoolOptions, total=False):
     headers: Mapping[str, Any] | None
 
 
-class Scheduled(Protocol):
-    """The interface of a task as the target of a schedule. The client package must not import the `Task` class."""
-
-    def _as_job(self, arguments: Any, options: Mapping[str, Any]) -> tuple[str, Any, str, dict[str, Any]]:
-        """Return the queue, the arguments, the task name and the options for a job of this task."""
-
-
 class BaseSchedules(Generic[J]):
     """The base class of `Schedules` and `AsyncSchedules`."""
 
@@ -77,7 +72,7 @@ class Schedules(SyncMethods, BaseSchedules[Job]):
     def add(
         self,
         name: str,
-        queue: str | Scheduled,
+        queue: str | TaskLike,
         args: Any = None,
         *,
         cron: str | None = None,
@@ -118,25 +113,16 @@ class Schedules(SyncMethods, BaseSchedules[Job]):
             NotFound: The queue does not exist.
             InvalidArgument: An argument is invalid. For a cron expression, the error names the invalid field.
         """
-        if body is not None and (args is not None or task is not None):
-            raise InvalidArgument("body and args are both given", "give one of them")
-        create: Any = False
-        if not isinstance(queue, str) and hasattr(queue, "_as_job"):
-            if body is not None or task is not None:
-                raise InvalidArgument("a task is given together with body or task", "give its arguments as args")
-            queue, args, task, given = queue._as_job({} if args is None else args, options)
-            create, options = given.pop("create", False), cast(ScheduleOptions, given)
-        asked: dict[str, Any] = {"name": name, "queue": queue, "tz": tz, "missed": missed}
-        asked |= {"overlap": overlap, "replace": replace}
+        if body is not None and (args is not None or task is not None or is_task(queue)):
+            raise InvalidArgument("body and args are both given", "give a body, or a task and its arguments")
+        spec, packed = job_for(SCHEDULE, queue, args, task, options)
+        packed, header, asked = spec.pack(packed if body is None else body, is_checked=False)
+        asked |= {"name": name, "queue": spec.queue, "tz": tz, "missed": missed, "overlap": overlap, "replace": replace}
         if (cron is None) == (every is None):
             raise InvalidArgument(f"cron is {shown(cron)}, every is {shown(every)}", "give one of them")
         asked |= {"cron": cron} if every is None else {"every_ms": duration_ms(every, "every")}
-        if wrong := options.keys() - ScheduleOptions.__annotations__.keys():
-            raise InvalidArgument(f"jobs of a schedule have no {sorted(wrong)[0]}", "leave it out")
-        asked |= properties_of(options, 1)
-        header: Header = work_header(options, task)
-        payload = wire.pack_payload([values.pack(args) if body is None else body], [header] if header else None)
-        return self._run(with_queue(str(queue), create, partial(operations.add_schedule, asked, payload)))
+        payload = wire.pack_payload([packed], [header] if header else None)
+        return self._run(with_queue(self._connection, spec, partial(operations.add_schedule, asked, payload)))
 
     def list(self) -> list[ScheduleInfo]:
         """Return all schedules, sorted by name."""

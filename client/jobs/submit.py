@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from functools import lru_cache
+from contextlib import suppress
 from itertools import chain, groupby, islice
 from types import MappingProxyType
 from typing import Any, NamedTuple, Protocol, TypeAlias, TypeVar
@@ -25,7 +25,7 @@ from ...peers.queue_options import pack_options
 from ...peers.units import Duration
 from ...peers.version import PROTOCOLS, TASKS_PROTOCOL
 from ..connection.base_connection import BaseConnection
-from ..connection.operations import create_queue, find_jobs
+from ..connection.operations import create_queue, describe, find_jobs, warn_of_other_options
 from ..connection.steps import Deadline, Steps, Wait
 from ..messages.batcher import IN_FLIGHT_MAX
 from ..messages.in_order import InOrder, args_of, parts
@@ -38,7 +38,7 @@ from ..types.message_options import JobOptions, pack_after, pack_batch
 from .completions import statuses
 from .idle import pool_command
 from .keeping import keep_together, keeps_arrays
-from .outcomes import Unpacker
+from .spec import OF_ARRAYS, OF_POOL, JobSpec, TaskLike, properties_of
 
 T = TypeVar("T")
 
@@ -47,63 +47,12 @@ SUBMIT_MAX = 5_000
 POOL_START_S = 120  # the longest wait for a starting pool to create a missing queue
 POOL_POLL_S = 0.2
 NO_QUEUE = "there is no queue"  # the start of the error message about a missing queue
-OF_POOL = ("time_limit", *NEED_OPTIONS)  # the options that say what a job needs from its pool
-# options that become headers or that the client handles, rather than request arguments
-WORK = ("key", "headers", *OF_POOL, "if_exists", "once")
-# options with one value for each job, which the client handles instead of sending them as lists
-OF_ARRAYS = ("afters", "needs", "labels")
-SEVERAL_STEPS = frozenset({"if_exists", *OF_ARRAYS})  # options that only `submit_many` can handle
+SEVERAL_STEPS = frozenset({"if_exists", "once", *OF_ARRAYS})  # options that only `submit_many` can handle
 JOIN, REPLACE = "join", "replace"  # values of `if_exists`
 FLAGS = {JOIN: JOIN, REPLACE: "replacing"}  # the flag in the `append` request for each value of `if_exists`
 
-
-class Gatherer(Protocol):
-    """The interface of a task that is passed as `gather`. The client package must not import the `Task` class."""
-
-    def options(self, **options: Any) -> Any: ...
-
-
 # A job that runs after other jobs: (queue or task, arguments), with the job's options as an optional third item.
-Gather: TypeAlias = tuple[str | Gatherer, Any] | tuple[str | Gatherer, Any, JobOptions]
-
-
-class TaskName(str):
-    """A task's name, carrying the extra information that the client needs to submit the task's jobs.
-
-    `headers` are added to each job. `unpack` turns the bytes of a result into its value.
-    """
-
-    headers: Mapping[str, Any] = MappingProxyType({})
-    unpack: Unpacker | None = None
-    reuse: Any = None  # a `TaskReuse` if the jobs may take stored results
-
-
-def unpacker_of(task: str | None) -> Unpacker | None:
-    """Return the function that reads the results of this task, or None if they are plain values."""
-    return task.unpack if isinstance(task, TaskName) else None
-
-
-class PackedJob(NamedTuple):
-    """A validated job: its body, its headers, and the arguments of the `append` request."""
-
-    body: bytes
-    header: Header
-    args: Mapping[str, Any]
-
-
-def pack_job(args: Any, task: str | None, options: Mapping[str, Any]) -> PackedJob:
-    """Validate and pack a single job. Raises InvalidArgument."""
-    properties = properties_of(options, 1)
-    return PackedJob(values.pack(args), with_own(work_header(options, task), properties), {**properties, "jobs": True})
-
-
-def properties_of(options: Mapping[str, Any], count: int) -> dict[str, Any]:
-    """Return the arguments of the `append` request for `count` jobs with these options. Raises InvalidArgument."""
-    others = {name: value for name, value in options.items() if name not in WORK}
-    properties = pack_batch(others, count) if others else {}
-    if options.get("priority") == 0:  # send an explicit 0, or the jobs would get their task's priority
-        properties["priority"] = 0
-    return properties
+Gather: TypeAlias = tuple[str | TaskLike, Any] | tuple[str | TaskLike, Any, JobOptions]
 
 
 class PackedJobs(Protocol):
@@ -122,11 +71,7 @@ class Batch(NamedTuple):
 
 
 def submit_many(
-    producer: BaseProducer[R],
-    packed: PackedJobs,
-    task: str | None,
-    options: Mapping[str, Any],
-    is_single: bool = False,
+    producer: BaseProducer[R], spec: JobSpec, packed: PackedJobs, is_single: bool
 ) -> Steps[tuple[list[Span], int]]:
     """Submit jobs, and wait until all are durable.
 
@@ -134,15 +79,13 @@ def submit_many(
     repeating the same `once` returns the original job even if the arguments differ. If batches are refused, the first
     error is raised, and it says which jobs were stored.
     """
+    options = spec.options
     once, return_existing = options.get("once"), if_exists_of(options) in ("return", JOIN)
     if once is not None and not is_single and options.get("ids") is not None:
         raise InvalidArgument("once and ids are both given", 'with ids, if_exists="return" adds what is missing')
     if if_exists_of(options) == REPLACE:
-        check_replacing(options)
         check_revision(producer._connection, "replace jobs")
-    if options.get("labels") is not None:
-        check_revision(producer._connection, "return labels")
-    batches = batches_of(producer, packed, task, options)
+    batches = batches_of(producer, spec, packed)
     first = [*islice(batches, 2)]
     if once is not None and is_single:
         first, once = [first[0]._replace(args={**first[0].args, "once": ONCE.pack(once, "once")})], None
@@ -191,28 +134,16 @@ def submit_many(
     return order.spans, order.cursor
 
 
-def submit_one(
-    producer: BaseProducer[R], body: bytes, task: str | None, options: Mapping[str, Any]
-) -> Steps[tuple[int, int]]:
+def submit_one(producer: BaseProducer[R], spec: JobSpec, body: bytes) -> Steps[tuple[int, int]]:
     """Submit a job that has none of the options in `SEVERAL_STEPS` as one request, which is cheaper than a batch.
 
     Returns the job's offset, and a log position that precedes its outcome.
     """
     producer._check_size(len(body), 1)
-    args, header = {"queue": producer.queue, "count": 1, "jobs": True}, work_header(options, task)
-    if options:
-        properties = properties_of(options, 1)
-        args, header = args | properties, with_own(header, properties)
+    _, header, args = spec.pack(body)
+    args = {"queue": producer.queue, "count": 1, **args}
     answer = yield PatientRequest("append", args, wire.pack_payload([body], None if header is None else [header]))
     return answer.body["offset"], max(0, answer.body["index"] - 1)
-
-
-def check_replacing(options: Mapping[str, Any]) -> None:
-    """Raise InvalidArgument unless these options can be combined with `if_exists="replace"`."""
-    if options.get("ids") is None:
-        raise InvalidArgument('if_exists is "replace", but the job has no id', 'give one, such as id="document-7"')
-    if options.get("after") is not None or options.get("afters") is not None:
-        raise InvalidArgument('if_exists="replace" and after are both given', "give one of them")
 
 
 def check_revision(connection: BaseConnection, what: str) -> None:
@@ -247,33 +178,39 @@ def with_starting_pool(
         yield Wait(lambda: False, POOL_POLL_S)
 
 
-def with_queue(queue: str, create: Any, steps: Callable[[], Steps[T]], task: str | None = None) -> Steps[T]:
-    """Run `steps()`, which submits jobs. If the queue is missing and `create` is set, create it and try again.
+def with_queue(connection: BaseConnection, spec: JobSpec, steps: Callable[[], Steps[T]]) -> Steps[T]:
+    """Run `steps()`, which submits jobs. If the queue is missing and the option `create` is set, create it and repeat.
 
-    `create` is a bool or a dictionary of queue options. A user who may not create the queue gets NotFound.
+    A user who may not create the queue gets NotFound. If the queue has another rate limit than `create`, warn once.
     """
+    queue, create = spec.queue, spec.options.get("create", False)
     if not isinstance(create, (bool, dict, Mapping)):
         raise InvalidArgument(f"create is {shown(create)}", 'give True, or options of a queue, as {"max_failures": 3}')
+    wanted: Any = {} if isinstance(create, bool) else create
     try:
-        return (yield from steps())
+        submitted = yield from steps()
     except NotFound as error:
-        if pool_option(task):
-            error.hint = f"start its pool, which creates it: {pool_command(queue, task)}"
+        if pool_option(spec.task):
+            error.hint = f"start its pool, which creates it: {pool_command(queue, spec.task)}"
         if create is False or error.stored:
             raise
         try:
-            yield from create_queue(queue, pack_options({} if create is True else create), True, None)
+            yield from create_queue(queue, pack_options(wanted), True, None)
         except PermissionDenied:
             raise error from None
-    return (yield from steps())
+        submitted = yield from steps()
+    if (rate := wanted.get("rate")) is not None and (queue, rate) not in connection.compared_rates:
+        connection.compared_rates.add((queue, rate))
+        with suppress(PenstockError):  # The jobs are stored, and a user who may only push cannot describe the queue.
+            warn_of_other_options((yield from describe(queue)), pack_options({"rate": rate}))
+    return submitted
 
 
-def batches_of(
-    producer: BaseProducer[R], packed: PackedJobs, task: str | None, options: Mapping[str, Any]
-) -> Iterator[Batch]:
+def batches_of(producer: BaseProducer[R], spec: JobSpec, packed: PackedJobs) -> Iterator[Batch]:
     """Split jobs into batches that each fit into one request. Raises InvalidArgument."""
-    header, each, jobs = work_header(options, task), _own_headers(options, task, len(packed)), iter(packed)
+    options, header, each, jobs = spec.options, spec.header(), _own_headers(spec, len(packed)), iter(packed)
     if options.get("labels") is not None:
+        check_revision(producer._connection, "return labels")
         each = _labelled(each or [header] * len(packed), options["labels"])
     for first, end, args in _runs(options, len(packed)):
         size = 1 if FLAGS[REPLACE] in args else min(SUBMIT_MAX, producer.max_batch)
@@ -286,11 +223,11 @@ def batches_of(
             first = last
 
 
-def _own_headers(options: Mapping[str, Any], task: str | None, count: int) -> list[Header] | None:
+def _own_headers(spec: JobSpec, count: int) -> list[Header] | None:
     """Return a header for each job if the option `needs` is given, and None otherwise. Raises InvalidArgument."""
-    if options.get("needs") is None:
+    if spec.options.get("needs") is None:
         return None
-    needs = several(options["needs"], "needs", 'dictionaries, such as {"cores": 2}')
+    needs = several(spec.options["needs"], "needs", 'dictionaries, such as {"cores": 2}')
     if len(needs) != count:
         raise InvalidArgument(f"{len(needs)} needs for {count} jobs", "give one for each job, None where it has none")
     made: dict[str, Header] = {}  # a cache, since thousands of jobs may share a few headers
@@ -300,7 +237,7 @@ def _own_headers(options: Mapping[str, Any], task: str | None, count: int) -> li
             raise InvalidArgument(f"needs has {shown(own)}", f"give dictionaries with some of {', '.join(OF_POOL)}")
         if (key := repr(own)) not in made:
             given = {name: value for name, value in (own or {}).items() if value is not None}
-            made[key] = work_header({**options, **given}, task)
+            made[key] = spec._replace(options={**spec.options, **given}).header()
         headers.append(made[key])
     return headers
 
@@ -344,13 +281,12 @@ def _runs(options: Mapping[str, Any], count: int) -> Iterator[tuple[int, int, Ma
 
     Yields (start index, end index, request arguments) for each group. Raises InvalidArgument.
     """
-    shared = {name: value for name, value in options.items() if name not in OF_ARRAYS}
     # with "jobs", a topic refuses the batch, because topics cannot hold jobs
     afters, jobs = options.get("afters"), {"jobs": True}
-    if if_exists_of(options) in FLAGS and shared.get("ids") is not None:
+    if if_exists_of(options) in FLAGS and _has_ids(options):
         jobs[FLAGS[if_exists_of(options)]] = True
     if afters is None:
-        yield 0, count, {**properties_of(shared, count), **jobs}
+        yield 0, count, {**properties_of(options, count), **jobs}
         return
     if options.get("after") is not None:
         raise InvalidArgument("after and afters are both given", "give one of them")
@@ -360,7 +296,7 @@ def _runs(options: Mapping[str, Any], count: int) -> Iterator[tuple[int, int, Ma
         raise InvalidArgument(
             f"{len(each)} afters for {count} jobs", "give one for each job, None where it waits for none"
         )
-    waiting = properties_of({**shared, "after": next((after for after in afters if after is not None), None)}, count)
+    waiting = properties_of({**options, "after": next((after for after in afters if after is not None), None)}, count)
     free = {name: value for name, value in waiting.items() if name not in ("after", "on_failure")}
     start = 0
     for parents, indexes in groupby(range(count), each.__getitem__):
@@ -369,29 +305,19 @@ def _runs(options: Mapping[str, Any], count: int) -> Iterator[tuple[int, int, Ma
         start = end
 
 
-def work_header(options: Mapping[str, Any], task: str | None) -> Header:
-    """Return the headers for jobs with these options. Raises InvalidArgument."""
-    header = (one_header(options.get("headers"), options.get("key")) or {}) if options else {}
-    if task is not None:
-        header[TASK] = _task_header(str(task)) if isinstance(task, str) else SET_BY_CLIENTS[TASK].pack(task, "task")
-        if isinstance(task, TaskName):
-            header |= task.headers
-    if (limit := options.get("time_limit")) is not None:
-        header[TIME_LIMIT] = SET_BY_CLIENTS[TIME_LIMIT].pack(limit, "time_limit")
-    if options and (needs := pack_needs(options)) is not None:
-        header[NEEDS] = needs
-    return header or None
-
-
-@lru_cache(maxsize=1_000)
-def _task_header(task: str) -> Any:
-    return SET_BY_CLIENTS[TASK].pack(task, "task")
+def _has_ids(options: Mapping[str, Any]) -> bool:
+    return options.get("id") is not None or options.get("ids") is not None
 
 
 def if_exists_of(options: Mapping[str, Any]) -> str:
+    """Return the option `if_exists`. Raises InvalidArgument if it is invalid, or conflicts with other options."""
     if_exists = options.get("if_exists", "error")
     if if_exists not in ("error", "return", JOIN, REPLACE):
         raise InvalidArgument(f"if_exists is {shown(if_exists)}", 'give "error", "return", "join" or "replace"')
+    if if_exists == REPLACE and not _has_ids(options):
+        raise InvalidArgument('if_exists is "replace", but the job has no id', 'give one, such as id="document-7"')
+    if if_exists == REPLACE and (options.get("after") is not None or options.get("afters") is not None):
+        raise InvalidArgument('if_exists="replace" and after are both given', "give one of them")
     return str(if_exists)
 
 

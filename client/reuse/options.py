@@ -14,31 +14,6 @@ ANY_AGE_MS: Final = DELAY_MAX_MS  # `reuse=True` takes any result that the queue
 _DEFAULT_MS: Final = Options().result_ttl_ms
 
 
-class TaskReuse(NamedTuple):
-    """How the jobs of a task are reused. `age_ms` is the greatest age of a result, and `is_forced` skips the lookup."""
-
-    name: str
-    function: Callable[..., Any]
-    module: str
-    version: str | None
-    age_ms: int
-    is_forced: bool = False
-
-    @property
-    def lookup_ms(self) -> int | None:
-        return None if self.is_forced else self.age_ms
-
-
-class ExecutorReuse(NamedTuple):
-    """How the calls of an executor are reused. `files` has the declared patterns, which start at `directory`."""
-
-    age_ms: int
-    is_forced: bool
-    version: str | None
-    files: Sequence[str]
-    directory: str
-
-
 def reuse_ms_of(reuse: bool | Duration | None) -> int | None:
     """Return the greatest age of a result that the option `reuse` allows, or None for no reuse."""
     if reuse is None or isinstance(reuse, bool):

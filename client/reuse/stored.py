@@ -3,38 +3,77 @@
 from __future__ import annotations
 
 import logging
+import os
+import time
 from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 from hashlib import sha256
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from ...peers import values
 from ...peers.bundles import NO_USER, Reference
 from ...peers.errors import AlreadyExists, InvalidArgument, LimitReached, NotFound, PermissionDenied, TooLarge
+from ...peers.headers import NEEDS, TIME_LIMIT
+from ...peers.job_needs import NOTHING
 from ...peers.reuse import FOUND_MAX, Stored
 from ...peers.units import duration_text
 from ..code import rows
 from ..connection.base_connection import BaseConnection
-from ..connection.steps import AllOf, Steps
+from ..connection.steps import Steps
+from ..jobs.spec import Reuse
 from ..jobs.submit import JOIN, Batch, check_revision
 from ..messages.in_order import args_of
 from ..messages.producer import BaseProducer
 from ..session.request import Request
 from .code import Parts, digest_of_parts
 from .options import ANY_AGE_MS
-from .reports import FORCED
+from .reports import FORCED, UNFIT
 
 log = logging.getLogger("penstock")
 
 _NO_TABLE: Final = (NotFound, PermissionDenied, LimitReached, TooLarge, InvalidArgument)
 CACHED_MAX: Final = 1_000
+SKEW_MS: Final = 1_000  # the tolerance for due times, because the broker has another clock
 
 
-class Found(NamedTuple):
-    """The job for one call, or None if it has none yet. `state` says what was stored for the call."""
+@dataclass(slots=True)
+class Wanted:
+    """A call that may have a job already. Its options are those of the job at `index` in `batch`.
 
-    offset: int | None
-    state: str
+    `StoredResults.find` and `StoredResults.add` fill in the fields from `state` on.
+    """
+
+    id: str
+    batch: Batch
+    index: int = 0
+    state: str = FORCED  # what was stored for the call
+    offset: Any = None  # the offset of the call's job, once it has one
     has_saved: bool = False  # true if an earlier job has left saved values, with which a study can continue
+    first: Wanted | None = None  # an equal call in the same request, whose job this call joins
+
+    def terms(self) -> tuple[Any, int, int, float]:
+        """Return the needs, the time limit, the priority, and the milliseconds until the call is due."""
+        _, headers, args = part_of(self.batch, [self.index])
+        header, due = (headers and headers[0]) or {}, args.get("due_ms", args.get("delay_ms", 0))
+        wait_ms = (due[0] if isinstance(due, list) else due) - ("due_ms" in args) * 1000 * time.time()
+        return header.get(NEEDS) or [*NOTHING], header.get(TIME_LIMIT, 0), args.get("priority", 0), max(0, wait_ms)
+
+    def may_join(self, needs: Any, limit_ms: int, priority: int, wait_ms: float) -> bool:
+        """Return whether a job with these terms serves the call as well as a job of its own would."""
+        own = self.terms()
+        return ([*needs], limit_ms) == own[:2] and priority >= own[2] and wait_ms <= own[3] + SKEW_MS
+
+
+def missing(calls: Sequence[Wanted]) -> list[int]:
+    """Return the indexes of the calls that need a new job. Equal calls share a job, unless they are forced to run."""
+    firsts: dict[str, Wanted] = {}
+    for call in calls:
+        if call.offset is None and (first := firsts.setdefault(call.id, call)) is not call:
+            if call.state != FORCED and call.may_join(*first.terms()):
+                call.state, call.first = Stored.UNFINISHED, first
+            else:
+                call.id = job_id(b"", os.urandom(16))
+    return [index for index, call in enumerate(calls) if call.offset is None and call.first is None]
 
 
 def with_options(parts: Parts, options: Mapping[str, Any]) -> Parts:
@@ -76,45 +115,46 @@ class StoredResults:
             self._doubts.add(text)
             log.warning("%s", text)
 
-    def find(self, ids: Sequence[str], reuse_ms: int | None) -> Steps[list[Found]]:
-        """Return the reusable job for each id. If `reuse_ms` is None, the calls are forced to run."""
-        if reuse_ms is None or not ids:
-            return [Found(None, FORCED)] * len(ids)
-        requests = [
-            Request("job_find", {"queue": self.queue, "ids": ids[first : first + FOUND_MAX], "reuse_ms": reuse_ms})
-            for first in range(0, len(ids), FOUND_MAX)
-        ]
-        yield AllOf(requests)
-        saved = {offset for request in requests for offset in request.body.get("saved", ())}
-        usable = (Stored.DONE, Stored.UNFINISHED)
-        return [
-            Found(offset if state in usable else None, state, offset in saved)
-            for request in requests
-            for offset, state in zip(request.body["offsets"], request.body["stored"], strict=True)
-        ]
+    def find(self, calls: Sequence[Wanted], reuse: Reuse) -> Steps[None]:
+        """Look up the reusable job of each call.
 
-    def add(
-        self, producer: BaseProducer[Any], batch: Batch, ids: Sequence[str], reuse_ms: int | None
-    ) -> Steps[list[tuple[int, bool]]]:
-        """Submit jobs under distinct ids, and return each job's offset and whether the job is new.
+        A job that a call may not join keeps its id. The call then takes a spare id, which later calls try too.
+        """
+        for first in range(0, 0 if reuse.is_forced else len(calls), FOUND_MAX):
+            some = calls[first : first + FOUND_MAX]
+            asked = {"queue": self.queue, "ids": [call.id for call in some], "reuse_ms": reuse.age_ms}
+            body = (yield Request("job_find", asked)).body
+            saved, terms = {*body.get("saved", ())}, {row[0]: row[1:] for row in body.get("terms", ())}
+            for call, offset, state in zip(some, body["offsets"], body["stored"], strict=True):
+                call.state = UNFIT if offset in terms and not call.may_join(*terms[offset]) else state
+                call.offset = offset if call.state in (Stored.DONE, Stored.UNFINISHED) else None
+                call.has_saved = offset in saved
+            blocked = [call for call in some if call.state in (UNFIT, Stored.FAILED)]
+            spares = [Wanted(job_id(b"", call.id.encode()), call.batch, call.index) for call in blocked]
+            yield from self.find(spares, reuse)
+            for call, spare in zip(blocked, spares, strict=True):
+                if call.state == UNFIT or spare.offset is not None:
+                    call.id, call.offset, call.state = spare.id, spare.offset, spare.state or UNFIT
+
+    def add(self, producer: BaseProducer[Any], batch: Batch, calls: Sequence[Wanted], reuse: Reuse) -> Steps[None]:
+        """Submit the jobs of calls with distinct ids, and set the calls' offsets.
 
         One unfinished job with the same id makes the broker refuse the whole batch, which is then halved. A job whose
         id belongs to another user, or that is forced to run, is submitted without an id in the end.
         """
         try:
-            first = yield from _send(producer, batch._replace(args={**batch.args, "ids": [*ids], JOIN: True}))
-            return [(first + index, True) for index in range(len(ids))]
+            args = {**batch.args, "ids": [call.id for call in calls], JOIN: True}
+            for offset, call in enumerate(calls, (yield from _send(producer, batch._replace(args=args)))):
+                call.offset = offset
+            return
         except AlreadyExists:
-            found = yield from self.find(ids, reuse_ms)
-        known = {index: (each.offset, False) for index, each in enumerate(found) if each.offset is not None}
-        missing = [index for index in range(len(ids)) if index not in known]
-        if len(ids) == 1 and missing:
-            return [((yield from _send(producer, batch)), True)]
-        half = len(missing) // 2
-        for some in filter(None, (missing[:half], missing[half:])):
-            added = yield from self.add(producer, part_of(batch, some), [ids[index] for index in some], reuse_ms)
-            known |= zip(some, added, strict=True)
-        return [known[index] for index in range(len(ids))]
+            yield from self.find(calls, reuse)
+        left = [index for index, call in enumerate(calls) if call.offset is None]
+        if len(calls) == 1 and left:
+            calls[0].offset = yield from _send(producer, batch)
+            return
+        for some in filter(None, (left[: len(left) // 2], left[len(left) // 2 :])):
+            yield from self.add(producer, part_of(batch, some), [calls[index] for index in some], reuse)
 
     def _compare_options(self, reuse_ms: int) -> Steps[None]:
         try:

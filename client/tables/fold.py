@@ -37,6 +37,7 @@ from ..connection.sync_methods import SyncMethods
 from ..types.job_errors import pack_error, reason_of
 from ..types.message_options import JobOptions
 from .rows import Row, checked_key, checked_table, get_rows
+from ..jobs.spec import TaskLike
 from .transaction import ATTEMPTS_MAX, PAUSE_S, BaseTransaction
 
 BATCH: Final = 100  # the maximum number of messages in one transaction
@@ -73,7 +74,7 @@ class BaseFoldTransaction:
         # The rows that were read, each with a packed copy of its value in case the application mutates the value.
         self._read: dict[RowId, tuple[Row, bytes] | None] = {}
         self._changes: dict[RowId, _Change] = {}
-        self._sends: list[tuple[str, Any, str | None, Any]] = []
+        self._sends: list[tuple[str | TaskLike, Any, str | None, Any]] = []
         # The pending changes and the number of sends before the current message, so that its changes can be undone.
         self._before: tuple[dict[RowId, _Change], int] = {}, 0
 
@@ -97,7 +98,7 @@ class BaseFoldTransaction:
         """Delete a row if it exists."""
         self._change(table, key, _Change())
 
-    def send(self, queue: str, body: Any, *, task: str | None = None, **options: Unpack[JobOptions]) -> None:
+    def send(self, queue: str | TaskLike, body: Any, *, task: str | None = None, **options: Unpack[JobOptions]) -> None:
         """Send a message to a queue or topic, or submit a job. The arguments are the same as for `Transaction.send`."""
         self._sends.append((queue, body, task, options))
 

@@ -7,21 +7,26 @@ broker applies in one step. Single-row changes such as `Table.put` are transacti
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
+from functools import partial
 from random import random
 from types import TracebackType
 from typing import Any, NamedTuple, Self, Unpack
 
 from ...peers import values, wire
-from ...peers.errors import Conflict, InvalidArgument, LimitReached, PenstockError
+from ...peers.errors import Conflict, InvalidArgument, LimitReached, PenstockError, PermissionDenied
 from ...peers.kinds import Milliseconds, Nullable
 from ...peers.limits import CHANGES_MAX, DELAY_MAX_MS, SENDS_MAX
 from ...peers.operations import AMOUNT, ONCE, VERSION
 from ...peers.units import Duration
 from ..connection.base_connection import BaseConnection
+from ..connection.operations import describe
 from ..connection.steps import Steps, Wait
 from ..connection.sync_methods import SyncMethods
 from ..connection.traced_steps import Pack, traced
-from ..jobs.submit import pack_job
+from ..jobs.spec import JobSpec, TaskLike, job_for
+from ..jobs.submit import with_queue
+from ..jobs.support import TRANSACTION
 from ..messages.ack_batcher import joined
 from ..messages.transacted import TransactedMessages
 from ..session.request import Request
@@ -59,6 +64,7 @@ class BaseTransaction:
         self._values: list[bytes] = []
         self._results: list[bytes] = []
         self._batches: list[Batch] = []
+        self._creating: dict[str, JobSpec] = {}  # the jobs that may create their queue, by the queue's name
         self._settled = TransactedMessages(connection)
         self._lists: dict[str, list[list[Any]]] = {  # the list arguments of the `transact` request
             name: [] for name in ("expect", "put", "remove", "add", "ack", "complete")
@@ -111,11 +117,12 @@ class BaseTransaction:
         version = SEEN.pack(version, "version")
         self._add("remove", [*self._change(table, key), version])
 
-    def send(self, queue: str, body: Any, *, task: str | None = None, **options: Unpack[JobOptions]) -> None:
+    def send(self, queue: str | TaskLike, body: Any, *, task: str | None = None, **options: Unpack[JobOptions]) -> None:
         """Send a message or submit a job when the transaction commits. Afterwards, `sent` has its id.
 
         Args:
-            queue: The name of a queue or topic.
+            queue: The name of a queue or topic, or a task. With a task, the arguments are checked now, the job gets the
+                task's options, and a missing queue is created.
             body: Bytes for a plain message. Any other value becomes the arguments of a job.
             task: The name of the task, if the queue has several.
             **options: The `JobOptions`, except `if_exists`.
@@ -124,19 +131,11 @@ class BaseTransaction:
             LimitReached: The transaction already has 100 batches. Consecutive messages share a batch if they have the
                 same queue and options.
         """
-        given = dict(options)
-        if given.pop("if_exists", None) is not None:
-            raise InvalidArgument("a transaction has no if_exists", "it is refused if the id is taken: leave it out")
-        if (id := given.pop("id", None)) is not None:
-            given["ids"] = [id]
-        job = pack_job(body, task, given)
-        properties = {**job.args}
-        packed = job.body
-        if isinstance(body, (bytes, bytearray, memoryview)):
-            packed = bytes(body)
-            del properties["jobs"]
+        spec, packed = job_for(TRANSACTION, queue, body, task, options)
+        is_raw = isinstance(body, (bytes, bytearray, memoryview))
+        packed, header, properties = spec.pack(bytes(body) if is_raw else packed, not is_raw)
         self._check_open()
-        name, last = checked_table(queue), self._batches[-1] if self._batches else None
+        name, last = checked_table(spec.queue), self._batches[-1] if self._batches else None
         if last is None or last.queue != name or last.properties != properties or "ids" in properties:
             if len(self._batches) == SENDS_MAX:
                 raise LimitReached(
@@ -146,7 +145,9 @@ class BaseTransaction:
             last = Batch(name, properties, [], [])
             self._batches.append(last)
         last.bodies.append(packed)
-        last.headers.append(job.header)
+        last.headers.append(header)
+        if "create" in spec.options:
+            self._creating[name] = spec
 
     def ack(self, message: Any) -> None:
         """Ack a received message when the transaction commits.
@@ -207,6 +208,9 @@ class BaseTransaction:
             bodies += batch.bodies
             headers += batch.headers
         payload = pack(bodies, headers if any(headers) else None)
+        for name, spec in self._creating.items():
+            with suppress(PermissionDenied):  # A user who may only push cannot describe the queue.
+                yield from with_queue(self._connection, spec, partial(describe, name))
         self._settled.settle()
         try:
             body = (yield Request("transact", args, payload)).body

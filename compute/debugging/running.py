@@ -197,7 +197,7 @@ def _call_task(calling: Calling, task: Task[..., Any], body: bytes, headers: Map
     try:
         if not task.batch:
             result = calling.call(task, body, headers, leading)
-            return (task.options()._name(False).unpack or values.unpack)(result)
+            return (task._unpack or values.unpack)(result)
         (answer,) = calling.call_batch(task, *leading, [checked_arguments(task, body, headers)])
     except OtherVersion as error:
         answer = error.cause

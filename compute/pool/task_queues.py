@@ -8,7 +8,8 @@ from typing import Any
 
 from ...client import Client
 from ...client.connection import operations
-from ...client.jobs.submit import check_revision, properties_of
+from ...client.jobs.spec import properties_of
+from ...client.jobs.submit import check_revision
 from ...client.reuse.options import keeping
 from ...peers.errors import AlreadyExists, InvalidArgument
 from ...peers.headers import pool_option

@@ -22,7 +22,7 @@ from ..tasks.functions import FinalError
 from ..tasks.hooks import Hooks
 from ..tasks.job_metadata import Headers, JobMetadata
 from ..tasks.plain_values import is_converted
-from ..tasks.result_error import DID_RUN, ResultError, result_error_in, unsendable
+from ..tasks.result_error import DID_RUN, ResultError, check_batch, result_error_in, unsendable
 from ..tasks.retry_later import OtherVersion, RetryLater
 from ..tasks.saved_values import JobOrigin
 from ..tasks.task import Task
@@ -245,14 +245,8 @@ def batch_outcomes(
 
     Raises ResultError unless there is exactly one result per job.
     """
-    if not isinstance(answers, list | tuple) or len(answers) != len(places):
-        got = f"{len(answers)} results" if isinstance(answers, list | tuple) else f"a {type(answers).__name__}"
-        raise ResultError(
-            f"{DID_RUN}, but batch task {task.name!r} returned {got} for {len(places)} jobs: "
-            "return a list as long as its input, such as list(results)"
-        )
     outcomes: list[bytes | Fault] = []
-    for place, answer in zip(places, answers, strict=True):
+    for place, answer in zip(places, check_batch(task.name, answers, len(places)), strict=True):
         try:
             if isinstance(answer, BaseException):
                 raise answer

@@ -19,11 +19,12 @@ from ...client.jobs.functions import EVERYTHING, PYTHON, VERSIONED_CALL, appendi
 from ...client.types.job_errors import ARGUMENTS_MAX, WithoutInit, keep_pickle
 from ...peers.bundles import Reference, reference_in
 from ...peers.errors import InvalidArgument, PenstockError
-from ...peers.headers import BUNDLED, CALL, FUNCTION, PICKLED, REUSE, STUDY
+from ...peers.headers import AS_TASK, BUNDLED, CALL, FUNCTION, PICKLED, REUSE, STUDY
 from ..process.lone_mpi import lone_mpi
 from .current_job import mark_returned, running_call
 from .ending import Killed
 from .import_faults import missing_module_hint, other_module
+from .local_tasks import as_task
 from .programs import InitializerFailed, programs
 from .result_error import DID_RUN, unsendable
 from .task import Task
@@ -155,6 +156,8 @@ def _call_loaded(load: Callable[[], tuple[Any, Any, Any]], final: bool, pickled_
             if final and programs.entered is not None and not isinstance(error, PenstockError):
                 raise FinalError from error  # a retry is pointless: every pool would load the same code
             raise
+        if (running := running_call()) is not None and AS_TASK in running.headers:
+            function = as_task(function, running.headers[AS_TASK])
         return _call(_with_pickled_result(function) if pickled_results else function, args, kwargs, final)
     finally:
         programs.compare_libraries()

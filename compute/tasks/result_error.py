@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Sequence
+from typing import Any, Final
 
 from ...client.types.job_errors import words_of
 from ...peers.errors import InvalidArgument
@@ -29,3 +30,14 @@ def result_error_in(error: BaseException | None) -> ResultError | None:
         seen.add(id(error))
         error = error.__context__
     return None
+
+
+def check_batch(task: str, answers: object, count: int) -> Sequence[Any]:
+    """Return what a batch task has returned for `count` jobs. Raises ResultError unless it has one result per job."""
+    if not isinstance(answers, list | tuple) or len(answers) != count:
+        got = f"{len(answers)} results" if isinstance(answers, list | tuple) else f"a {type(answers).__name__}"
+        raise ResultError(
+            f"{DID_RUN}, but batch task {task!r} returned {got} for {count} jobs: "
+            "return a list as long as its input, such as list(results)"
+        )
+    return answers

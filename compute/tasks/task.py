@@ -16,17 +16,19 @@ import typing
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
-from functools import cache, cached_property, partial, update_wrapper
+from functools import cached_property, partial, update_wrapper
 from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, Protocol, TypeAlias, TypeVar, Unpack, overload
 
 from ...client.code.surroundings import script
-from ...client.reuse.options import TaskReuse, check_version, keeping, reuse_ms_of
-from ...client.types.checks import is_frame, several
+from ...client.jobs.spec import Arguments, JobSpec, Reuse
+from ...client.reuse.options import check_version, keeping, reuse_ms_of
 from ...client.types.message_options import ArrayOptions, Backoff, JobOptions, OwnRetryOptions
 from ...peers.errors import InvalidArgument, shown
-from ...peers.headers import CHECKED, ONLY_TASK, TYPED, pool_option
+from ...peers.headers import AS_TASK, BUNDLED, CHECKED, ONLY_TASK, TYPED, pool_option
 from ...peers.job_needs import Needs, pack_needs
+from ...peers.queue_options import Options
 from ...peers.units import Duration, duration_ms
+from .hooks import registered
 from .rebuilding import hints_of, needs_rebuilding
 from .signature import Signature
 from .task_mistakes import refuse_impossible, refuse_no_function
@@ -34,7 +36,7 @@ from .typed_results import unpack_result
 
 if TYPE_CHECKING:
     from ...client import AsyncClient, AsyncJob, Client, Job
-    from ...client.jobs.submit import Gather, TaskName
+    from ...client.jobs.submit import Gather
 
 P = ParamSpec("P")
 # Covariant: a task with `async def` is a Task[P, Async[T]], whatever kind of coroutine its function makes.
@@ -106,7 +108,7 @@ class Task(Generic[P, R]):
         bundle: bool = False,
         typed: bool = False,
         rate: str | None = None,
-        reuse: bool | Duration = False,
+        reuse: bool | Duration = _UNSET,
         version: str | None = None,
         **policy: Unpack[Policy],
     ) -> None:
@@ -129,13 +131,14 @@ class Task(Generic[P, R]):
         self.bundle = bundle
         self.typed = typed
         self.rate = rate
-        self._reuse_ms = reuse_ms_of(reuse)
+        self._reuse = None if reuse is _UNSET else reuse
+        self._reuse_ms = reuse_ms_of(self._reuse)
         self._version = version
         check_version(version, self._reuse_ms is not None)
         self._queues: Sequence[str] | None = (self.queue,)  # the queues served (several under Django); None means any
         self._shares_limit = True  # whether a new queue gets the task's max_failures
         refuse_impossible(self, Policy.__annotations__)
-        if (bundle or reuse) and self.__module__ == "__main__":
+        if (bundle or self._reuse) and self.__module__ == "__main__":
             script()  # read the script now, before it can be edited
         if pool_option(self.name) is None:
             _known.setdefault(self.queue, {})[self.name] = self
@@ -193,6 +196,11 @@ class Task(Generic[P, R]):
 
     def _prepare(self, values: Sequence[Any], arguments: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
         """Check one call, and return the body of its job and the headers that depend on the call."""
+        if module := _importing.get():
+            raise InvalidArgument(
+                f"{module} submits jobs while a pool imports it, so each job would submit them again",
+                'put these lines under `if __name__ == "__main__":`',
+            )
         named = self.by_name(values, arguments)
         plain = self._converted(named)
         return (named, {}) if plain is None else (plain, {TYPED: True})
@@ -345,18 +353,62 @@ class Task(Generic[P, R]):
         """The cores, GPUs and memory that the task declares for its jobs."""
         return Needs(*(pack_needs(self.job_options) or ()))
 
-    def _reuse(self, age_ms: int, is_forced: bool = False) -> TaskReuse:
-        """Return the settings with which a client looks for stored results of this task."""
-        return TaskReuse(self.name, self.function, self.__module__, self._version, age_ms, is_forced)
+    def _job_spec(self, options: Mapping[str, Any], reuse_ms: int | None = None) -> JobSpec:
+        """Describe jobs with these options, which override the task's own. Raises InvalidArgument.
 
-    def _as_job(self, arguments: Any, options: Mapping[str, Any]) -> tuple[str, Any, str, dict[str, Any]]:
-        """Return the queue, arguments, task name and options for the jobs of a schedule."""
-        if self.bundle or not isinstance(arguments, Mapping):
-            why = "has bundle=True" if self.bundle else f"got the arguments {shown(arguments)}"
-            hint = 'schedule a task that its pool imports, with a dictionary of arguments such as {"days": 1}'
-            raise InvalidArgument(f"task {self.name!r} {why}", hint)
-        submitter = self.options(**options)
-        return self.queue, *submitter._prepare((), arguments), submitter._options
+        `reuse_ms` is an executor's `reuse`, which applies unless the task or the options have their own.
+        """
+        given = {"create": self.queue_options, **self.job_options, **options}
+        if given.get("ranks") and not self.collective:
+            raise InvalidArgument(
+                f"task {self.name!r} is not collective, so its jobs cannot have ranks={options['ranks']!r}",
+                "leave out ranks, or give the task ranks",
+            )
+        asked = given.pop("reuse", self._reuse)
+        age_ms = reuse_ms_of(asked) or self._reuse_ms or reuse_ms
+        reuse = None if age_ms is None else Reuse(age_ms, asked is False, self._version)
+        # If submitter and pool each have only one task for the queue, the names need not match (`pool/stand_ins.py`).
+        headers = {CHECKED if self.named or len(_known.get(self.queue, ())) > 1 else ONLY_TASK: True}
+        spec = JobSpec(self.queue, self.name, given, headers, reuse, self._unpack, self, self._features)
+        return self._with_limit(spec, BUNDLED, {}) if self.bundle else spec
+
+    @cached_property
+    def _unpack(self) -> Callable[[bytes], Any] | None:
+        return None if self._returns is None else partial(unpack_result, self._returns, self.typed)
+
+    @cached_property
+    def _features(self) -> list[str]:
+        """The names of the task's options that only some destinations support."""
+        found = {"bundle": self.bundle, "ranks": self.ranks, "concurrency": self.concurrency > 1, "rate": self.rate}
+        found["hooks"] = any(not hook.function.__module__.startswith("penstock.") for hook in registered)
+        return [name for name, value in found.items() if value]
+
+    def _with_limit(self, spec: JobSpec, name: str | None, headers: Mapping[str, Any], **more: Any) -> JobSpec:
+        """Put the time limit on jobs whose code travels with them, because the pool cannot read it from the task."""
+        limit = self.time_limit_s if spec.options.get("time_limit") is None else spec.options["time_limit"]
+        return spec._replace(task=name, headers=headers, options={**more, **spec.options, "time_limit": limit})
+
+    def _as_function(self, spec: JobSpec) -> JobSpec:
+        """Adapt a spec to `Executor.local`, which retries a call only if the task has a retry option."""
+        has_retries = any(name.startswith("retry_") for name in self.job_options)
+        retries = {"max_failures": Options().max_failures} if has_retries else {}
+        return self._with_limit(spec, None, {AS_TASK: self.batch}, **retries)
+
+    def _for_function(self, values: Sequence[Any], arguments: Mapping[str, Any]) -> Arguments:
+        """Validate and convert a call for `Executor.local`. Annotations do not restrict values that are pickled."""
+        if not (self.batch or self.typed or self.validate):
+            return values, arguments
+        signature, jobs = self._signature, values[0] if self.batch and len(values) == 1 and not arguments else None
+        if type(jobs) is list and (
+            signature is None or (jobs and all(type(it) is dict and signature.needed <= it.keys() for it in jobs))
+        ):
+            return values, arguments  # This is the direct call of a batch task, with a list of jobs.
+        named = self.by_name(values, arguments)
+        named = signature.from_plain(named, is_json=True) if signature and self.typed else named
+        if self.validate is not None:
+            self._validate(named)
+        count = 0 if self.batch else len(values)
+        return (*named.values(),)[:count], dict([*named.items()][count:])
 
 
 class Submits(Protocol[J, A]):
@@ -391,22 +443,12 @@ class TaskSubmitter(Generic[P, R]):
     """
 
     def __init__(self, task: Task[P, R], options: TaskOptions) -> None:
-        self.task = task
-        self._options: dict[str, Any] = {"create": task.queue_options, **task.job_options, **options}
-        self._reuse = None
-        if task._reuse_ms is not None or "reuse" in options:
-            reuse = self._options.pop("reuse", None)
-            if (age_ms := reuse_ms_of(reuse) or task._reuse_ms) is not None:
-                self._reuse = task._reuse(age_ms, reuse is False)
-        if task.bundle and task.time_limit_s is not None and options.get("time_limit") is None:
-            # Put the time limit on the job, because the pool's supervisor does not import a bundled task and cannot
-            # read it there.
-            self._options["time_limit"] = task.time_limit_s
-        if options.get("ranks") and not task.collective:
-            raise InvalidArgument(
-                f"task {task.name!r} is not collective, so its jobs cannot have ranks={options['ranks']!r}",
-                "leave out ranks, or give the task ranks",
-            )
+        self.task, self._options = task, options
+        if options:
+            task._job_spec(options)  # reject invalid options early
+
+    def _job_spec(self, options: Mapping[str, Any], reuse_ms: int | None = None) -> JobSpec:
+        return self.task._job_spec({**options, **self._options}, reuse_ms)
 
     @overload
     def submit(
@@ -433,8 +475,8 @@ class TaskSubmitter(Generic[P, R]):
                 f"{name}.submit needs a client as its first argument, and got {got}",
                 f"write {name}.enqueue(...) to use the default client, or {name}.submit(client, ...)",
             )
-        sent, task = self._prepare(values, arguments)
-        return client.submit(self.task.queue, sent, task=task, **self._options)
+        spec, (sent,) = self._job_spec({}).for_calls([(values, arguments)])
+        return client.submit(spec.queue, sent, task=spec, **spec.options)
 
     @overload
     def enqueue(self: TaskSubmitter[P, Async[T]], /, *values: P.args, **arguments: P.kwargs) -> Job[T]: ...
@@ -447,9 +489,9 @@ class TaskSubmitter(Generic[P, R]):
         """
         from ...client.process_client import defaults
 
-        queue, (sent, task) = self.task.queue, self._prepare(values, arguments)
-        held = None if defaults.outbox is None else defaults.outbox.store(queue, sent, task, self._options)
-        return held or defaults.client().submit(queue, sent, task=task, **self._options)
+        spec, (sent,) = self._job_spec({}).for_calls([(values, arguments)])
+        held = None if defaults.outbox is None else defaults.outbox.store(spec, sent)
+        return held or defaults.client().submit(spec.queue, sent, task=typing.cast(str, spec), **spec.options)
 
     @overload
     async def aenqueue(self: TaskSubmitter[P, Async[T]], /, *values: P.args, **arguments: P.kwargs) -> AsyncJob[T]: ...
@@ -462,9 +504,11 @@ class TaskSubmitter(Generic[P, R]):
         """
         from ...client.process_client import defaults
 
-        queue, (sent, task) = self.task.queue, self._prepare(values, arguments)
-        held = None if defaults.outbox is None else await defaults.outbox.astore(queue, sent, task, self._options)
-        return held or await (await defaults.async_client()).submit(queue, sent, task=task, **self._options)
+        spec, (sent,) = self._job_spec({}).for_calls([(values, arguments)])
+        held = None if defaults.outbox is None else await defaults.outbox.astore(spec, sent)
+        return held or await (await defaults.async_client()).submit(
+            spec.queue, sent, task=typing.cast(str, spec), **spec.options
+        )
 
     def submit_many(
         self, client: Submits[Any, A], arguments: Iterable[Mapping[str, Any]] | Frame, *, gather: Gather | None = None
@@ -473,67 +517,8 @@ class TaskSubmitter(Generic[P, R]):
 
         The arguments and errors are those of `Task.submit_many`.
         """
-        task = self.task
-        signature = task._signature if is_frame(arguments) else None
-        if is_frame(arguments):
-            from ...client.jobs.frames import rows_of
-
-            blanks = {} if signature is None else signature.blanks
-            blanks = {name: blank for name, blank in blanks.items() if name in typing.cast(Frame, arguments).columns}
-            arguments = [blanks | row for row in rows_of(arguments, self._options.get("labels"))]
-        maps = several(typing.cast(Iterable[Any], arguments), "arguments", "dictionaries, one for each job")
-        converts = task._signature is not None and task._signature.converts
-        check, sent, is_typed = task._converted if converts else task.check, [], False
-        for place, each in enumerate(maps):
-            try:
-                if type(each) is not dict and not isinstance(each, Mapping):
-                    raise InvalidArgument(f"the arguments of a job are {shown(each)}", "give a dictionary")
-                each = each if signature is None else signature.from_table(each)
-                plain = check(each)
-            except InvalidArgument as error:
-                if len(maps) == 1:
-                    raise
-                raise InvalidArgument(f"job {place} of {len(maps)}: {error.message}", error.hint) from error
-            is_typed |= plain is not None
-            sent.append(plain or dict(each))
-        return client.submit_many(task.queue, sent, task=self._name(is_typed), gather=gather, **self._options)
-
-    def _prepare(self, values: Sequence[Any], arguments: Mapping[str, Any]) -> tuple[dict[str, Any], TaskName]:
-        """Check one job's arguments, and return them ready for sending, together with the task's name."""
-        body, headers = self.task._prepare(values, arguments)
-        name = self._name(False)
-        name.headers = {**headers, **name.headers}
-        return body, name
-
-    def _name(self, is_typed: bool) -> TaskName:
-        """Return the task's name, carrying the headers and the result decoder for its jobs."""
-        task = self.task
-        if module := _importing.get():
-            raise InvalidArgument(
-                f"{module} submits jobs while a pool imports it, so each job would submit them again",
-                'put these lines under `if __name__ == "__main__":`',
-            )
-        name, headers = _name_class()(task.name), {TYPED: True} if is_typed else {}
-        if task.bundle:
-            from ...client.code.program import BundledTask
-
-            name = BundledTask(task.__module__, task.name)
-        # If submitter and pool each have only one task for the queue, the task names need not match
-        # (`pool/stand_ins.py`).
-        else:
-            headers[CHECKED if task.named or len(_known.get(task.queue, ())) > 1 else ONLY_TASK] = True
-        name.headers, name.reuse = headers, self._reuse
-        if task._returns is not None:
-            name.unpack = partial(unpack_result, task._returns, task.typed)
-        return name
-
-
-@cache
-def _name_class() -> type[TaskName]:
-    """Return `TaskName`. A worker that submits no jobs never imports it, and an import for each job would be slow."""
-    from ...client.jobs.submit import TaskName
-
-    return TaskName
+        spec, sent = self._job_spec({}).for_rows(arguments)
+        return client.submit_many(spec.queue, sent, task=typing.cast(str, spec), gather=gather, **spec.options)
 
 
 @contextmanager
@@ -626,7 +611,7 @@ def task(
     bundle: bool = False,
     typed: bool = False,
     rate: str | None = None,
-    reuse: bool | Duration = False,
+    reuse: bool | Duration = _UNSET,
     version: str | None = None,
     priority: int = _UNSET,
     max_failures: int | None = _UNSET,
@@ -691,7 +676,8 @@ def task(
         reuse: `True`, or the greatest age of a result, such as `"30d"`. A call with the same arguments and the same
             code as an earlier call of yours then returns the earlier job, if that job has succeeded or is unfinished.
             The code is the syntax of your own modules that the function can reach, and the values of the globals that
-            it uses. Files, environment variables, library upgrades and unseeded randomness are not noticed.
+            it uses. Files, environment variables, library upgrades and unseeded randomness are not noticed. By default,
+            results are reused only by an executor that has `reuse` or a directory. `False` prevents that too.
         version: With `reuse`, a string that stands for the code and the globals. Results are reused until you change
             the string, whatever else you edit.
         priority: A number from 0 (the default) to 9. Jobs with a higher priority run first.

@@ -11,6 +11,7 @@ import pytest
 from penstock.client.connection import operations
 from penstock.client.connection.steps import AllOf, Steps
 from penstock.client.jobs.call import call
+from penstock.client.jobs.spec import JobSpec
 from penstock.client.session.request import Request
 from penstock.peers.errors import AlreadyExists, InvalidArgument, NotFound, PenstockError
 from penstock.peers.units import Duration
@@ -159,6 +160,8 @@ def test_messages_are_moved_until_there_are_no_more_or_enough() -> None:
 def test_a_call_lives_as_long_as_its_caller_waits(
     timeout: Duration | None, keep: bool, options: dict[str, str], ttl_ms: Sequence[int | None]
 ) -> None:
-    _, asked = play(call(UNTRACED, "jobs", 1, None, timeout, keep, options), {"offset": 0, "status": "done"}, {})
+    _, asked = play(
+        call(UNTRACED, JobSpec("jobs", None, options), b"", timeout, keep), {"offset": 0, "status": "done"}, {}
+    )
     assert [each.op for each in asked] == ["call", "job_forget"]
     assert asked[0].args.get("ttl_ms") in ttl_ms

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 import penstock
+from penstock.client.jobs.spec import JobSpec
 from penstock.peers import values, wire
 from penstock.peers.errors import AlreadyExists, to_body
 from penstock.testing import Broker
@@ -267,7 +268,7 @@ def test_jobs_that_are_read_from_a_file_need_not_all_be_in_memory(client: pensto
                 ahead = max(ahead, number - book.next)
                 yield values.pack(number)
 
-    jobs = client._run(client._submit_packed("work", Stored(), None, {}))
+    jobs = client._run(client._submit_packed(JobSpec("work", None, {}), Stored()))
     assert (jobs.id, book.next) == (f"work/0-{count - 1}", count)
     assert 0 < ahead <= 100_000  # some batches are under way
 

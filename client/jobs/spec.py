@@ -1,0 +1,178 @@
+"""The description of jobs that have not been sent. Every entry point gets it from `spec_for` or `job_for`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from functools import lru_cache
+from typing import Any, Final, NamedTuple, Protocol, TypeGuard
+
+from ...peers import values
+from ...peers.errors import InvalidArgument, shown
+from ...peers.headers import NEEDS, SET_BY_CLIENTS, TASK, TIME_LIMIT
+from ...peers.job_needs import NEED_OPTIONS, pack_needs
+from ..types.checks import is_frame, several
+from ..types.headers import Header, one_header, with_own
+from ..types.message_options import pack_batch
+from .support import JOB, check_support
+
+OF_POOL: Final = ("time_limit", *NEED_OPTIONS)  # the options that say what a job needs from its pool
+OF_ARRAYS: Final = ("afters", "needs", "labels")  # options with a value for each job, which the client distributes
+# options that become headers or that the client handles, rather than request arguments
+_OF_CLIENT: Final = frozenset({"key", "headers", *OF_POOL, *OF_ARRAYS, "id", "if_exists", "once", "create"})
+
+Arguments = tuple[Sequence[Any], Any]  # the positional and keyword arguments of a call
+
+
+class TaskLike(Protocol):
+    """A task, a task with options, or a task of Django's framework. The client must not import their classes."""
+
+    def _job_spec(self, options: Mapping[str, Any], reuse_ms: int | None = None) -> JobSpec:
+        """Describe jobs with these options. `reuse_ms` applies unless the task or the options have `reuse`."""
+
+
+class Reuse(NamedTuple):
+    """How jobs take stored results. `age_ms` is the greatest age of a result, and `is_forced` skips the lookup."""
+
+    age_ms: int
+    is_forced: bool
+    version: str | None
+
+
+class PackedJob(NamedTuple):
+    """A validated job: its body, its headers, and the arguments of the `append` request."""
+
+    body: bytes
+    header: Header
+    args: dict[str, Any]
+
+
+class JobSpec(NamedTuple):
+    """Everything about a job except its arguments, so that one value serves a whole array.
+
+    `options` are the user's job options, and `headers` are Penstock's own. `unpack` turns the bytes of a result into
+    its value. `source` is the task object, which checks arguments, and `features` names its options that some
+    destinations lack.
+    """
+
+    queue: str
+    task: str | None
+    options: Mapping[str, Any]
+    headers: Mapping[str, Any] = {}
+    reuse: Reuse | None = None
+    unpack: Callable[[bytes], Any] | None = None
+    source: Any = None
+    features: Sequence[str] = ()
+
+    def __eq__(self, other: object) -> bool:
+        """Compare equal to the task's name, which a mock of the client expects as `task` from `Task.submit`."""
+        return self.task == other if isinstance(other, str) else tuple.__eq__(self, other)
+
+    def __str__(self) -> str:
+        return str(getattr(self.source, "name", f"a job of the queue {self.queue}"))
+
+    def with_headers(self, more: Mapping[str, Any]) -> JobSpec:
+        return self._replace(headers={**self.headers, **more}) if more else self
+
+    def for_calls(self, calls: Sequence[Arguments], is_table: bool = False) -> tuple[JobSpec, list[Any]]:
+        """Check the arguments of calls of the task, and return the spec and the bodies of their jobs.
+
+        With `is_table`, the arguments are cells, which get the annotated types. Raises InvalidArgument.
+        """
+        task, bodies, headers = self.source, list[Any](), dict[str, Any]()
+        for args, kwargs in calls:
+            try:
+                if type(kwargs) is not dict and not isinstance(kwargs, Mapping):
+                    raise InvalidArgument(f"the arguments of {self} are {shown(kwargs)}", "give a dictionary")
+                body, own = task._prepare(args, task._signature.from_table(kwargs) if is_table else kwargs)
+            except InvalidArgument as error:
+                if len(calls) == 1:
+                    raise
+                raise InvalidArgument(f"job {len(bodies)} of {len(calls)}: {error.message}", error.hint) from error
+            bodies.append(body)
+            headers |= own
+        return self.with_headers(headers), bodies
+
+    def for_rows(self, rows: Any) -> tuple[JobSpec, list[Any]]:
+        """Like `for_calls`, but take a dictionary of arguments for each job, or a data frame."""
+        signature = getattr(self.source, "_signature", None) if is_frame(rows) else None
+        if is_frame(rows):
+            from .frames import rows_of
+
+            blanks = {name: None for name in (signature.blanks if signature else ()) if name in rows.columns}
+            rows = [blanks | row for row in rows_of(rows, self.options.get("labels"))]
+        rows = several(rows, "arguments", "dictionaries, one for each job")
+        return self.for_calls([((), row) for row in rows], signature is not None)
+
+    def header(self) -> Header:
+        """Return the headers of the jobs. Raises InvalidArgument."""
+        options, task = self.options, self.task
+        header = one_header(options.get("headers"), options.get("key")) or {}
+        if task is not None:
+            header[TASK] = _task_header(task)
+        header |= self.headers
+        if (limit := options.get("time_limit")) is not None:
+            header[TIME_LIMIT] = SET_BY_CLIENTS[TIME_LIMIT].pack(limit, "time_limit")
+        if (needs := pack_needs(options)) is not None:
+            header[NEEDS] = needs
+        return header or None
+
+    def pack(self, body: bytes, is_checked: bool = True) -> PackedJob:
+        """Validate the options, and return a single job. With `is_checked`, a topic will refuse the job."""
+        args = properties_of(self.options, 1)
+        return PackedJob(body, with_own(self.header(), args), {**args, "jobs": True} if is_checked else args)
+
+
+def is_task(target: object) -> TypeGuard[TaskLike]:
+    return hasattr(target.__class__, "_job_spec")
+
+
+def spec_for(
+    destination: str, queue: Any, task: Any, options: Mapping[str, Any], reuse_ms: int | None = None
+) -> JobSpec:
+    """Describe jobs for a destination, which warns about options that it lacks, or raises InvalidArgument.
+
+    Either `queue` or `task` may be a task object. `task` may also be a spec, which `Task.submit` passes through the
+    client's public methods, so that an application can wrap these methods.
+    """
+    if type(task) is JobSpec:
+        spec = JobSpec(queue, task.task, options, *task[3:])
+    elif isinstance(queue, str) and isinstance(task, str | None):
+        spec = JobSpec(queue, task, options)
+    elif is_task(target := queue if task is None else task):
+        spec = target._job_spec(options, reuse_ms)
+        if task is not None and queue != spec.queue:
+            raise InvalidArgument(f"the queue of {spec} is not {shown(queue)}", "give the task in place of the queue")
+    else:
+        wrong = f"queue is {shown(queue)}" if task is None else f"task is {shown(task)}"
+        raise InvalidArgument(
+            wrong, 'give a task, as in (square, {"x": 3}), or names: ("work", {"x": 3}, task="square")'
+        )
+    if destination != JOB and (spec.options or spec.source):
+        given = [name for name, value in spec.options.items() if value is not None]
+        given += ["reuse"] if spec.reuse and not spec.reuse.is_forced else []
+        check_support(destination, [*spec.features, *given], str(spec))
+    return spec
+
+
+def job_for(destination: str, queue: Any, args: Any, task: Any, options: Mapping[str, Any]) -> tuple[JobSpec, bytes]:
+    """Return the spec and the packed body of one job, given the arguments of `Client.submit`."""
+    spec = spec_for(destination, queue, task, options)
+    if spec.source is not None and type(task) is not JobSpec:
+        spec, (args,) = spec.for_calls([((), {} if args is None else args)])
+    return spec, values.pack(args)
+
+
+def properties_of(options: Mapping[str, Any], count: int) -> dict[str, Any]:
+    """Return the arguments of the `append` request for `count` jobs with these options. Raises InvalidArgument."""
+    others = {name: value for name, value in options.items() if name not in _OF_CLIENT}
+    if options.get("id") is not None:
+        others["ids"] = [options["id"]]
+    properties = pack_batch(others, count) if others else {}
+    if options.get("priority") == 0:  # send an explicit 0, or the jobs would get their task's priority
+        properties["priority"] = 0
+    return properties
+
+
+@lru_cache(maxsize=1_000)
+def _task_header(task: str) -> Any:
+    return SET_BY_CLIENTS[TASK].pack(str(task), "task")
