@@ -17,6 +17,7 @@ from ..common.message_flags import schedule_flags
 from ..common.options import CommandGroup, Options, ReadCommand, complete_names, confirm, duration
 from ..common.other_words import earlier
 from ..common.told import told
+from ..jobs.submit import pool_flags, task_of, task_options
 
 if TYPE_CHECKING:
     from ...client.types.info import ScheduleInfo
@@ -43,7 +44,7 @@ def schedule() -> None:
 )
 @click.option("--tz", default="UTC", show_default=True, metavar="ZONE", help="Time zone of --cron.")
 @click.option("--every", type=duration, help="Run at this interval, counted from now, instead of using --cron.")
-@click.option("--task", help="Name of the task. Required if the queue has several tasks.")
+@task_options
 @click.option("--args", "arguments", metavar="JSON", help="Arguments of the job, as JSON.  [default: {}]")
 @click.option(
     "--missed",
@@ -54,6 +55,7 @@ def schedule() -> None:
     "(all), or none (skip).",
 )
 @schedule_flags
+@pool_flags
 @click.option("--no-overlap", is_flag=True, help="Skip a run if the previous job has not finished.")
 @click.option("--replace", is_flag=True, help="Replace the schedule NAME if it exists with different settings.")
 @click.pass_obj
@@ -63,7 +65,8 @@ def add(
     """Create a schedule.
 
     Each time the schedule is due, the broker adds exactly one job to the queue, even across restarts and fail-overs.
-    The job gets the arguments in --args, or the string BODY as its body.
+    The job gets the arguments in --args, or the string BODY as its body. With --tasks, the arguments are checked now,
+    the jobs get the task's options, and a missing queue is created.
 
     \b
     Examples:
@@ -77,6 +80,8 @@ def add(
     job: dict[str, Any] = {"args": parse_json(arguments or "{}", "--args")}
     if body is not None:
         job = {"body": body.encode(errors="surrogateescape")}
+    if tasks := values.pop("tasks"):
+        job["queue"] = task_of(options, values.pop("queue"), tasks, values.pop("task"))
     with options.connect() as client:
         info = client.schedules.add(name, **job, overlap=not no_overlap, **given(values))
         row = _row(info)

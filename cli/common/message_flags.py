@@ -38,16 +38,7 @@ def header_pair(value: str) -> tuple[str, str]:
 
 def message_flags(function: Decorated) -> Decorated:
     """Add the flags for message properties to a command that publishes messages or jobs."""
-    header = click.option(
-        "--header",
-        "headers",
-        multiple=True,
-        type=header_pair,
-        callback=lambda context, parameter, pairs: dict(pairs),
-        metavar="KEY=VALUE",
-        help="Header of the message. May be repeated.",
-    )
-    return decorated(function, [header, *_flags(PROPERTIES)])
+    return decorated(function, _flags(PROPERTIES))
 
 
 def schedule_flags(function: Decorated) -> Decorated:
@@ -56,6 +47,15 @@ def schedule_flags(function: Decorated) -> Decorated:
 
 
 def _flags(names: Iterable[str]) -> Iterator[Decorator]:
+    yield click.option(
+        "--header",
+        "headers",
+        multiple=True,
+        type=header_pair,
+        callback=lambda context, parameter, pairs: dict(pairs),
+        metavar="KEY=VALUE",
+        help="Header of the message. May be repeated.",
+    )
     yield click.option(
         "--key", help="Key of the message. A queue that is ordered by key delivers one message per key at a time."
     )
