@@ -347,7 +347,7 @@ class DeclareTasks(NamedTuple):
 
 
 class NotePool(NamedTuple):
-    """Record that the pool of this session has started, or now has another number of ranks."""
+    """Record that the pool of this session has started, or now has another number of ranks or other default tasks."""
 
     session: int
     name: str
@@ -355,6 +355,7 @@ class NotePool(NamedTuple):
     pid: int
     queues: tuple[str, ...]
     ranks: int
+    defaults: tuple[tuple[int, str | None], ...] = ()  # See `Period`. It is empty before protocol 5.
 
 
 class LosePool(NamedTuple):
@@ -815,4 +816,4 @@ KINDS: dict[int, type[Any]] = {
 }
 CODES: dict[type[Any], int] = {kind: code for code, kind in KINDS.items()}
 # The commands whose last field is not stored if it is empty, so that earlier releases can read them.
-WITH_LATE_FIELD = frozenset(CODES[kind] for kind in (Complete, Nack, Reject, Release, Progress, Pull))
+WITH_LATE_FIELD = frozenset(CODES[kind] for kind in (Complete, Nack, Reject, Release, Progress, Pull, NotePool))

@@ -497,6 +497,7 @@ OPERATIONS = {
         hosts=Optional(ListOf(Text(), limits.WORKERS_MAX, 0), ()), code=Optional(Text(100), ""),
         runs=Optional(ListOf(Row(queue=OTHER_NAME, task=Text()), limits.WANTED_MAX, 0), ()),
         path=Optional(Text(limits.PATH_MAX), ""),
+        defaults=Optional(ListOf(Row(queue=OTHER_NAME, task=Text()), limits.SOURCES_MAX, 0), ()),
     ),
     "tasks_declare": _counted(
         may(PULL), queue=NAME, tasks=ListOf(Row(task=Text(), properties=MAP), limits.WANTED_MAX)

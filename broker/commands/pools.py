@@ -15,7 +15,7 @@ def note_pool(state: State, entry: Entry, command: cmd.NotePool) -> Body:
     session, now_ms = state.sessions.get(command.session), state.clock.at(state.stamp_ms)
     if session is not None:
         earlier = state.pools.end(session.id, now_ms, RESIZED)
-        period = Period(session.id, session.client[:OWNER_MAX], *command[1:], now_ms)
+        period = Period(session.id, session.client[:OWNER_MAX], *command[1:-1], now_ms, defaults=command.defaults)
         state.pools.begin(entry.index, period)
         if earlier is None:
             _emit(state, "started", period)

@@ -10,6 +10,7 @@ from ...peers.entry import Entry
 from ...peers.errors import AlreadyExists, InvalidArgument
 from ...peers.queue_options import DROP_OLDEST, QUEUE
 from ...peers.reuse import SAVED_VALUES
+from ...peers.version import RESULTS_PROTOCOL
 from ..queues.message_ids import KnownId
 from ..queues.message_ranges import AWAITING_PARENTS, NEVER, READY, Extent, PendingRange, Span
 from ..queues.queue import Queue
@@ -18,7 +19,7 @@ from ..queues.wall_clock import MOMENT
 from ..state.sessions import Body
 from ..state.state import State
 from .continued_calls import take_over
-from .dependencies import check_parents, wait_for_parents
+from .dependencies import CANCEL, check_parents, wait_for_parents
 from .endings import drop_oldest, make_room
 from .job_arrays import keep_sent
 from .task_options import with_priority
@@ -94,7 +95,7 @@ def add(
         make_room(state, queue, count, size, may_exceed)
     if queue.task_options:
         asked = with_priority(queue, batch.kinds, asked)
-    kept = None if asked is None else kept_properties(asked, state.stamp_ms) or None
+    kept = None if asked is None else kept_properties(asked, state) or None
     if asked is not None and SAVED_VALUES in asked:
         headers = take_over(state, queue, asked, state.user_in(entry.session)) or headers
     keys = batch.keys if options.ordered_by else None
@@ -154,13 +155,15 @@ def holder_of(state: State, queue: Queue, id: str) -> int | None:
     return known_id.offset
 
 
-def kept_properties(asked: dict[str, Any], stamp_ms: int) -> dict[str, Any]:
+def kept_properties(asked: dict[str, Any], state: State) -> dict[str, Any]:
     """Return the message properties that are still needed after publishing."""
     kept = {name: asked[name] for name in KEPT if name in asked}
     if "ttl_ms" in asked:
-        kept["expires_ms"] = stamp_ms + asked["ttl_ms"]
+        kept["expires_ms"] = state.stamp_ms + asked["ttl_ms"]
     if "after" in asked:
         kept["after"] = asked["after"]
+    if ("after" in asked or "on_failure" in asked) and state.protocol >= RESULTS_PROTOCOL:
+        kept["on_failure"] = asked.get("on_failure", CANCEL)  # A copy of the job needs it.
     return kept
 
 

@@ -198,7 +198,7 @@ def _add_messages(
     state: State, queue: Queue, part: cmd.StoredMessages, bodies: publish.Bodies, plain: bool, past: _Translator
 ) -> None:
     first, end, asked = part.first, part.first + part.count, part.properties or {}
-    kept, expires_ms = publish.kept_properties(asked, state.stamp_ms), past.expires_ms(part.expires_ms)
+    kept, expires_ms = publish.kept_properties(asked, state), past.expires_ms(part.expires_ms)
     if expires_ms != NEVER:
         kept["expires_ms"] = expires_ms
     stamp_ms, headers = past.stamp_ms(part.at_ms), part.headers or None

@@ -6,12 +6,15 @@ next reports.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
 from ...peers.access import SEE
+from ...peers.headers import pool_option
+from ...peers.limits import WANTED_MAX
 from ...peers.operations import WORKER
 from ..state.access import Caller
+from ..state.state import State
 
 HEARD_MS: Final = 7_000  # A pool counts as gone after this long without a report, which means three missed reports.
 # The most ranks, hosts and queues in one reply. The pool that crosses the limit is still included. Without a limit, a
@@ -63,6 +66,7 @@ class PoolReports:
             if len(queues) < len(about["queues"]):
                 rows = [row if row[_FIELD_INDEXES["queue"]] in queues else _without_job(row) for row in rows]
             items.append({"session": session_id, **about, "queues": queues, "workers": rows, "runs": runs})
+            del items[-1]["defaults"]  # They may name the tasks of queues that the caller may not see.
         return {"items": items, "more": False}
 
     def serving(self, queue: str, now_ms: int) -> dict[int, frozenset[str | None]]:
@@ -77,6 +81,17 @@ class PoolReports:
     def _forget_old(self, now_ms: int) -> None:
         while self._heard and next(iter(self._heard.values())).at_ms + HEARD_MS <= now_ms:
             del self._heard[next(iter(self._heard))]
+
+
+def default_tasks(state: State, about: Mapping[str, Any]) -> Iterator[tuple[int, str | None]]:
+    """Yield `Period.defaults` for a pool's report. Unless the pool names a default, a queue's only task is taken."""
+    found: dict[str, str | None] = {}
+    for name, task in about["runs"]:
+        if not pool_option(task):
+            found[name] = None if name in found or len(about["runs"]) == WANTED_MAX else task  # A full list may be cut.
+    for name, task in (found | dict(about["defaults"])).items():
+        if name in about["queues"] and (queue := state.queues.named.get(name)) is not None:
+            yield queue.id, task
 
 
 def _without_job(row: tuple[Any, ...]) -> tuple[Any, ...]:

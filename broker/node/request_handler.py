@@ -26,7 +26,7 @@ from ...peers.errors import InternalError, NoQuorum, PermissionDenied, ProtocolE
 from ...peers.limits import OWNER_MAX
 from ...peers.operations import OPERATIONS, Operation, take_once
 from ...peers.raft.core import Raft
-from ...peers.version import TASKS_PROTOCOL
+from ...peers.version import RESULTS_PROTOCOL, TASKS_PROTOCOL
 from ..requests import free_ids, job_explain, key_rights, membership, notices, permissions, reads
 from ..requests.kept_messages import with_arguments
 from ..requests.overview import Overview
@@ -44,7 +44,7 @@ from .blocking_requests import BlockingRequests
 from .client_connections import ClientConnections, check_hello
 from .full_storage import GROWING, check_growth
 from .limit_checks import CREATION_CHECKS
-from .pool_reports import PoolReports
+from .pool_reports import PoolReports, default_tasks
 from .turn_context import LARGE_BYTES, SHARE_MAX, Frames, TurnContext
 
 BULK_WORK = 16  # The estimated cost of each message in a bulk operation such as a move, in the units of `State.work`.
@@ -348,12 +348,13 @@ class RequestHandler:
             self.about_node.answer(route, sequence, op, {})
 
     def _note_pool(self, session: Session, args: Args) -> None:
-        """Add a pool to the stored history, if it is new or has another number of ranks."""
+        """Add a pool to the stored history, if it is new or has another number of ranks or other default tasks."""
         state = self.context.state
         period = state.pools.current(session.id)
-        if state.protocol >= TASKS_PROTOCOL and (period is None or period.ranks != args["ranks"]):
+        now = args["ranks"], tuple(default_tasks(state, args)) if state.protocol >= RESULTS_PROTOCOL else ()
+        if state.protocol >= TASKS_PROTOCOL and (period is None or (period.ranks, period.defaults) != now):
             name, host = args["name"][:OWNER_MAX], args["host"][:OWNER_MAX]
-            self.context.propose(0, 0, cmd.NotePool(session.id, name, host, args["pid"], args["queues"], args["ranks"]))
+            self.context.propose(0, 0, cmd.NotePool(session.id, name, host, args["pid"], args["queues"], *now))
 
     def _rates(
         self, state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None

@@ -34,6 +34,7 @@ from ..queues.queue import Queue
 from ..queues.submitters import name_of, user_of
 from ..requests.payload_reader import PayloadReader
 from ..requests.proposals import OWN_NAMES
+from ..state.default_tasks import DefaultTasks
 from ..state.headers import headers_at
 from ..storage.data_folder import InUse, StartError, check_data, list_damage
 from ..storage.recovery import recover
@@ -46,7 +47,7 @@ Record: TypeAlias = dict[str, Any]
 FORMAT: Final = 2
 CACHE_BYTES: Final = 32 << 20
 # Stored message properties that are left out of the exported `options`, because the export has them in another form.
-NOT_ASKED: Final = ("ids", "expires_ms", "after", SAVED_VALUES)
+NOT_ASKED: Final = ("ids", "expires_ms", "after", "on_failure", SAVED_VALUES)
 
 
 def read_all(data: Path, map_size_bytes: int) -> Iterator[Record]:
@@ -156,11 +157,11 @@ class Reader:
             key=itemgetter(0),
         )
         batches = sorted(first for (first,) in queue.waiting_batches.values)
-        at = queue.first_known()
+        at, defaults = queue.first_known(), DefaultTasks(self.state, queue)
         for first, part in parts:
             yield from self._forgotten(queue, at, first)
             if isinstance(part, Outcome):
-                yield from self._ended(queue, part)
+                yield from self._ended(queue, part, defaults.of(part.owner, part.stamp_ms))
                 at = first + part.count
             else:
                 yield from self._live(queue, part, batches)
@@ -246,6 +247,7 @@ class Reader:
         shared = _non_empty(
             at_ms=self.at(extent.stamp_ms), expires_ms=self.at(properties.get("expires_ms", 0)),
             options={name: value for name, value in properties.items() if name not in NOT_ASKED},
+            on_failure=properties.get("on_failure"),
         )  # fmt: skip
         until, by_whom = start, dict[str, Any]()
         for at, body in enumerate(bodies):
@@ -281,12 +283,15 @@ class Reader:
         for start, stop, origin in self._runs(queue, first, end):
             yield {"ended": f"{queue.name}/{start}", "count": stop - start, **origin}
 
-    def _ended(self, queue: Queue, outcome: Outcome) -> Iterator[Record]:
-        """Yield the records of finished jobs. Each job with its own result gets a separate record."""
+    def _ended(self, queue: Queue, outcome: Outcome, task: str | None) -> Iterator[Record]:
+        """Yield the records of finished jobs. Each job with its own result gets a separate record.
+
+        `task` is exported for jobs that name no task, because an export lacks the history of pools.
+        """
         shared = {"status": outcome.status} | _non_empty(
             reason=outcome.reason, attempt=outcome.attempt, failures=outcome.failures,
             submitted_ms=self.at(outcome.submitted_ms), leased_ms=self.at(outcome.leased_ms),
-            ended_ms=self.at(outcome.stamp_ms), owner=outcome.owner,
+            ended_ms=self.at(outcome.stamp_ms), owner=outcome.owner, task=task,
         )  # fmt: skip
         for first, stop, origin in self._runs(queue, outcome.first, outcome.first + outcome.count):
             part = outcome.part(first, stop)

@@ -19,6 +19,7 @@ from ...peers.headers import (
 )
 from ...peers.job_status import JobStatus
 from ...peers.limits import ERROR_KEPT_MAX
+from ...peers.message_options import OF_TASKS
 from ...peers.wire import pack_payload
 from ..commands.endings import holder_of
 from ..queues.message_ranges import Extent, JobRecord, Outcome
@@ -37,6 +38,7 @@ TIMES = ("submitted_ms", "leased_ms", "started_ms", "ended_ms", "due_ms", "at_ms
 # Message bodies larger than this many bytes are omitted from a job's details. `pull` and `peek` still return them.
 BODY_MAX = 64 << 10
 DEPENDENTS_MAX = 100
+COPIED = {*OF_TASKS, "tenant", "on_failure"}  # The properties that a copy of a job gets.
 
 
 def describe_job(state: State, queue: Queue, offset: int, now_ms: int, payloads: PayloadReader) -> dict[str, Any]:
@@ -46,7 +48,7 @@ def describe_job(state: State, queue: Queue, offset: int, now_ms: int, payloads:
         "submitted_ms": 0, "submitter": "", "user": None, "leased_ms": 0, "started_ms": 0, "ended_ms": 0, "owner": "",
         "due_ms": None, "progress": None, "text": "", "lines": [], "dropped": 0, "saved": [], "error": None,
         "parents": [], "key": None, "task": None, "time_limit_ms": None, "needs": None, "own_id": None, "priority": 0,
-        "headers": {}, "size": None, "body": None, "code": "", "tenant": None,
+        "headers": {}, "size": None, "body": None, "code": "", "tenant": None, "properties": {},
     }  # fmt: skip
     jobs = Jobs(state, queue, now_ms)
     info |= jobs.describe(offset)
@@ -194,6 +196,7 @@ def _message(message: Message) -> dict[str, Any]:
         "task": client_header(header, TASK), "time_limit_ms": client_header(header, TIME_LIMIT),
         "needs": client_header(header, NEEDS),
         "priority": properties.get("priority", 0), "tenant": properties.get("tenant"),
+        "properties": {name: value for name, value in properties.items() if name in COPIED},
         "headers": {name: value for name, value in header.items() if not str(name).startswith(RESERVED)},
         "size": len(body), "body": body if len(body) <= BODY_MAX else None,
     }  # fmt: skip

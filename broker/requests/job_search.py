@@ -24,10 +24,12 @@ from msgpack import unpackb
 from ...peers.job_status import RETRIED, SEARCHED, UNFINISHED, JobStatus
 from ...peers.limits import REASON_LISTED_MAX
 from ...peers.operations import NEWEST
+from ..commands.endings import holder_of
 from ..queues.message_ranges import Extent, JobRecord, Outcome
 from ..queues.outcomes import BLOCK
 from ..queues.submitters import Origin
 from ..state.access import Caller
+from ..state.default_tasks import DefaultTasks
 from ..state.job_runs import attempts_of
 from ..state.job_status import Jobs, job_queue
 from ..state.state import State
@@ -87,6 +89,7 @@ class _Search:
         self._limit: int = args["limit"]
         self._statuses = SEARCHED[args["status"]] if "status" in args else EVERY
         self._task: str | None = args.get("task")
+        self._defaults = None if self._task is None else DefaultTasks(self._state, self._queue)
         self._submitter: str = args["submitter"].casefold()
         self._text = SearchText(args["text"]) if args["text"] else None
         self._work_max = self._state.work + SEARCH_WORK
@@ -238,8 +241,9 @@ class _Search:
 
     def _is_wanted(self, origin: Origin, offset: int) -> bool:
         user = 0 if isinstance(origin.submitter, str) else origin.submitter[1]
+        tasks = self._defaults.by_owner.values() if self._defaults and origin.task is None else (origin.task,)
         return (
-            (self._task is None or self._task == origin.task)
+            (self._task is None or self._task in tasks)
             and (self._user is None or self._user == user)
             and self._submitter in self._jobs.submitter(offset).casefold()
         )
@@ -267,6 +271,10 @@ class _Search:
         """
         if status == JobStatus.UNKNOWN:
             return ()
+        if self._defaults and self._queue.submitters.run_at(first)[0].task is None:
+            owner = (outcome or holder_of(self._state, self._jobs.lease_at(first))).owner
+            if self._defaults.of(owner, outcome.stamp_ms if outcome else self._jobs.now_ms) != self._task:
+                return ()
         offsets: Sequence[int] = range(first, end)
         if status == JobStatus.DEAD and not self._statuses >= {status, RETRIED}:
             is_retried = RETRIED in self._statuses

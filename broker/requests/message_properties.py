@@ -30,10 +30,11 @@ Range = tuple[str, int, int]  # A range of jobs, as (queue, first offset, count)
 NAMES = tuple(option.name for option in PROPERTIES.values())
 
 
-def properties_of(args: Mapping[str, Any], count: int) -> dict[str, Any] | None:
+def properties_of(args: Mapping[str, Any], count: int, is_stored: bool = False) -> dict[str, Any] | None:
     """Check and return the properties of a batch of `count` messages, or None if it has none.
 
-    Raises InvalidArgument if the properties contradict each other or the count.
+    Raises InvalidArgument if the properties contradict each other or the count. A stored job keeps its `on_failure`
+    when it no longer waits.
     """
     asked = {name: args[name] for name in NAMES if name in args}
     if not asked:
@@ -45,7 +46,7 @@ def properties_of(args: Mapping[str, Any], count: int) -> dict[str, Any] | None:
         raise InvalidArgument("two messages of a batch have the same id in ids", "each id can be used only once")
     if "delay_ms" in asked and "due_ms" in asked:
         raise InvalidArgument("both delay_ms and due_ms are given", "give one of them")
-    if "on_failure" in asked and "after" not in asked:
+    if "on_failure" in asked and "after" not in asked and not is_stored:
         raise InvalidArgument("on_failure is given without after", "say which jobs it waits for")
     if "after" in asked and any(type(asked.get(name)) is tuple for name in ("delay_ms", "due_ms")):
         raise InvalidArgument("a batch that waits for parents has one due time", "give one delay_ms or due_ms for it")

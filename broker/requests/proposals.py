@@ -493,7 +493,7 @@ def _restore(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
             raise InvalidArgument(
                 f"{min(unfit)} is given for a stored message", "use absolute times: expires_ms, due_ms"
             )
-        asked = properties_of(batch_args(args["queue"], count, properties), count) if properties else None
+        asked = properties_of(batch_args(args["queue"], count, properties), count, True) if properties else None
         if "tenant" in properties:
             check_protocol(bounds.state, "has tenants", TASKS_PROTOCOL)
         ranges += len((asked or {}).get("after", ()))

@@ -59,6 +59,8 @@ def rerun(args: Args, bounds: Bounds, payloads: PayloadReader) -> Proposal:
     if shared[1]:
         asked["after"] = parents = _latest_parents(state, shared[1])
         headers = [{**(header or {}), AFTER: [*map(list, parents)]} for header in headers]
+    else:
+        asked.pop("on_failure", None)  # A job that has replaced a running job has it without having parents.
     command, raw = append(asked, pack_payload(bodies, headers if any(headers) else None), bounds)
     return Proposal(cmd.Rerun(tuple(command), first, args["fresh"]), raw)
 

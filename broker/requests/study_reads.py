@@ -89,6 +89,7 @@ def pool_history(state: State, args: Args, now_ms: int, payload: PayloadReader, 
             return ReadResult({"items": items, "more": True})
         state.work += 1 + len(period.queues)
         items.append({**period._asdict(), "index": index, "queues": queues})
+        del items[-1]["defaults"]  # They may name the tasks of queues that the caller may not see.
     return ReadResult({"items": items, "more": False})
 
 

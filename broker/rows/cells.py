@@ -59,17 +59,20 @@ def read_cells(store: RowStore, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
 class PersistentMap(Generic[Value]):
     """A dictionary that is kept entirely in memory, and stored in checkpoints with one row per value.
 
-    Each key is a tuple of `numbers` integers. `make` builds a value from its stored fields.
+    Each key is a tuple of `numbers` integers. `make` builds a value from its stored fields, and `fields` does the
+    reverse.
     """
 
-    __slots__ = ("_changed", "_make", "_packing", "_prefix", "_store", "values")
+    __slots__ = ("_changed", "_fields", "_make", "_packing", "_prefix", "_store", "values")
 
-    def __init__(self, store: RowStore, prefix: bytes, numbers: int, make: Callable[[Any], Value]) -> None:
+    def __init__(
+        self, store: RowStore, prefix: bytes, numbers: int, make: Callable[[Any], Value], fields: Any = None
+    ) -> None:
         # The dictionary's items. Read them directly, but change them only through `put` and `pop`.
         self.values: dict[Key, Value] = {}
         self._store = store
         self._prefix = prefix
-        self._make = make
+        self._make, self._fields = make, fields or (lambda value: value)
         self._packing = struct.Struct(f">{numbers}Q")
         self._changed: set[Key] = set()
 
@@ -97,7 +100,7 @@ class PersistentMap(Generic[Value]):
     def save(self, changes: Changes) -> None:
         """Add the changed values to a checkpoint's `changes`."""
         for key in self._changed:
-            packed = msgpack.packb(self.values[key]) if key in self.values else None
+            packed = msgpack.packb(self._fields(self.values[key])) if key in self.values else None
             changes["cells"][self._prefix + self._packing.pack(*key)] = packed
         self._changed = set()
 

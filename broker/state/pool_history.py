@@ -30,6 +30,8 @@ class Period(NamedTuple):
     began_ms: int
     ended_ms: int = 0
     how: str = ""  # How the period ended, or "" while it lasts.
+    # The task that runs jobs without a task name, as (queue id, task). The task is None if it is unknown.
+    defaults: tuple[tuple[int, str | None], ...] = ()
 
 
 class PoolHistory:
@@ -39,7 +41,8 @@ class PoolHistory:
     """
 
     def __init__(self, store: RowStore) -> None:
-        self.periods: PersistentMap[Period] = PersistentMap(store, POOL, 1, Period._make)
+        # Before disk format 10, a row lacks the last field.
+        self.periods = PersistentMap(store, POOL, 1, lambda row: Period(*row), lambda it: it if it[-1] else it[:-1])
         self.open: dict[int, int] = {}
 
     def current(self, session: int) -> Period | None:

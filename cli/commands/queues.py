@@ -158,7 +158,7 @@ def resume(options: Options, name: str) -> None:
 def move(options: Options, name: str, target: str, limit: int | None) -> None:
     """Move the waiting messages of a queue to another queue.
 
-    The messages are appended to the queue TARGET.
+    The messages are appended to the queue TARGET. They keep their options, except for their TTL and deduplication id.
 
     \b
     Example (retries all dead letters of the queue mails):

@@ -148,9 +148,7 @@ class _Part:
         self._headers.append(headers_of(record))
         rows = self._rows["messages"]
         if not rows or shape != self._shape or offset != rows[-1][0] + rows[-1][1] or "added" in record:
-            properties = dict(get("options", {}))
-            if waits:
-                properties |= {"after": record["after"], "on_failure": record["on_failure"]}
+            properties = get("options", {}) | {name: record[name] for name in ("after", "on_failure") if get(name)}
             rows.append(
                 [
                     offset, 0, get("at_ms", 0), get("submitter", ""), get("user"), get("attempt", 0),

@@ -130,6 +130,9 @@ def list_jobs(
     Dead jobs that were retried still have the status dead, but --status dead omits them. Use --status retried to list
     them. For a job that is done or cancelled, --text searches the arguments that the broker has kept.
 
+    For --task, a job that names no task belongs to the task that ran it. While the job waits, it belongs to the task
+    that the queue's pools would run, if they all agree.
+
     \b
     Examples:
       penstock job list --since 1h

@@ -111,7 +111,9 @@ EXAMPLES: dict[type[Any], st.SearchStrategy[Any]] = {
     cmd.Replace: st.builds(cmd.Replace, st.tuples(text, numbers, numbers, st.booleans(), options)),
     cmd.Rerun: st.builds(cmd.Rerun, st.tuples(text, numbers, numbers, st.booleans(), options), numbers, st.booleans()),
     cmd.DeclareTasks: st.builds(cmd.DeclareTasks, text, st.tuples(st.tuples(text, options))),
-    cmd.NotePool: st.builds(cmd.NotePool, numbers, text, text, numbers, texts, numbers),
+    cmd.NotePool: st.builds(
+        cmd.NotePool, numbers, text, text, numbers, texts, numbers, st.sampled_from([(), ((1, "a"), (2, None))])
+    ),
     cmd.LosePool: st.builds(cmd.LosePool, numbers, numbers),
     cmd.Reclaim: st.builds(cmd.Reclaim, text, st.just(7), st.just(((0, 2, 1, 0),)), st.just(1_000)),
     cmd.SetWatch: st.builds(cmd.SetWatch, text, st.booleans()),

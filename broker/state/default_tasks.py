@@ -1,0 +1,31 @@
+"""Finds the task of jobs that name no task. The pool that takes such a job runs it with its default task."""
+
+from __future__ import annotations
+
+from ..queues.queue import Queue
+from .state import State
+
+
+class DefaultTasks:
+    """The default tasks that pools have had for one queue, according to the history of pools."""
+
+    def __init__(self, state: State, queue: Queue) -> None:
+        periods = state.pools.periods.values.values()
+        self._state = state
+        self._periods = [(it, task) for it in periods for queue_id, task in it.defaults if queue_id == queue.id]
+        self.by_owner = {period.owner: task for period, task in self._periods}
+
+    def of(self, owner: str, stamp_ms: int) -> str | None:
+        """Return the task of a job that the client `owner` has taken, or None if the task is uncertain.
+
+        A job without an owner belongs to the task on which all pools agreed at the log time `stamp_ms`. If no pool was
+        running then, the last pools before that time count.
+        """
+        if owner:
+            return self.by_owner.get(owner)
+        self._state.work += len(self._periods) >> 3
+        at_ms = self._state.clock.at(stamp_ms)
+        begun = [(it, task) for it, task in self._periods if it.began_ms <= at_ms] or self._periods[:1]
+        tasks = {task for it, task in begun if not it.how or it.ended_ms > at_ms}
+        tasks = tasks or {task for it, task in begun if it.ended_ms >= begun[-1][0].began_ms}
+        return tasks.pop() if len(tasks) == 1 else None
