@@ -370,6 +370,12 @@ def list_pools() -> Steps[list[PoolInfo]]:
     return [offer.info for offer in (yield from pool_offers())]
 
 
+def job_message(queue: str, offset: int) -> Steps[Request]:
+    """Return the reply that has a job's details, and its body and headers as the payload if they are kept."""
+    answer: Request = yield Request("job_info", {"queue": queue, "offset": offset, "message": True})
+    return answer
+
+
 def is_of_only_task(queue: str, offset: int) -> Steps[bool]:
     """Return whether a job has the header ONLY_TASK, meaning that its submitter knew only one task for the queue."""
     body = (yield Request("job_info", {"queue": queue, "offset": offset})).body

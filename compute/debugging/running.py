@@ -10,7 +10,7 @@ from contextlib import ExitStack, contextmanager
 from typing import Any, cast
 
 from ...client import Client, Job
-from ...client.connection.operations import pool_offers
+from ...client.connection.operations import job_message, pool_offers
 from ...client.connection.steps import Steps
 from ...client.jobs.functions import EVERYTHING, PYTHON, VERSIONED_CALL, appendix_of, other_python
 from ...client.session.request import Request
@@ -129,7 +129,7 @@ def _asking(operation: str, **args: Any) -> Steps[Request]:
 
 def _fetch(job: Job[Any]) -> tuple[Mapping[str, Any], bytes, dict[str, Any]]:
     """Return a job's details, its body, and the headers to run it with."""
-    answer = job._run(_asking("job_info", **job._job_args, message=True))
+    answer = job._run(job_message(job.queue, job.offset))
     if answer.body["status"] == "unknown":
         raise NotFound(f"job {job.id} does not exist")
     if not answer.data:

@@ -43,7 +43,7 @@ async def submit(
     once: Once,
     options: Annotated[dict[str, Any], Depends(InAddress(OF_JOBS))],
 ) -> Response:
-    """Submit a job. The request body holds the job's arguments."""
+    """Submit a job. The request body holds the job's arguments. Repeat `after` to wait for several jobs."""
     return await send(client, request, name, [await value_in(request)], once, **options)
 
 

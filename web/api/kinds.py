@@ -205,12 +205,13 @@ class InAddress:
         found: dict[str, Any] = {}
         if not request.scope["query_string"]:
             return found
-        for name, text in request.query_params.items():
+        for name, text in request.query_params.multi_items():
             if name in self._fields:
                 try:
-                    found[name] = self._fields[name].checked(text)
+                    value = self._fields[name].checked(text)
                 except PydanticCustomError as error:
                     raise Malformed(f"{name} is {shown(text)}", error.message()) from None
+                found[name] = [*found.get(name, ()), value] if name == "after" else value
         return for_client(found)
 
 

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from typing import Annotated, Any, Final
 
+from ...client.jobs.schedules import ScheduleOptions
 from ...client.types.info import ScheduleInfo
-from ...peers.headers import KEY, SET_BY_CLIENTS, TASK, TIME_LIMIT
-from ...peers.job_needs import NEED_OPTIONS
-from ...peers.message_options import PROPERTIES
 from ...peers.operations import OPERATIONS
 from ..access import Caller
 from .answers import Api, Page, page_of
 from .bodies import Once
+from .jobs import OF_JOBS
 from .kinds import JSON_VALUE, After, Fields, Limit, Name, for_client
 from .messages import Sent
 
@@ -20,12 +19,9 @@ api = Api("schedules")
 _ADDS: Final = OPERATIONS["schedule_add"].kinds
 FIELDS: Final = {
     **{name: _ADDS[name] for name in ("queue", "cron", "every_ms", "tz", "missed", "overlap")},
-    **{each.name: each.of_one for each in PROPERTIES.values() if each.repeats},
+    **{name: kind for name, kind in OF_JOBS.items() if name.removesuffix("_ms") in ScheduleOptions.__annotations__},
     "args": JSON_VALUE,
-    "task": SET_BY_CLIENTS[TASK],
-    "key": SET_BY_CLIENTS[KEY],
-    "time_limit_ms": SET_BY_CLIENTS[TIME_LIMIT],
-    **NEED_OPTIONS,
+    "task": OF_JOBS["task"],
 }
 
 

@@ -3,19 +3,18 @@
 from __future__ import annotations
 
 import json
-import shlex
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 from starlette.datastructures import FormData
 
 from ....client.types.job_details import JobDetails, masked
-from ....peers.errors import InvalidArgument, PenstockError
+from ....peers.errors import InvalidArgument, NotFound, PenstockError, PermissionDenied
 from ....peers.job_status import UNFINISHED, JobStatus, step_word
 from ....peers.units import age_text
 from ..bodies import BYTES_MAX, json_text, value_text
+from ..copies import commands_for, copy_of, in_python
 from ..page import Done, action, page
-from ..templates import query_text
 from ..view import View
 
 
@@ -27,17 +26,6 @@ class Step(NamedTuple):
     after: str
     attempt: int | None
     text: str
-
-
-class Copies(NamedTuple):
-    """Snippets that submit the same job again from the shell, with curl and from Python.
-
-    The curl snippet expects the API's URL in `$U`, and the Authorization header in the file `key`.
-    """
-
-    shell: str
-    curl: str
-    python: str
 
 
 @page("/jobs/{queue}/{offset:int}", "job.html")
@@ -58,7 +46,7 @@ async def job(view: View, queue: str, offset: int) -> dict[str, Any]:
         "steps": [*_steps(details)],
         "arguments": "" if shown is None else value_text(shown),
         "editable": plain,
-        "copies": _copies(queue, details.task, plain) if plain is not None else None,
+        "copy": await view.asked("copy", lambda: _copy(view, queue, details)) if plain and shown is not None else None,
         "result": result,
         "reasons": [reason.text for reason in await handle.explain()] if is_waiting else [],
         "trace_url": view.settings.trace_url.replace("{trace}", details.trace_id or ""),
@@ -86,13 +74,13 @@ def _steps(details: JobDetails) -> Iterator[Step]:
         before = step.at_ms
 
 
-def _copies(queue: str, task: str | None, arguments: str) -> Copies:
-    value = json.loads(arguments)
-    short = shlex.quote(json.dumps(value, ensure_ascii=False))
-    named = f" --task {shlex.quote(task)}" if task else ""
-    curl = f'curl -H @key "$U/queues/{queue}/jobs{query_text({"task": task})}" --json {short}'
-    python = f"client.submit({queue!r}, {value!r}" + (f", task={task!r})" if task else ")")
-    return Copies(f"penstock job submit {queue} {short}{named}", curl, python)
+async def _copy(view: View, queue: str, details: JobDetails) -> dict[str, Any]:
+    """Return what the page offers for copying a job, or the reason why the job cannot be copied."""
+    try:
+        options, unknown = await copy_of(view.client, details.id)
+    except (InvalidArgument, NotFound, PermissionDenied) as error:
+        return {"refusal": error.message}
+    return {"commands": commands_for(queue, details.arguments, options), "unknown": unknown}
 
 
 @action("/jobs/{queue}/{offset:int}/cancel")
@@ -109,8 +97,11 @@ async def retry(view: View, form: FormData, queue: str, offset: int) -> Done:
 
 @action("/jobs/{queue}/submit")
 async def submit(view: View, form: FormData, queue: str) -> Done:
-    task = str(form.get("task", "")).strip() or None
-    job = await view.client.submit(queue, json_argument(form), task=task)
+    """Submit a job. If the form names a job in `like`, the new job gets that job's options."""
+    options: dict[str, Any] = {"task": str(form.get("task", "")).strip() or None}
+    if "like" in form:
+        options, _ = await copy_of(view.client, str(form["like"]))
+    job = await view.client.submit(queue, json_argument(form), **in_python(options))
     return Done(f"{job.id} was submitted.", then=f"/jobs/{job.id}")
 
 

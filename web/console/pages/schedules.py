@@ -13,14 +13,14 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 from cronsim import CronSim, CronSimError
 from starlette.datastructures import FormData
 
-from ....client.connection import operations
 from ....client.types.info import ScheduleInfo
-from ....peers import values, wire
+from ....peers import values
 from ....peers.errors import InvalidArgument, NotFound, PermissionDenied, ProtocolError
 from ....peers.headers import TASK
 from ....peers.job_status import UNFINISHED, JobStatus
-from ....peers.units import duration_ms, duration_text
+from ....peers.units import duration_text
 from ..bodies import body_text, json_text
+from ..copies import in_python, options_of
 from ..page import Done, action, confirm, page
 from ..selection import part_of
 from ..view import View
@@ -134,16 +134,13 @@ async def change(view: View, form: FormData, name: str) -> Done:
     given = {field: str(form.get(field, "")).strip() for field in ("queue", "cron", "tz", "every", "task", "missed")}
     if bool(given["cron"]) == bool(given["every"]):
         raise InvalidArgument("a schedule has either a cron line or an interval", "fill in one of them")
-    every = {"every_ms": duration_ms(given["every"], "every")} if given["every"] else {"cron": given["cron"]}
-    header = {key: value for key, value in info.headers.items() if key != TASK}
-    if given["task"]:
-        header[TASK] = given["task"]
-    body, text = info.body or b"", str(form.get("arguments", "")).replace("\r\n", "\n").strip()
-    if "arguments" in form and text != _editable(info):
-        body = values.pack(json_argument(form))
-    args: dict[str, Any] = {"name": name, "queue": given["queue"], "tz": given["tz"] or "UTC", **every}
-    args |= {"missed": given["missed"] or "once", "overlap": "overlap" in form, "replace": True, **info.properties}
-    await view.client._run(operations.add_schedule(args, wire.pack_payload([body], [header] if header else None)))
+    options = in_python(options_of(info.headers, info.properties)) | {name: it or None for name, it in given.items()}
+    options |= {"tz": given["tz"] or "UTC", "missed": given["missed"] or "once", "overlap": "overlap" in form}
+    if "arguments" in form and str(form["arguments"]).replace("\r\n", "\n").strip() != _editable(info):
+        options["args"] = json_argument(form)
+    else:
+        options |= {"args": values.unpack(info.body or b"")} if given["task"] else {"body": info.body or b""}
+    await view.client.schedules.add(name, **options, replace=True)
     # Keep a manual pause. A schedule that paused itself resumes, since the change may have fixed the cause.
     if is_paused := info.paused and not info.reason:
         await view.client.schedules.pause(name)

@@ -1,0 +1,134 @@
+"""The console's copies of a job, and jobs from the HTTP API, equal the job that the Python client submits."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from html import unescape
+from typing import Any
+from uuid import uuid4
+
+import pytest
+from kit.command_line import run_command
+from starlette.testclient import TestClient
+
+import penstock
+from penstock.client.connection.operations import job_message
+from penstock.peers import wire
+from penstock.peers.headers import BUNDLE, CHECKED, ONLY_TASK, REUSE, TYPED
+from penstock.testing import Broker
+from penstock.web.api.jobs import OF_JOBS
+
+from .test_pages import SAME_SITE, page
+
+OPTIONS: dict[str, Any] = {
+    "task": "sum", "key": "a $b's", "priority": 4, "tenant": "acme", "max_failures": 2, "retry_delay": 1.001,
+    "retry_backoff": "exponential", "retry_delay_max": 90, "retry_jitter": 0, "time_limit": 61.5, "ranks": 2,
+    "cores": 3, "gpus": 1, "memory": 5_000_000_001,
+}  # fmt: skip
+
+
+@pytest.fixture
+def queue(client: penstock.Client) -> str:
+    return client.create_queue(f"q{uuid4().hex}").name
+
+
+def stored(client: penstock.Client, id: str) -> tuple[Any, ...]:
+    job = client.job(id)
+    answer = client._run(job_message(job.queue, job.offset))
+    return *wire.unpack_payload(answer.data), answer.body["properties"]
+
+
+def commands(web: TestClient, id: str) -> dict[str, str]:
+    return {way: unescape(text) for way, text in re.findall(r'id="copy-(\w+)">([^<]*)', page(web, f"/jobs/{id}"))}
+
+
+def edited(web: TestClient, id: str) -> str:
+    ((path, form),) = re.findall(r'action="([^"]*/submit)">(.*?)</form>', page(web, f"/jobs/{id}"), re.S)
+    fields = dict(re.findall(r'name="(\w+)" value="([^"]*)"', form)) | {"arguments": '{"x": 1}'}
+    return web.post(path, data=fields, headers=SAME_SITE).headers["location"].removeprefix("/jobs/")
+
+
+def test_every_option_of_the_api_is_copied_or_named_on_the_page() -> None:
+    others = {"after", "on_failure"} | {"delay", "due", "ttl", "id"}
+    assert {name.removesuffix("_ms") for name in OF_JOBS} == OPTIONS.keys() | others
+
+
+@pytest.mark.parametrize("way", ["form", "Python", "curl", pytest.param("Shell", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("status", ["queued", "done", "dead", "cancelled"])
+def test_a_copy_equals_the_job(
+    web: TestClient, client: penstock.Client, broker: Broker, queue: str, way: str, status: str
+) -> None:
+    parents = client.submit_many(queue, range(3))
+    parents.cancel()
+    options = OPTIONS | ({} if way == "curl" else {"headers": {"mine": "a=b"}, "max_failures": None})
+    job = client.submit(queue, {"x": 1}, after=[parents[2], parents[0]], on_failure="release", **options)
+    control = stored(client, job.id)
+    if status == "cancelled":
+        job.cancel()
+    elif status != "queued":
+        with client.consumer(queue, prefetch=0) as consumer:
+            getattr(consumer.receive(timeout=5), "complete" if status == "done" else "reject")("x")
+    assert job.status() == status
+    text = commands(web, job.id).get(way, "")
+    if way == "form":
+        edited(web, job.id)
+    elif way == "Python":
+        eval(text)
+    elif way == "curl":
+        *_, url, _, body = shlex.split(text)
+        assert web.post(url.replace("$U", "/v1"), content=body).status_code == 201
+    else:
+        done = run_command(shlex.split(text)[1:], b"", {"PENSTOCK_ENDPOINT": broker.endpoints[0]}, 60)
+        assert done.returncode == 0, done.stderr
+    assert stored(client, f"{queue}/4") == control
+
+
+def test_commands_that_would_lose_labels_or_types_are_not_offered(
+    web: TestClient, client: penstock.Client, queue: str
+) -> None:
+    (job,) = client.submit_many(queue, [{"x": 1}], labels=[{"well": "A7"}], headers={TYPED: True, BUNDLE: "b"})
+    ((way, text),) = commands(web, job.id).items()
+    assert way == "Python"
+    assert "There is no shell command" in page(web, f"/jobs/{job.id}")
+    assert stored(client, edited(web, job.id)) == stored(client, eval(text).id) == stored(client, job.id)
+
+
+def test_a_copy_does_not_claim_checked_arguments(web: TestClient, client: penstock.Client, queue: str) -> None:
+    job = client.submit(queue, {"x": 2}, headers={CHECKED: True, ONLY_TASK: True, REUSE: "digest"})
+    assert stored(client, edited(web, job.id)) == stored(client, client.submit(queue, {"x": 1}).id)
+
+
+def test_a_copy_waits_for_the_retry_of_its_parent(web: TestClient, client: penstock.Client, queue: str) -> None:
+    parent = client.submit(f"{queue}-parents", {}, create=True)
+    job = client.submit(queue, {}, after=parent)
+    with client.consumer(parent.queue, prefetch=0) as consumer:
+        consumer.receive(timeout=5).reject("no")
+    again = parent.retry()
+    copy = client.job(edited(web, job.id)).describe()
+    assert (copy.status, copy.parents) == ("waiting", (again.id,))
+    client.delete(parent.queue)
+    html = page(web, f"/jobs/{job.id}")
+    assert "cannot be copied" in html
+    assert "Edit and submit" not in html
+
+
+def test_the_page_says_what_an_older_broker_has_not_kept(
+    web: TestClient, client: penstock.Client, queue: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("penstock.broker.commands.publish.RESULTS_PROTOCOL", 1_000)
+    job = client.submit(queue, {}, after=client.submit(queue, {}), on_failure="release")
+    assert "gets the default on_failure" in page(web, f"/jobs/{job.id}")
+
+
+def test_the_api_refuses_two_values_of_an_option(web: TestClient, client: penstock.Client, queue: str) -> None:
+    answer = web.post(f"/v1/queues/{queue}/jobs?priority=1&priority=2", json={})
+    assert (answer.status_code, len(client.jobs(queue))) == (400, 0)
+
+
+def test_a_changed_schedule_keeps_its_options(web: TestClient, client: penstock.Client, queue: str) -> None:
+    client.schedules.add(queue, queue, {"x": (1, b"2")}, every="1h", ttl=9, headers={TYPED: True}, **OPTIONS)
+    old = client.schedules.get(queue)
+    web.post(f"/schedules/{queue}/change", data={"queue": queue, "every": "2h", "task": "sum"}, headers=SAME_SITE)
+    new = client.schedules.get(queue)
+    assert (new.every_ms, new.body, new.headers, new.properties) == (7_200_000, old.body, old.headers, old.properties)

@@ -1,0 +1,81 @@
+"""Recovers the options of a stored job, and writes the commands that submit a copy of the job."""
+
+from __future__ import annotations
+
+import json
+import shlex
+from collections.abc import Mapping
+from typing import Any, Final
+from urllib.parse import urlencode
+
+from ...client.async_client import AsyncClient
+from ...client.connection import operations
+from ...client.types.headers import TRACE, TRACE_STATE
+from ...client.types.job_ids import array_id
+from ...peers import wire
+from ...peers.errors import NotFound
+from ...peers.headers import AFTER, CHECKED, KEY, NEEDS, ONLY_TASK, RESERVED, REUSE, STUDY, TASK, TIME_LIMIT
+from ...peers.job_needs import NEED_OPTIONS
+
+# These headers describe one submission and its arguments, so they would be wrong on a copy.
+OF_ORIGINAL: Final = frozenset((CHECKED, ONLY_TASK, REUSE, STUDY, TRACE, TRACE_STATE))
+
+
+def options_of(headers: Mapping[str, Any], properties: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the options that give a job these headers and properties, with the names and units of the HTTP API."""
+    found = {"task": headers.get(TASK), "key": headers.get(KEY), "time_limit_ms": headers.get(TIME_LIMIT)}
+    found |= {name: need for name, need in zip(NEED_OPTIONS, headers.get(NEEDS, ()), strict=False) if need}
+    found["after"] = [array_id(queue, [(first, count)]) for queue, first, count in headers.get(AFTER, ())] or None
+    found["headers"] = {name: value for name, value in headers.items() if not name.startswith(RESERVED)} or None
+    # A job that replaces a running job has `on_failure` without having parents.
+    known = {key: it for key, it in properties.items() if key != "on_failure" or found["after"]}
+    return {name: value for name, value in found.items() if value is not None} | known
+
+
+def in_python(options: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the options as the client and the command line take them, with durations such as "1500ms"."""
+    return {name.removesuffix("_ms"): f"{it}ms" if name.endswith("_ms") else it for name, it in options.items()}
+
+
+async def copy_of(client: AsyncClient, id: str) -> tuple[dict[str, Any], list[str]]:
+    """Return the options for a copy of a job, and the options that are unknown because an older broker stored the job.
+
+    The copy waits for the latest retries of the job's parents. Raises NotFound if the options or parents are gone.
+    """
+    job = client.job(id)
+    answer = await client._run(operations.job_message(job.queue, job.offset))
+    if not answer.data:
+        raise NotFound(f"the options of job {id} are no longer kept")
+    info, headers = answer.body, (wire.unpack_payload(answer.data)[1] or [None])[0] or {}
+    kept = {name: value for name, value in headers.items() if name not in OF_ORIGINAL}
+    offers = await client._run(operations.pool_offers(job.queue)) if ONLY_TASK in headers else []
+    if offers and not any((job.queue, info["task"]) in offer.runs for offer in offers):
+        kept[ONLY_TASK] = True  # The pools know the task by another name, and need this header to run the copy.
+    options = options_of(kept, info.get("properties", {it: info[it] for it in ("priority", "tenant") if info[it]}))
+    unknown = [] if "properties" in info else ["retry options"]
+    if "after" in options:
+        options["after"] = [(await client.job_array(parents).latest()).id for parents in options["after"]]
+        unknown += [] if "on_failure" in options else ["on_failure"]
+    return options, unknown
+
+
+def commands_for(queue: str, arguments: Any, options: Mapping[str, Any]) -> dict[str, str | None]:
+    """Return the commands that submit a job from the shell, with curl and from Python.
+
+    A command is None if it cannot express all the options. The curl command expects the API's URL in `$U`, and the
+    Authorization header in the file `key`.
+    """
+    text, headers = json.dumps(arguments, ensure_ascii=False), options.get("headers", {})
+    named = in_python(options)
+    words = ["penstock", "job", "submit", queue, text]
+    for name, value in (named | {"headers": [], "header": [f"{key}={it}" for key, it in headers.items()]}).items():
+        for each in value if isinstance(value, list) else [value]:
+            words += [f"--{name.replace('_', '-')}", "none" if each is None else str(each)]
+    are_strings = all(isinstance(it, str) and "=" not in key for key, it in headers.items())
+    url = f"$U/queues/{queue}/jobs?{urlencode(options, doseq=True, safe='/,')}".removesuffix("?")
+    keywords = "".join(f", {name}={value!r}" for name, value in named.items())
+    return {
+        "Shell": shlex.join(words) if are_strings and "".join(words[5:]).isprintable() else None,
+        "curl": None if headers or None in options.values() else f'curl -H @key "{url}" --json {shlex.quote(text)}',
+        "Python": f"client.submit({queue!r}, {arguments!r}{keywords})",
+    }
