@@ -107,6 +107,7 @@ def about(client: Client, queue: str, count: int) -> list[dict[str, Any]]:
         if info["status"] in ("done", "cancelled", "expired") or info["retried_as"]:
             # Their bodies are kept as long as neighbours from the same batch are.
             info |= {"headers": {}, "size": None, "body": None, "needs": None, "own_id": None, "priority": 0}
+            info["properties"] = {}
         info.pop("acked", None)  # an export does not have it
         result = client.do("job_result", queue=queue, offset=offset)
         found.append(info | {"result": result.bodies})

@@ -91,8 +91,10 @@ def test_a_new_queue_does_not_inherit_the_task_of_a_deleted_queue(ana: Client) -
     assert found(ana, "a") == []
 
 
-def test_the_history_keeps_its_old_format_until_all_nodes_are_upgraded(ana: Client) -> None:
-    ana.world.node.context.state.protocol = 4
+def test_the_history_keeps_its_old_format_until_all_nodes_are_upgraded(
+    ana: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("penstock.broker.node.request_handler.RESULTS_PROTOCOL", 1_000)
     pool(ana.world, "a")
     ana.world.restart(clean=True)
     rows = read_cells(ana.world.node.context.state.pools.periods._store, POOL)

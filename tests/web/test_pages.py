@@ -138,9 +138,10 @@ def test_the_page_of_a_job_says_how_to_submit_it_again(web: TestClient, shop: pe
     shop.submit("orders", {"name": "Bo's"}, task="bill", cores=4, memory="2GiB")
     text = unescape(page(web, f"/jobs/orders/{shop.describe('orders').next - 1}"))
     assert "Needs cores 4 Needs memory 2 GiB" in words(text)
-    assert """penstock job submit orders '{"name": "Bo'"'"'s"}' --task bill""" in text
-    assert """curl -H @key "$U/queues/orders/jobs?task=bill" --json '{"name": "Bo'"'"'s"}'""" in text
-    assert """client.submit('orders', {'name': "Bo's"}, task='bill')""" in text
+    assert """penstock job submit orders '{"name": "Bo'"'"'s"}' --task bill --cores 4 --memory 2147483648""" in text
+    url = "$U/queues/orders/jobs?task=bill&cores=4&memory=2147483648"
+    assert f"""curl -H @key "{url}" --json '{{"name": "Bo'"'"'s"}}'""" in text
+    assert """client.submit('orders', {'name': "Bo's"}, task='bill', cores=4, memory=2147483648)""" in text
 
 
 def test_the_page_of_a_job_links_to_its_trace(broker: Broker, shop: penstock.Client) -> None:
