@@ -122,6 +122,15 @@ def read_source(name: str, path: str) -> Source | None:
         return None
 
 
+def stamp_of(path: str) -> tuple[str, int, int]:
+    """Return a file's path, modification time and size, to detect changes. The numbers are 0 for a missing file."""
+    try:
+        status = os.stat(path)
+    except (OSError, ValueError):
+        return path, 0, 0
+    return path, status.st_mtime_ns, status.st_size
+
+
 def reachable(sources: Sources, names: Iterable[str] = (), known: Sources | None = None, also: str = "") -> Sources:
     """Return `sources` together with all of the user's modules that they may import, directly or indirectly.
 

@@ -24,7 +24,7 @@ from ..session.request import Request
 from ..types.info import PoolOffer
 from . import rows
 from .bundle import BUNDLE_BYTES_MAX, Bundle, digest_of, only_digests
-from .modules import Source, Sources, loaded_modules, own_path, reachable, sources_of
+from .modules import Source, Sources, loaded_modules, own_path, reachable, sources_of, stamp_of
 from .surroundings import definitions_in, imports_of, library_versions, matching_files, named_variables, script
 
 log = logging.getLogger("penstock")
@@ -246,14 +246,6 @@ def may_take_code(offers: Sequence[PoolOffer], queue: str) -> bool:
     With an older broker, pools do not announce their tasks, so the answer depends on the modules that they allow.
     """
     return not offers or any((queue, BUNDLED) in it.runs or EVERYTHING in it.info.tasks.split() for it in offers)
-
-
-def stamp_of(path: str) -> tuple[str, int, int]:
-    try:
-        status = os.stat(path)
-    except OSError:
-        return path, 0, 0
-    return path, status.st_mtime_ns, status.st_size
 
 
 def _contents(paths: Sequence[str]) -> tuple[Source, ...]:

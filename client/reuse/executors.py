@@ -16,7 +16,7 @@ from ...peers import values
 from ...peers.headers import REUSE, STUDY
 from ..code.calls import NO_HEADER, CallMaker, Made, Prepared
 from ..code.local_broker import LocalBroker
-from ..code.program import stamp_of
+from ..code.modules import stamp_of
 from ..code.surroundings import matching_files, named_variables, script
 from ..connection.operations import forget_jobs
 from ..connection.steps import Steps

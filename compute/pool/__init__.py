@@ -2,7 +2,7 @@
 
 | module | responsibility |
 |---|---|
-| `pool.py`, `config.py` | the entry points: `run_pool`, `spawn_pool`, the command line, and `PoolConfig` |
+| `pool.py`, `config.py` | the entry points: `run_pool`, `spawn_pool` and `PoolConfig` |
 | `supervisor.py` | the main loop |
 | `workers.py`, `parking.py` | the worker processes: one for each rank, plus idle processes that are kept for reuse |
 | `mpi_worlds.py` | the MPI worlds, if a task needs them: one for each running call, plus idle ones |

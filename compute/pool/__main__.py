@@ -1,4 +1,4 @@
-"""Runs a pool in this process, as `python -m penstock.compute.pool`."""
+"""The entry point of a pool that Penstock itself starts (see `pool_command`)."""
 
 import sys
 

@@ -93,6 +93,16 @@ class PoolConfig:
         texts = (self.queue,) if isinstance(self.queue, str) else self.queue
         return dict(map(_weighted, texts))
 
+    def to_fields(self) -> dict[str, Any]:
+        """Return the fields for another process's command line. `env` is emptied, because it may hold secrets."""
+        return vars(self) | {"env": {}, "lease": f"{duration_ms(self.lease)}ms"}
+
+    @classmethod
+    def from_fields(cls, fields: dict[str, Any]) -> PoolConfig:
+        """Rebuild a configuration from fields that have travelled as JSON."""
+        fields = {name: tuple(value) if isinstance(value, list) else value for name, value in fields.items()}
+        return cls(**fields | {"state_dir": fields.get("state_dir") and Path(fields["state_dir"])})
+
     def __post_init__(self) -> None:
         if self.ranks < 1:
             raise InvalidArgument(f"ranks is {self.ranks}", "give a positive integer")

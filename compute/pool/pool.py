@@ -1,7 +1,7 @@
 """Starts a pool.
 
-A pool can run in this process (`run_pool`), in a new process (`spawn_pool`), or as `python -m penstock.compute.pool`.
-All three call `run_pool`. It validates the configuration before connecting to the broker, so that mistakes are reported
+A pool can run in this process (`run_pool`) or in a new process (`spawn_pool`).
+Both call `run_pool`. It validates the configuration before connecting to the broker, so that mistakes are reported
 immediately and no job is leased. The `Supervisor` then runs in the main thread until a signal arrives.
 
 Other processes see a pool only through its state file (`registry.py`). `PoolProcess` reads the file to learn when the
@@ -10,9 +10,9 @@ ranks are ready, and `penstock pool status` lists all state files.
 
 from __future__ import annotations
 
-import argparse
 import atexit
 import gc
+import json
 import logging
 import os
 import signal
@@ -36,9 +36,9 @@ from ...peers.errors import Timeout as TimedOut
 from ...peers.stderr_log import log_to_stderr
 from ...peers.system import system
 from ...peers.transport.open_files import raise_file_limit
-from ...peers.units import duration_ms
 from ..process.process_table import started_ticks
 from ..process.startup import ignore, keep_freed_memory
+from ..protocol.pool_settings import pool_command
 from ..tasks.ending import NEVER, Ending
 from ..tasks.pool_code import PoolCode
 from ..tasks.task_module import search_here
@@ -290,12 +290,10 @@ def spawn_pool(config: PoolConfig, bound: bool = True, log: Path | None = None) 
     the broker is reachable.
     """
     plan_of(config)
-    # -P keeps the current directory out of sys.path. `search_here` adds it later.
-    words = [sys.executable, "-P", "-m", "penstock.compute.pool"]
     output = sys.stderr.fileno() if log is None else os.open(log, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
     try:
         process = subprocess.Popen(
-            [*words, *_arguments(config), *(["--parent", str(os.getpid())] if bound else [])],
+            pool_command(config.to_fields(), bound),
             env={**os.environ, **config.env},
             stdin=subprocess.DEVNULL,
             stdout=output,
@@ -308,102 +306,15 @@ def spawn_pool(config: PoolConfig, bound: bool = True, log: Path | None = None) 
     return PoolProcess(process, state_path(config.state_dir, process.pid))
 
 
-def _arguments(config: PoolConfig) -> list[str]:
-    pairs = {
-        "--tasks": config.tasks,
-        "--ranks": config.ranks,
-        "--launcher": config.launcher,
-        "--lease": f"{duration_ms(config.lease)}ms",
-        "--grace": config.grace_s,
-        "--cancel-grace": config.cancel_grace_s,
-        "--state-dir": config.state_dir,
-        "--name": config.name or None,
-        "--idle": config.idle_s,
-        "--ends": config.ends,
-        "--save": config.save_s,
-        "--memory": config.memory,
-        "--gpus": config.gpus,
-        "--hosts": config.hosts or None,
-        "--address": config.address or None,
-        "--host-timeout": config.host_timeout_s,
-        "--jobs-per-process": config.jobs_per_process,
-        "--memory-per-process": config.memory_per_process,
-        "--log-level": config.log_level,
-        "--timeout": config.timeout_s,
-    }
-    options = [f"{name}={value}" for name, value in pairs.items() if value is not None]
-    queues = (config.queue,) if isinstance(config.queue, str) else config.queue
-    repeated = {"--endpoint": config.endpoints, "--queue": queues, "--allow": config.allow}
-    flags = (
-        ["--allow-commands"] * config.allow_commands + ["--no-mpi"] * (not config.mpi) + ["--reload"] * config.reload
-    )
-    return [*(f"{name}={value}" for name, each in repeated.items() for value in each), *options, *flags]
-
-
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="python -m penstock.compute.pool", description="Run a pool of workers.")
-    parser.add_argument("--endpoint", required=True, action="append", help="broker address; repeat for each node")
-    parser.add_argument("--queue", action="append", default=[], help="NAME or NAME=WEIGHT")
-    parser.add_argument("--no-mpi", action="store_true", help="leave MPI tasks to other pools")
-    parser.add_argument("--tasks", required=True, help="the module of the tasks")
-    parser.add_argument("--allow", action="append", default=[], help="a module whose functions may run")
-    parser.add_argument("--allow-commands", action="store_true", help="run any command that a job names")
-    parser.add_argument("--ranks", type=int, default=2)
-    parser.add_argument("--launcher", help="command template that starts MPI")
-    parser.add_argument("--lease", default="30s")
-    parser.add_argument("--grace", default="10s", help="how long a stop waits for running jobs")
-    parser.add_argument("--cancel-grace", default="5s", help="how long a cancelled job may keep running")
-    parser.add_argument("--idle", help="exit after having no job for this long")
-    parser.add_argument("--ends", help="the time by which the pool must exit")
-    parser.add_argument("--save", default="60s", help="how long before --ends jobs are asked to save their state")
-    parser.add_argument("--memory", help="total memory for all jobs, such as 64GiB")
-    parser.add_argument("--gpus", type=int, help="how many GPUs jobs may use")
-    parser.add_argument("--hosts", default="", help="host names for the MPI ranks, or auto")
-    parser.add_argument("--address", default="", help="address at which the other hosts reach this host")
-    parser.add_argument("--host-timeout", default="15s", help="a host that is silent for this long counts as lost")
-    parser.add_argument("--jobs-per-process", type=int, help="replace a worker process after this many jobs")
-    parser.add_argument("--memory-per-process", help="replace a worker process that grows beyond this size")
-    parser.add_argument("--log-level", help="debug, info, warning or error")
-    parser.add_argument("--timeout", type=float, help="seconds to wait for the broker at the start")
-    parser.add_argument("--reload", action="store_true", help="restart when the code is edited")
-    parser.add_argument("--state-dir", type=Path)
-    parser.add_argument("--name", default="")
-    parser.add_argument("--parent", type=int, help="exit when the process with this pid exits")
-    given = parser.parse_args()
+    """Run the pool that the command line from `pool_command` describes, and return an exit code."""
+    fields, parent = json.loads(sys.argv[1])
     atexit.register(gc.freeze)  # The process exits faster if Python skips garbage-collecting all modules.
     search_here(first=True)
-    if given.parent is not None:
-        system.die_with_parent(given.parent)
+    if parent is not None:
+        system.die_with_parent(parent)
     try:
-        config = PoolConfig(
-            endpoint=tuple(given.endpoint),
-            queue=tuple(given.queue),
-            tasks=given.tasks,
-            ranks=given.ranks,
-            launcher=given.launcher,
-            lease=given.lease,
-            grace_s=duration_ms(given.grace, "grace") / 1000,
-            cancel_grace_s=duration_ms(given.cancel_grace, "cancel_grace") / 1000,
-            state_dir=given.state_dir,
-            name=given.name,
-            allow=tuple(given.allow),
-            allow_commands=given.allow_commands,
-            mpi=not given.no_mpi,
-            idle_s=None if given.idle is None else duration_ms(given.idle, "idle") / 1000,
-            ends=given.ends,
-            save_s=duration_ms(given.save, "save") / 1000,
-            memory=given.memory,
-            gpus=given.gpus,
-            hosts=given.hosts,
-            address=given.address,
-            host_timeout_s=duration_ms(given.host_timeout, "host_timeout") / 1000,
-            jobs_per_process=given.jobs_per_process,
-            reload=given.reload,
-            memory_per_process=given.memory_per_process,
-            log_level=given.log_level,
-            timeout_s=given.timeout,
-        )
-        return run_pool(config)
+        return run_pool(PoolConfig.from_fields(fields))
     except PenstockError as error:
         log.error("%s: %s", error.code, error)
         return 2

@@ -17,7 +17,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Final, NoReturn
 
-from ...client.code.modules import files_below
+from ...client.code.modules import files_below, stamp_of
 from ...peers.errors import PenstockError
 from ...peers.system import system
 from ..tasks.pool_code import VARIABLE, PoolCode
@@ -80,7 +80,7 @@ class Reloader:
         for _ in watch(
             *present, recursive=False, stop_event=self._stopping, rust_timeout=POLL_MS, yield_on_timeout=True
         ):
-            stamps = {path: _stamp(path) for each in directories for _, path in files_below(each, "in.", False)}
+            stamps = {stamp_of(path) for each in directories for _, path in files_below(each, "in.", False)}
             if stamps != checked and (edited := self._edited()) and self._imports(edited):
                 log.info("the code has changed: restarting once the running jobs have finished")
                 self._restart()
@@ -99,8 +99,7 @@ class Reloader:
         """Return whether the edited code imports in a separate process. If it does, store it in `code`."""
         config = self._config
         with tempfile.NamedTemporaryFile() as code, tempfile.TemporaryFile() as said:
-            fields = [config.queue, config.tasks, config.ranks, config.allow, config.allow_commands, config.mpi]
-            asked = json.dumps([os.getpid(), code.name, sys.path, edited, config.hosts, *fields])
+            asked = json.dumps([os.getpid(), code.name, sys.path, edited, config.to_fields()], default=str)
             self._check = subprocess.Popen(
                 [sys.executable, "-P", "-c", _CHECK, asked],
                 cwd=self._directory,
@@ -127,27 +126,16 @@ def _contents(path: str) -> bytes | None:
         return None
 
 
-def _stamp(path: str) -> tuple[int, int] | None:
-    try:
-        status = os.stat(path)
-    except OSError:
-        return None
-    return status.st_mtime_ns, status.st_size
-
-
 def check() -> None:
     """Import a pool's code, and write the packed code to a file. Runs in the subprocess that `Reloader` starts."""
-    parent, file, path, edited, hosts, queue, tasks, ranks, allow, allow_commands, mpi = json.loads(sys.argv[1])
+    parent, file, path, edited, fields = json.loads(sys.argv[1])
     system.die_with_parent(parent)
     sys.path[:] = path
-    queues = queue if isinstance(queue, str) else tuple(queue)
-    config = PoolConfig(
-        (), queues, tasks, ranks, allow=tuple(allow), allow_commands=allow_commands, mpi=mpi, hosts=hosts
-    )
-    PoolCode.read(tasks, allow).install()
+    config = PoolConfig.from_fields(fields)
+    PoolCode.read(config.tasks, config.allow).install()
     try:
         plan_of_tasks(config)
-        code = PoolCode.read(tasks, allow)
+        code = PoolCode.read(config.tasks, config.allow)
         # Also compile edited modules that are imported only when a job needs them.
         for source in code.modules.values():
             if source.path in edited:

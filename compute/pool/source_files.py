@@ -6,7 +6,7 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
-from ...client.code.modules import Source
+from ...client.code.modules import Source, stamp_of
 from ..tasks.pool_code import PoolCode
 
 
@@ -19,7 +19,7 @@ class SourceFiles:
 
     def __init__(self, code: PoolCode, imported: Path) -> None:
         self._code, self._imported = code, imported
-        self._written_ns: dict[str, int] = {}
+        self._stamps: dict[str, object] = {}
         self._named: set[str] = set()
 
     @property
@@ -38,9 +38,8 @@ class SourceFiles:
         found = []
         for path, text in self.in_use:
             with suppress(OSError):  # The file may be missing while an editor replaces it.
-                written_ns = os.stat(path).st_mtime_ns
-                if path not in self._named and written_ns != self._written_ns.get(path):
-                    self._written_ns[path] = written_ns
+                if path not in self._named and (stamp := stamp_of(path)) != self._stamps.get(path):
+                    self._stamps[path] = stamp
                     if Path(path).read_bytes() != text:
                         self._named.add(path)
                         found.append(Path(path).name)

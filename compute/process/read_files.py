@@ -7,6 +7,8 @@ import sys
 from collections.abc import Sequence
 from typing import Any, Final
 
+from ...client.code.modules import stamp_of
+
 # The most files to track. Later files matter less, because modules usually read their settings on import.
 FILES_MAX: Final = 10_000
 _IGNORED: Final = ("/proc/", "/sys/", "/dev/", sys.prefix + os.sep, sys.base_prefix + os.sep)
@@ -17,11 +19,11 @@ class ReadFiles:
 
     def __init__(self, ignored: Sequence[str]) -> None:
         self._ignored = (*_IGNORED, *ignored)
-        self._stamps: dict[str, tuple[int, int] | None] = {}
+        self._stamps: dict[str, object] = {}
         sys.addaudithook(self._note)
 
     def have_changed(self) -> bool:
-        return any(_stamp(path) != stamp for path, stamp in self._stamps.copy().items())
+        return any(stamp_of(path) != stamp for path, stamp in self._stamps.copy().items())
 
     def _note(self, event: str, about: tuple[Any, ...]) -> None:
         if event != "open" or len(self._stamps) >= FILES_MAX:
@@ -34,12 +36,4 @@ class ReadFiles:
         except OSError:  # The working directory was deleted.
             return
         if path not in self._stamps and not path.startswith(self._ignored) and not path.endswith((".py", ".pyc")):
-            self._stamps[path] = _stamp(path)
-
-
-def _stamp(path: str) -> tuple[int, int] | None:
-    try:
-        status = os.stat(path)
-    except (OSError, ValueError):
-        return None
-    return status.st_mtime_ns, status.st_size
+            self._stamps[path] = stamp_of(path)

@@ -28,6 +28,13 @@ OWN_SAFE_PATH = "penstock"
 END_S = 5.0  # How long an exiting process gets for its hooks and exit handlers.
 
 
+def pool_command(fields: dict[str, object], is_bound: bool = True) -> list[str]:
+    """Return the command that runs a pool with these fields of `PoolConfig`. A bound pool dies with this process."""
+    asked = json.dumps([fields, os.getpid() if is_bound else None], default=str)
+    # -P keeps the current directory out of sys.path. `search_here` adds it later.
+    return [sys.executable, "-P", "-m", "penstock.compute.pool", asked]
+
+
 @dataclass(frozen=True)
 class PoolSettings:
     """The settings that a pool passes to its worker processes and MPI ranks.

@@ -11,15 +11,14 @@ import logging
 import os
 import signal
 import subprocess
-import sys
 import threading
 from queue import SimpleQueue
 
-from ..protocol.pool_settings import PoolSettings
+from ..protocol.pool_settings import PoolSettings, pool_command
 from ..tasks.pool_code import VARIABLE as CODE_VARIABLE
 
-IDLE = "5s"  # The extra pool exits after being idle for this long.
-GRACE = "7d"  # A very long grace period, so that a job that has started in the extra pool can finish.
+IDLE_S = 5.0  # The extra pool exits after being idle for this long.
+GRACE_S = 7 * 86_400.0  # A very long grace period, so that a job that has started in the extra pool can finish.
 
 log = logging.getLogger("penstock")
 
@@ -79,9 +78,6 @@ class Lender:
 
     def _command(self, queue: str) -> list[str]:
         settings = self._settings
-        words = [sys.executable, "-P", "-m", "penstock.compute.pool", f"--tasks={settings.module}", f"--queue={queue}"]
-        words += [f"--endpoint={each}" for each in settings.daemon_endpoints]
-        words += [f"--allow={each}" for each in settings.allow]
-        words += ["--allow-commands"] * settings.allow_commands
-        words += ["--no-mpi", "--ranks=1", f"--name={queue}, lent", f"--idle={IDLE}", f"--grace={GRACE}"]
-        return [*words, f"--parent={os.getpid()}"]
+        same = {"endpoint": settings.daemon_endpoints, "tasks": settings.module, "allow": settings.allow}
+        own = {"queue": queue, "name": f"{queue}, lent", "ranks": 1, "mpi": False, "idle_s": IDLE_S, "grace_s": GRACE_S}
+        return pool_command({**same, **own, "allow_commands": settings.allow_commands})

@@ -8,7 +8,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-from ...client.code.program import stamp_of
+from ...client.code.modules import stamp_of
 from ...peers.values import unpack
 
 log = logging.getLogger("penstock")
