@@ -7,7 +7,7 @@ from typing import Any
 
 from ...peers.bundles import Reference
 from ...peers.errors import InvalidArgument, PermissionDenied
-from ...peers.headers import BUNDLED, FUNCTION, PICKLED, TARGET
+from ...peers.headers import BUNDLED, TARGET
 from ...peers.log_lines import NOTE
 from ..process.read_files import ReadFiles
 from ..protocol.pool_settings import PoolSettings
@@ -53,7 +53,7 @@ class BundledJobs:
     ) -> Task[..., Any]:
         """Load the bundle, and return the task that runs its jobs. Errors from importing its modules propagate."""
         if not self._digest:
-            self._enter(task, reference, running, keep_state)
+            self._enter(reference, running, keep_state)
         assert self._digest == reference.digest, (self._digest, reference)
         if task.name != BUNDLED:
             return task
@@ -64,25 +64,21 @@ class BundledJobs:
         finally:
             programs.compare_libraries()
 
-    def _enter(
-        self, task: Task[..., Any], reference: Reference, running: Running, keep_state: Callable[[], None]
-    ) -> None:
+    def _enter(self, reference: Reference, running: Running, keep_state: Callable[[], None]) -> None:
+        """Load a bundle. If it cannot be read, this process stays as it is, and the next job tries its own copy."""
         try:
             bundle = fetch_bundle(running.origin, reference)
         except PermissionDenied as error:
-            if task.name not in (FUNCTION, PICKLED):
-                raise InvalidArgument(
-                    f"the pool cannot read the bundle of this job: {error.message}", error.hint
-                ) from error
-            # The pool may not read the bundle, so run the pool's own code. `Programs.meet` warns about this.
-            bundle = None
-        if bundle is not None:
-            cache = self._settings.cache_of(reference.digest)
-            enter(bundle, cache, self._own)
-            self._read = None if bundle.only_for else ReadFiles([self._settings.folder])
-            programs.entered = Entered(reference.digest, bundle, cache, keep_state)
+            raise InvalidArgument(
+                f"the pool cannot read the bundle of this job: {error.message}",
+                f"give the pool the right pull:{reference.queue}, or submit the job again to the pool's queue",
+            ) from error
+        cache = self._settings.cache_of(reference.digest)
+        enter(bundle, cache, self._own)
+        self._read = None if bundle.only_for else ReadFiles([self._settings.folder])
+        programs.entered = Entered(reference.digest, bundle, cache, keep_state)
         self._digest = reference.digest
-        if self._settings.module and not (bundle is not None and bundle.is_isolated):
+        if self._settings.module and not bundle.is_isolated:
             try:  # Import the pool's tasks, because jobs may rely on what they set up, such as Django.
                 self._settings.load_tasks()
             except InvalidArgument as error:
