@@ -26,7 +26,7 @@ class Allocator:
     - `manager` is "slurm" or "pbs". `options` are extra options for sbatch or qsub.
     - `queues` are values for `penstock pool start --queue`, such as "sim=3". `pool` holds extra options for that
       command.
-    - `tasks` is the module with the tasks, and `folder` is the directory that contains it.
+    - `tasks` names the modules with the tasks, separated by commas. `folder` is the directory that contains them.
     - `time_ms` and `nodes` are the duration and size of one allocation.
     - `layout` is "nodes" for one pool per node, or "world" for one pool across all nodes.
     - `cpus`, `gpus` and `memory_bytes` are per node. None means all CPUs, or the batch manager's default memory.

@@ -278,7 +278,7 @@ def tasks_for(queue: str, tasks: Tasks, allow: Sequence[str], allow_commands: bo
     """Return the tasks of a queue, by name. Raises InvalidArgument if there are none."""
     built_in = built_in_tasks(queue, allow, allow_commands)
     if isinstance(tasks, str):
-        found = list(load_tasks(tasks).values())
+        found = list(load_tasks(tasks, [queue]).values())
     elif isinstance(tasks, ModuleType):
         found = [value for value in vars(tasks).values() if isinstance(value, Task)]
     else:

@@ -16,7 +16,7 @@ from ...peers.texts.decoding import read_text
 from ...peers.texts.settings_files import expand_home, parse_toml
 from ..common import output
 from ..common.exit_codes import OK, SIGNALLED, stop_by_signal
-from ..common.options import Command, CommandGroup, Options, complete_names, confirm, duration, memory
+from ..common.options import TASKS_HELP, Command, CommandGroup, Options, complete_names, confirm, duration, memory
 from ..common.other_words import earlier
 
 if TYPE_CHECKING:
@@ -56,7 +56,7 @@ def _read_file(ctx: click.Context, param: click.Parameter, path: Path | None) ->
 
 def _as_given(path: Path, option: click.Parameter, value: Any) -> Any:
     """Convert a value from the TOML file to its command-line form. A repeatable option accepts a list or one value."""
-    takes_several = option.nargs == -1 or getattr(option, "multiple", False)
+    takes_several = option.nargs == -1 or getattr(option, "multiple", False) or option.name == "tasks"
     values = value if takes_several and isinstance(value, list) else [value]
     if wrong := [each for each in values if not isinstance(each, (str, int, float))]:
         example = '["one", "two"]' if takes_several else '"one"'
@@ -68,6 +68,8 @@ def _as_given(path: Path, option: click.Parameter, value: Any) -> Any:
             )
     elif isinstance(option.type, click.Path) and not isinstance(value, str):
         raise InvalidArgument(f"{path} has {value!r} for the key {option.name}", f'write {option.name} = "{value}"')
+    if option.name == "tasks":
+        return ",".join(map(str, values))
     return [str(each) for each in values] if takes_several else value
 
 
@@ -85,7 +87,7 @@ SETTINGS = (
         metavar="NAME[=WEIGHT]",
         help="Queue whose jobs the pools run, with an optional weight. May be repeated.",
     ),
-    click.option("--tasks", default="", metavar="MODULE", help="Python module with the tasks."),
+    click.option("--tasks", default="", metavar="MODULE", help=TASKS_HELP),
     click.option("--time", required=True, type=duration, help="How long an allocation lasts, such as 1h."),
     click.option(
         "--nodes",

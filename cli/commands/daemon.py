@@ -31,7 +31,7 @@ from ...peers.system import system
 from ...peers.users.addresses import ADDRESS_FILE, LOGIN_FILE
 from ..common import output
 from ..common.exit_codes import FAILED, OK, Refused
-from ..common.options import DEFAULT_ENDPOINT, DEMO_TASKS, Command, Options
+from ..common.options import DEFAULT_ENDPOINT, DEMO_TASKS, TASKS_HELP, Command, Options
 from ..local.node_folder import node_token
 from ..local.processes import (
     allow_option,
@@ -130,7 +130,7 @@ def serve(
     multiple=True,
     help="Queue whose jobs the pool runs. May be repeated.  [default: all queues of the tasks]",
 )
-@click.option("--tasks", default=DEMO_TASKS, show_default=True, metavar="MODULE", help="Python module with the tasks.")
+@click.option("--tasks", default=DEMO_TASKS, show_default=True, metavar="MODULE", help=TASKS_HELP)
 @allow_option
 @click.option(
     "--allow-commands", is_flag=True, help="Also run any command submitted with `job run`, as the current user."
@@ -195,9 +195,14 @@ def up(
     # the startup message omits it.
     usual = [FUNCTIONS_QUEUE] * bool(allow) + [COMMANDS_QUEUE] * allow_commands
     shown = usual if tasks == DEMO_TASKS and not queue else []
-    pool = Pool(queue or tuple(plan.tasks), (tasks,), allow, allow_commands, ranks, memory, gpus, jobs_per_process)
-    pool = replace(pool, mpi="auto" if plan.config.mpi else "none")
     confined = _confinement(source, settings, plan) if allow else None
+    if confined is not None and not queue:
+        # The jobs of this pool can edit its code, so an edit must not extend its token to further queues.
+        queue = tuple(plan.tasks)
+        if for_pool["reload"]:
+            output.warn("with --allow and users, a queue that an edit adds needs a restart of `up`", options.json)
+    pool = Pool(queue, (tasks,), allow, allow_commands, ranks, memory, gpus, jobs_per_process)
+    pool = replace(pool, mpi="auto" if plan.config.mpi else "none")
     is_default = click.get_current_context().get_parameter_source("ranks") is ParameterSource.DEFAULT
 
     def ready(endpoint: str, queues: Sequence[str]) -> None:

@@ -19,7 +19,7 @@ from ...peers.errors import InvalidArgument, NotFound, PenstockError
 from ...peers.users.addresses import ADDRESS_PREFIX, Address
 from ..common import output
 from ..common.exit_codes import FAILED, NO_PRIMARY, OK, SIGNALLED
-from ..common.options import DEMO_TASKS, CommandGroup, Options, duration
+from ..common.options import DEMO_TASKS, TASKS_HELP, CommandGroup, Options, duration
 from ..local.processes import (
     allow_option,
     end_with_parent,
@@ -89,7 +89,7 @@ def pool() -> None:
 @click.option(
     "--tasks",
     metavar="MODULE",
-    help=f"Python module with the tasks.  [default: {DEMO_TASKS}, or none with --allow or --allow-commands]",
+    help=f"{TASKS_HELP}  [default: {DEMO_TASKS}, or none with --allow or --allow-commands]",
 )
 @allow_option
 @click.option(

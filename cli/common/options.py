@@ -25,14 +25,16 @@ from ...peers.texts.ssh_addresses import is_ssh
 from ...peers.units import duration_ms, plain, size_bytes
 from .exit_codes import PipeClosed
 from .other_words import understood
-from .output import note
+from .output import note, warn
 from .placed_arguments import check_order, placed
+from .repeated_options import settle_repeats
 
 if TYPE_CHECKING:
     from ...client import Client
 
 DEFAULT_ENDPOINT: Final = "tcp://127.0.0.1:7470"
 DEMO_TASKS: Final = "penstock.compute.forecast"  # The task module that a pool uses by default.
+TASKS_HELP: Final = "Python module or package with the tasks. May be repeated."
 MOVED = (
     "is it running, and can this machine reach it? If the cluster has moved, `penstock address` prints its new address "
     "there: "
@@ -280,8 +282,11 @@ class Command(click.Command):
                     formatter.write_dl(records)
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        rest = super().parse_args(ctx, placed(self, ctx, args))
+        words = placed(self, ctx, args)
+        rest = super().parse_args(ctx, [*words])
         check_order(self, ctx)
+        for warning in () if ctx.resilient_parsing else settle_repeats(ctx, words):
+            warn(warning, ctx.params["json"] or (ctx.obj or Options()).json)
         return rest
 
     def invoke(self, ctx: click.Context) -> Any:

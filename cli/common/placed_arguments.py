@@ -72,6 +72,10 @@ def placed(command: click.Command, ctx: click.Context, words: Sequence[str]) -> 
     # A command that ignores unknown options may take `--queue` as a literal argument.
     if ctx.ignore_unknown_options or not found:
         return [*words]
+    # Otherwise `push --queue a --queue b` would send the message "b".
+    for flag, position in flags.items() if all(each.nargs == 1 for each in command.params) else ():
+        if len(same := [value for place, value in found if place == position]) > 1 and not ctx.resilient_parsing:
+            raise click.UsageError(f"{flag[2:].upper()} takes one value, but got {shlex.join(same)}", ctx)
     return [*values, *rest] if min(found)[0] == 0 else [*rest, *values]
 
 

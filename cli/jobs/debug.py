@@ -20,7 +20,9 @@ from .ids import id_argument
     "--current", is_flag=True, help="Run today's code instead of the code that the job brought, to check a fix."
 )
 @click.option(
-    "--tasks", metavar="MODULE", help="Module that defines the job's task.  [default: the module of its pool]"
+    "--tasks",
+    metavar="MODULE",
+    help="Module or package that defines the job's task. May be repeated.  [default: the modules of its pool]",
 )
 @click.option("--data", metavar="DIR", help='Take the job from the study directory of Executor.local("DIR").')
 @click.option("--trust", is_flag=True, help="Run code that another user submitted without asking.")

@@ -77,7 +77,7 @@ def task_options(function: Callable[..., Any]) -> Callable[..., Any]:
     return click.option(
         "--tasks",
         metavar="MODULE",
-        help="Check the arguments against the tasks in this module before submitting.",
+        help="Check the arguments against the tasks in this module or package before submitting. May be repeated.",
     )(function)
 
 
@@ -270,7 +270,7 @@ def task_of(options: Options, queue: str, module: str | None, name: str | None) 
         module = DEMO_TASKS
     from ...compute.tasks.task_module import default_task, load_tasks
 
-    found = load_tasks(module).values()
+    found = load_tasks(module, [queue]).values()
     tasks = {task.name: task for task in found if task.queue == queue}
     if not tasks:
         queues = ", ".join(sorted({repr(task.queue) for task in found}))

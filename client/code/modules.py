@@ -144,7 +144,7 @@ def reachable(sources: Sources, names: Iterable[str] = (), known: Sources | None
         if top in seen:
             continue
         seen.add(top)
-        for name, path in _files_of(top, also):
+        for name, path in files_of(top, also):
             if name not in found and (source := (known or {}).get(name) or read_source(name, path)):
                 found[name] = source
                 waiting += imports_in(source.text)
@@ -169,7 +169,7 @@ def own_path() -> list[str]:
     return [entry for entry in dict.fromkeys(entries) if os.path.isdir(entry) and not _is_installed(entry)]
 
 
-def _files_of(top: str, also: str) -> Iterator[tuple[str, str]]:
+def files_of(top: str, also: str) -> Iterator[tuple[str, str]]:
     """Yield the name and file of each user module in a top-level module or package, without importing it."""
     yield from ((name, source.path) for name, source in frozen.items() if name.partition(".")[0] == top)
     try:

@@ -90,13 +90,13 @@ def local_task(queue: str, name: str | None, module: str | None, of_pools: Seque
     """
     if module is None and name is not None and name in known_tasks(queue):
         task = known_tasks(queue)[name]
-        return task, next((each for each in of_pools if each in sys.modules), task.__module__)
+        return task, next((each for each in of_pools if sys.modules.keys() & each.split(",")), task.__module__)
     search_here()
     problem = ""
     for each in [module] if module is not None else dict.fromkeys([*of_pools, *_defining(name or queue)]):
         try:
             with refusing_jobs(each):
-                tasks = choose_tasks(load_tasks(each).values(), queue, each)
+                tasks = choose_tasks(load_tasks(each, [queue]).values(), queue, each)
             if (found := name or default_task(tasks)) not in tasks:
                 raise InvalidArgument(f"{each} has no task {name!r} for the queue {queue}")
             return tasks[str(found)], each

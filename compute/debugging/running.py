@@ -164,10 +164,10 @@ def _use_local_files(job: Job[Any], name: str | None, body: bytes, version: str 
 
 
 def _modules_of_pools(job: Job[Any]) -> list[str]:
-    """Return the tasks module and the allowed modules of the pools that work on a job's queue."""
+    """Return the tasks modules, as one item, and the allowed modules of the pools that work on a job's queue."""
     offers = job._run(pool_offers(job.queue))
-    words = (word for offer in offers for word in offer.info.tasks.replace(",", " ").split())
-    return [word for word in dict.fromkeys(words) if all(map(str.isidentifier, word.split(".")))]
+    words = (word for offer in offers for word in offer.info.tasks.split())
+    return [word for word in dict.fromkeys(words) if all(map(str.isidentifier, word.replace(",", ".").split(".")))]
 
 
 def _loaded(name: str, arguments: Mapping[str, Any]) -> tuple[Any, Any, Any]:

@@ -44,7 +44,7 @@ class PoolConfig:
     - `endpoint` is the address of the broker, or the addresses of all nodes of a replicated broker.
     - `queue` names the queues, with optional weights, such as ("a=3", "b"). If it is empty, the pool serves all queues
       of its tasks.
-    - `tasks` is the module of the tasks. It may be "" if `allow` or `allow_commands` is set.
+    - `tasks` names modules or packages, separated by commas. It may be "" if `allow` or `allow_commands` is set.
     - `mpi=False` leaves MPI tasks to other pools.
     - `launcher` is a command template with the placeholders {bin}, {ranks} and {python}.
     - `env` is added to the environment of the pool's processes.

@@ -41,7 +41,7 @@ from ..process.startup import ignore, keep_freed_memory
 from ..protocol.pool_settings import pool_command
 from ..tasks.ending import NEVER, Ending
 from ..tasks.pool_code import PoolCode
-from ..tasks.task_module import search_here
+from ..tasks.task_module import search_here, skipped
 from .config import PoolConfig, PoolPlan, ending_of, plan_of, plan_of_tasks
 from .launcher import MPI_IS_OPTIONAL, NoMpi
 from .queue_source import QueueSource
@@ -91,6 +91,8 @@ def _run_pool(config: PoolConfig, output: tuple[int, int] | None, started: Calla
     for number in (signal.SIGUSR1, signal.SIGUSR2):
         signal.signal(number, ignore)
     ending = ending_of(config, os.environ, time.time(), time.monotonic())
+    for name, why in skipped.items():
+        log.warning("the module %s is not served: %s", name, why)
     for name, why in plan.reasons().items():
         log.info("the task %s is left to other pools: %s", name, why)
     try:

@@ -21,6 +21,8 @@ from ...client.code.modules import files_below, stamp_of
 from ...peers.errors import PenstockError
 from ...peers.system import system
 from ..tasks.pool_code import VARIABLE, PoolCode
+from ..tasks.task_module import skipped
+from ..tasks.task_packages import may_define_tasks
 from .config import PoolConfig, plan_of_tasks
 from .source_files import SourceFiles
 
@@ -81,6 +83,7 @@ class Reloader:
             *present, recursive=False, stop_event=self._stopping, rust_timeout=POLL_MS, yield_on_timeout=True
         ):
             stamps = {stamp_of(path) for each in directories for _, path in files_below(each, "in.", False)}
+            stamps |= {stamp_of(path) for _, path in self._files.added()}
             if stamps != checked and (edited := self._edited()) and self._imports(edited):
                 log.info("the code has changed: restarting once the running jobs have finished")
                 self._restart()
@@ -90,6 +93,7 @@ class Reloader:
     def _edited(self) -> list[str]:
         """Return the paths of the files that differ from the code that the pool runs."""
         edited = [path for path, text in self._files.in_use if _contents(path) != text]
+        edited += [path for name, path in self._files.added() if may_define_tasks(name, path, "")]
         if self._is_broken and not edited:
             self._is_broken = False
             log.info("the edit was undone: the files match the code that this pool runs")
@@ -99,7 +103,7 @@ class Reloader:
         """Return whether the edited code imports in a separate process. If it does, store it in `code`."""
         config = self._config
         with tempfile.NamedTemporaryFile() as code, tempfile.TemporaryFile() as said:
-            asked = json.dumps([os.getpid(), code.name, sys.path, edited, config.to_fields()], default=str)
+            asked = json.dumps([os.getpid(), code.name, sys.path, edited, [*skipped], config.to_fields()], default=str)
             self._check = subprocess.Popen(
                 [sys.executable, "-P", "-c", _CHECK, asked],
                 cwd=self._directory,
@@ -128,7 +132,7 @@ def _contents(path: str) -> bytes | None:
 
 def check() -> None:
     """Import a pool's code, and write the packed code to a file. Runs in the subprocess that `Reloader` starts."""
-    parent, file, path, edited, fields = json.loads(sys.argv[1])
+    parent, file, path, edited, skipped_before, fields = json.loads(sys.argv[1])
     system.die_with_parent(parent)
     sys.path[:] = path
     config = PoolConfig.from_fields(fields)
@@ -136,6 +140,8 @@ def check() -> None:
     try:
         plan_of_tasks(config)
         code = PoolCode.read(config.tasks, config.allow)
+        for name in skipped.keys() - skipped_before:
+            sys.exit(f"{name}: {skipped[name]}")
         # Also compile edited modules that are imported only when a job needs them.
         for source in code.modules.values():
             if source.path in edited:

@@ -6,7 +6,7 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
-from ...client.code.modules import Source, stamp_of
+from ...client.code.modules import Source, files_of, is_own, stamp_of
 from ..tasks.pool_code import PoolCode
 
 
@@ -29,6 +29,12 @@ class SourceFiles:
         with suppress(OSError):  # The directory is removed when the pool exits.
             names = os.listdir(self._imported)
         return [*self._code.modules.values(), *(self._code.beside[name] for name in names if name in self._code.beside)]
+
+    def added(self) -> list[tuple[str, str]]:
+        """Return the name and path of each module that is new in one of the packages of the pool's code."""
+        known = self._code.modules
+        tops = {(name.partition(".")[0], is_own(name, source.path, "")) for name, source in known.items()}
+        return [file for top, own in tops for file in files_of(top, "" if own else top) if file[0] not in known]
 
     def changed(self) -> list[str]:
         """Return the names of the source files that were edited since the pool read them.

@@ -17,7 +17,7 @@ MAIN = '`if __name__ == "__main__":`'
 _OWN = __name__.partition(".")[0]
 
 
-def import_error(module_name: str, error: Exception) -> InvalidArgument:
+def import_error(module_name: str, error: BaseException) -> InvalidArgument:
     """Return a helpful error for a tasks module whose import raised `error`."""
     if (other := other_module(module_name)) is not None:
         return other
@@ -50,7 +50,7 @@ def other_module(name: str) -> InvalidArgument | None:
     )
 
 
-def _hint(module_name: str, error: Exception) -> str:
+def _hint(module_name: str, error: BaseException) -> str:
     if module_name.endswith(".py"):
         parts = Path(module_name).with_suffix("").parts
         return f"give the name of the module: {'.'.join(parts) if all(map(str.isidentifier, parts)) else parts[-1]}"
@@ -70,7 +70,7 @@ def missing_module_hint() -> str:
     )
 
 
-def place_of(error: Exception) -> str:
+def place_of(error: BaseException) -> str:
     """Return " (FILE, line N)" for the user's code in which an import failed, or "" if it failed elsewhere."""
     frames = [each for each in traceback.walk_tb(error.__traceback__) if root_of(each[0]) not in ("importlib", _OWN)]
     return f" ({frames[-1][0].f_code.co_filename}, line {frames[-1][1]})" if frames else ""

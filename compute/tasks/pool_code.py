@@ -12,7 +12,7 @@ import msgpack
 from ...client.code import modules
 from ...client.code.modules import Source, Sources
 from .frozen import FrozenModules, root_of
-from .task_module import imported_with
+from .task_module import imported_with, module_names
 
 # This environment variable names a file or file descriptor from which a pool reads its code instead of from disk.
 VARIABLE: Final = "PENSTOCK_POOL_CODE"
@@ -31,17 +31,19 @@ class PoolCode(NamedTuple):
 
     @classmethod
     def read(cls, tasks: str, allow: Sequence[str]) -> PoolCode:
-        """Read the source files of the tasks module and of the allowed modules.
+        """Read the source files of the tasks modules and of the allowed modules.
 
-        The package that contains the tasks module is read even if it is installed like a library.
+        The package that contains a tasks module is read even if it is installed like a library.
         """
-        package, imported = tasks.partition(".")[0], imported_with.get(tasks, frozenset())
-        loaded = {
-            name: source
-            for name, module in modules.loaded_modules(package).items()
-            if name in imported and (source := modules.read_source(name, str(module.__file__)))
-        }
-        found = modules.reachable(loaded, [tasks, *allow], also=package)
+        found = Sources()
+        for each in module_names(tasks):
+            package, imported = each.partition(".")[0], imported_with.get(each, frozenset())
+            loaded = {
+                name: source
+                for name, module in modules.loaded_modules(package).items()
+                if name in imported and (source := modules.read_source(name, str(module.__file__)))
+            }
+            found |= modules.reachable(loaded, [each, *allow], found, package)
         roots = {root_of(name, source.path) for name, source in found.items()} & {*modules.own_path()}
         beside, free_bytes = Sources(), BESIDE_BYTES
         for name, path in (each for root in sorted(roots) for each in modules.files_below(root, is_recursive=False)):

@@ -18,34 +18,81 @@ from .functions import function_tasks, refused_function
 from .import_faults import import_error, other_module
 from .import_watch import watched_import
 from .task import Task
+from .task_packages import task_submodules
 
 Tasks = dict[str, Task[..., Any]]
 
 imported_with: dict[str, frozenset[str]] = {}  # for each tasks module, the modules that its import loaded
+# A package that has tasks itself must keep working whatever its submodules contain, as it did when they were ignored.
+# `skipped` says why a submodule is not served, and `_added` has the tasks that the submodules have added.
+skipped: dict[str, str] = {}
+_added: set[Task[..., Any]] = set()
 
 
-def load_tasks(module_name: str) -> Tasks:
-    """Import a module, and return its tasks by name. Raises InvalidArgument if that fails or finds no tasks.
+def module_names(modules: str) -> list[str]:
+    """Split the value of --tasks, in which commas separate the modules."""
+    return modules.replace(",", " ").split() or [modules]
+
+
+def load_tasks(modules: str, queues: Sequence[str] = ()) -> Tasks:
+    """Import modules and packages, which commas separate, and return their tasks by name.
+
+    Raises InvalidArgument if one of them cannot be imported or has no tasks, or if two tasks have the same name. If
+    `queues` is given, a task for other queues gives way to a task of the same name instead.
 
     The current directory is searched last. If the import starts MPI, this process becomes a world of one rank.
     """
     search_here()
-    before = {*sys.modules}
-    try:
-        with lone_mpi.importing(), watched_import(module_name):
-            module = importlib.import_module(module_name)
-    except Exception as error:
-        raise import_error(module_name, error) from error
-    imported_with.setdefault(module_name, frozenset(sys.modules.keys() - before))
+    found = [task for name in module_names(modules) for task in _tasks_below(name, module_names(modules))]
     tasks: Tasks = {}
-    for value in vars(module).values():
-        if isinstance(value, Task) and tasks.setdefault(value.name, value) is not value:
-            raise InvalidArgument(f"{module_name} has two tasks called {value.name!r}", 'give one of them a name="..."')
+    for task in found:
+        is_wanted = not queues or any(serves(task, queue) for queue in queues)
+        if is_wanted and (first := tasks.setdefault(task.name, task)) is not task:
+            raise InvalidArgument(
+                f"{modules} has two tasks called {task.name!r}, in {first.__module__} and in {task.__module__}",
+                'give one of them a name="..."' + ", or start a pool for each --queue" * (first.queue != task.queue),
+            )
+    return {task.name: task for task in found} | tasks
+
+
+def _tasks_below(name: str, named: Sequence[str]) -> list[Task[..., Any]]:
+    """Import a module or package, and return its tasks. The submodules in `named` are loaded separately."""
+    before = {*sys.modules}
+    tasks = _tasks_in(name)
+    has_own = bool(tasks)
+    for submodule in (each for each in task_submodules(name) if not (has_own and each in named)):
+        try:
+            more = [task for task in _tasks_in(submodule, (Exception, SystemExit)) if task not in tasks]
+            if has_own:
+                _check_addition(more, tasks)
+                _added.update(more)
+            tasks += more
+        except InvalidArgument as error:
+            if not has_own:
+                raise
+            skipped[submodule] = error.message
+    imported_with.setdefault(name, frozenset(sys.modules.keys() - before))
     if not tasks:
-        raise other_module(module_name) or InvalidArgument(
-            f"{module_name} has no tasks", "decorate a function with @penstock.task"
-        )
+        raise other_module(name) or InvalidArgument(f"{name} has no tasks", "decorate a function with @penstock.task")
     return tasks
+
+
+def _check_addition(more: Iterable[Task[..., Any]], tasks: Sequence[Task[..., Any]]) -> None:
+    """Raise InvalidArgument if the tasks in `more` could keep a pool for `tasks` from starting."""
+    for task in more:
+        if any(task.name == each.name for each in tasks):
+            raise InvalidArgument(f"its package has two tasks called {task.name!r}")
+        if task.collective and not any(each.collective for each in tasks):
+            raise InvalidArgument(f"its task {task.name!r} needs MPI, so the module needs a --tasks of its own")
+
+
+def _tasks_in(name: str, caught: tuple[type[BaseException], ...] = (Exception,)) -> list[Task[..., Any]]:
+    try:
+        with lone_mpi.importing(), watched_import(name):
+            module = importlib.import_module(name)
+    except caught as error:
+        raise import_error(name, error) from error
+    return [value for value in vars(module).values() if isinstance(value, Task)]
 
 
 def search_here(first: bool = False) -> None:
@@ -66,7 +113,7 @@ def tasks_by_queue(
     default, `queues` is every queue that the tasks name, plus the default queues of the built-in tasks.
     """
     search_here()
-    module_tasks = load_tasks(module_name).values() if module_name else ()
+    module_tasks = load_tasks(module_name, queues).values() if module_name else ()
     if not queues:
         usual = [FUNCTIONS_QUEUE] * bool(allow) + [COMMANDS_QUEUE] * allow_commands
         queues = [*dict.fromkeys(each for task in module_tasks for each in task._queues or [task.queue]), *usual]
@@ -107,6 +154,7 @@ def choose_tasks(tasks: Iterable[Task[..., Any]], queue: str, source: str) -> Ta
 def default_task(tasks: Mapping[str, Task[..., Any]]) -> str | None:
     """Return the task for jobs that name no task: the queue's only task, or its only task without `name=`."""
     own = [name for name in tasks if pool_option(name) is None]
+    own = [name for name in own if tasks[name] not in _added] or own
     nameless = [name for name in own if not tasks[name].named]
     return own[0] if len(own) == 1 else nameless[0] if len(nameless) == 1 else None
 

@@ -62,7 +62,7 @@ def up(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Callable[..., tuple[R
 def test_up_runs_the_tasks_that_need_no_mpi_and_says_what_is_missing(up: Any, missing: str) -> None:
     done, (pool,) = up(ALONE + TOGETHER)
     assert done.exception is None
-    assert (pool.mpi, pool.queue) == ("none", ("study",))
+    assert (pool.mpi, pool.queue) == ("none", ())  # The pool finds its queues again at each start.
     (line,) = [line for line in done.stderr.splitlines() if "no pool runs the task together" in line]
     assert missing in line
     assert "install" in line
@@ -85,7 +85,7 @@ def test_up_names_only_queues_whose_jobs_the_pool_runs(up: Any, monkeypatch: pyt
     """MPI is installed, and only the pool finds that it does not work."""
     monkeypatch.setattr(PoolPlan, "check_mpi", lambda plan: None)
     done, (pool,) = up(TOGETHER.replace("together", "most").replace("study", "wide") + TOGETHER + ALONE)
-    assert (done.exception, pool.queue) == (None, ("wide", "study"))
+    assert (done.exception, pool.queue) == (None, ())
     assert "a pool runs the jobs of study. Try" in done.stderr
     assert "penstock job submit study '{}' --task alone --wait" in done.stderr
     assert "wide" not in done.stderr

@@ -1,0 +1,48 @@
+"""What happens when an option that takes one value is given several times.
+
+click keeps the last value. That is right for a setting, which aliases and scripts override in this way. But if you
+repeat an input, such as a file or a filter, you probably mean all of its values, so you get a warning. Refusing would
+break command lines that work with earlier releases. The values of --tasks are joined with commas.
+"""
+
+from __future__ import annotations
+
+from copy import copy
+from typing import Final
+
+import click
+
+# An option whose value is a string or a path counts as an input, unless it is listed here.
+SETTINGS: Final = {
+    "--address", "--advertise", "--at", "--cwd", "--delimiter", "--ends", "--launcher", "--log", "--memory", "--name",
+    "--root-path", "--state-dir", "--trace-url", "--tz", "--user",
+}  # fmt: skip
+# An option of any other type counts as a setting, unless it is listed here.
+INPUTS: Final = {"--array", "--from", "--id", "--node", "--result-queue", "--since", "--status", "--until"}
+
+
+def settle_repeats(ctx: click.Context, words: list[str]) -> list[str]:
+    """Join the values of --tasks in `ctx.params`, and return a warning for each input in `words` that loses a value."""
+    params = [*map(copy, ctx.command.get_params(ctx))]
+    inputs = [*filter(_is_single_input, params)]
+    for option in inputs:
+        option.multiple = True
+    given = click.Command(None, params=params, add_help_option=False).make_parser(ctx).parse_args(words)[0]
+    warnings = []
+    for option in inputs:
+        values = given.get(option.name or "", ())
+        if len({*values}) < 2:
+            continue
+        if option.name == "tasks":
+            ctx.params["tasks"] = ",".join(dict.fromkeys(filter(None, values)))
+        else:
+            ignored = ", ".join(repr(value) for value in values if value != values[-1])
+            warnings.append(f"{max(option.opts, key=len)} takes one value: using {values[-1]!r}, ignoring {ignored}")
+    return warnings
+
+
+def _is_single_input(option: click.Parameter) -> bool:
+    if not isinstance(option, click.Option) or option.is_flag or option.multiple:
+        return False
+    is_string = isinstance(option.type, click.types.StringParamType | click.Path | click.File)
+    return SETTINGS.isdisjoint(option.opts) if is_string else not INPUTS.isdisjoint(option.opts)

@@ -1,0 +1,79 @@
+"""No command silently drops a value of a repeated option that names an input."""
+
+import json
+
+import click
+import pytest
+
+from penstock.cli.common.options import Command
+from penstock.cli.common.repeated_options import settle_repeats
+from penstock.cli.main import cli
+
+# The last value of these options wins silently. A new option must be listed here, be repeatable, or warn.
+SETTINGS = """
+address advertise at before cancel-grace cores cpus cwd decimal delay delimiter ends every fair-by first-seed gpus
+grace header-line high host-timeout idle if-exists interval jobs jobs-per-process kills launcher layout lease limit
+lines log log-level low manager max-bytes max-failures max-kept-arguments max-leased max-leased-per-tenant max-message
+max-messages max-nodes max-rows max-value memory memory-per-process messages min-nodes missed name nodes number
+older-than on-failure ordered-by overflow parent-pid priority ranks rate result-ttl retention retention-bytes
+retention-messages retry-backoff retry-delay retry-delay-max retry-jitter root-path rounds save seconds seeds size
+sort start state-dir tab tenant time time-limit timeout trace-url ttl tz unique user version wait waiting
+"""
+
+
+def commands(group):
+    for command in group.commands.values():
+        yield from commands(command) if isinstance(command, click.Group) else [command]
+
+
+def test_every_option_keeps_all_values_or_warns_or_is_a_setting():
+    silent = set()
+    for command in commands(cli):
+        assert isinstance(command, Command), command
+        for option in command.params:
+            if not isinstance(option, click.Option) or option.is_flag:
+                continue
+            ctx, name = click.Context(command), max(option.opts, key=len)
+            assert settle_repeats(ctx, [name, "one", name, "one"]) == []
+            warnings = settle_repeats(ctx, [option.opts[0], "one", f"{name}=two"])
+            if name == "--tasks":
+                assert (warnings, ctx.params) == ([], {"tasks": "one,two"})
+            elif warnings:
+                assert not option.multiple
+                assert warnings == [f"{name} takes one value: using 'two', ignoring 'one'"]
+            elif not option.multiple:
+                silent.add(name[2:])
+    assert silent == {*SETTINGS.split()}
+
+
+def test_the_last_value_still_wins_and_only_an_input_is_warned_about(here, name, tmp_path):
+    here.ok("queue", "create", name)
+    for each in "ab":
+        (tmp_path / each).write_text(each)
+    done = here("--json", "push", name, f"--file={tmp_path}/a", f"--file={tmp_path}/b")
+    assert f"ignoring '{tmp_path}/a'" in json.loads(done.stderr)["warning"]
+    done = here("pull", name, "--wait=1s", "--wait=30s")
+    assert (done.stdout.strip(), done.stderr) == ("b", "")
+
+
+def test_the_options_of_a_job_s_own_command_are_left_alone(here, name):
+    here.ok("queue", "create", name)
+    done = here("job", "run", f"--queue={name}", "--", "echo", "--queue=a", "--queue=b")
+    assert done.returncode == 0
+    assert "one value" not in done.stderr
+
+
+def test_a_second_queue_does_not_become_the_message(here, name):
+    here.ok("queue", "create", name)
+    done = here("push", "--queue", name, "--queue", "z")
+    assert done.returncode == 2
+    assert "takes one value" in done.stderr
+
+
+@pytest.mark.parametrize("is_file", [False, True])
+def test_an_allocator_passes_all_modules_to_its_pools(here, name, tmp_path, is_file):
+    (tmp_path / "a.toml").write_text('tasks = ["mail", "images"]')
+    words = [f"--from={tmp_path}/a.toml"] if is_file else ["--tasks=mail", "--tasks=images"]
+    table = f"--table=allocators.{name}"
+    here.ok("alloc", "add", name, f"--queue={name}", "--time=1h", "--manager=slurm", table, *words)
+    assert "--tasks mail,images " in here.ok("alloc", "script", name, table)

@@ -1,0 +1,105 @@
+"""A pool serves several modules and whole packages, and follows them through a reload."""
+
+import subprocess
+import sys
+
+import pytest
+from kit.waiting import wait_for_log, wait_until
+
+import penstock
+from penstock.cli.local.processes import PENSTOCK
+from penstock.compute.tasks.task import remembering_tasks
+from penstock.compute.tasks.task_module import default_task, load_tasks, skipped, tasks_by_queue
+
+BROKEN = "\nimport missing_library"
+
+
+def source(name, queue="'q'", result="__name__"):
+    return f"import penstock\n@penstock.task(queue={queue}, max_failures=1)\ndef {name}(): return {result}\n"
+
+
+@pytest.fixture
+def package(tmp_path, monkeypatch):
+    def write(files):
+        for name, text in files.items():
+            path = tmp_path / "bazaar" / f"{name}.py"
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.write_text(text)
+        monkeypatch.syspath_prepend(tmp_path)
+
+    with remembering_tasks():
+        yield write
+    skipped.clear()
+    for name in [name for name in sys.modules if name.startswith("bazaar")]:
+        del sys.modules[name]
+
+
+@pytest.mark.parametrize("init", [{}, {"__init__": ""}, {"__init__": "from .mail import send"}])
+def test_a_package_has_the_tasks_of_its_modules_and_runs_no_script_or_test(package, init):
+    package(init | {"mail": source("send"), "deep/images": source("shrink"), "script": BROKEN})
+    package(dict.fromkeys(["__main__", "conftest", "test_mail", "tests/helper"], source("other") + BROKEN))
+    tasks = load_tasks("bazaar")
+    assert tasks.keys() == {"send", "shrink"}
+    assert not skipped
+    assert tasks == load_tasks("bazaar.mail,bazaar.deep.images") == load_tasks("bazaar,bazaar.mail")
+
+
+@pytest.mark.parametrize("end", [BROKEN, "raise SystemExit", "def ("])
+def test_a_broken_submodule_is_named(package, end):
+    package({"mail": source("send"), "images": source("shrink") + end})
+    with pytest.raises(penstock.InvalidArgument, match=r"'bazaar\.images' cannot be imported"):
+        load_tasks("bazaar")
+
+
+def test_a_package_with_tasks_of_its_own_works_whatever_its_submodules_contain(package):
+    package({"__init__": source("send"), "old": source("send"), "gpu": source("fit") + BROKEN, "new": source("new")})
+    package({"mpi": "import penstock\n@penstock.task(ranks=2)\ndef solve(comm): pass"})
+    tasks = load_tasks("bazaar")
+    assert {name: task() for name, task in tasks.items()} == {"send": "bazaar", "new": "bazaar.new"}
+    assert default_task(tasks) == "send"
+    assert skipped.keys() == {"bazaar.old", "bazaar.gpu", "bazaar.mpi"}
+    assert "solve" in load_tasks("bazaar,bazaar.mpi")
+
+
+@pytest.mark.parametrize("modules", ["bazaar", "bazaar.a,bazaar.b,bazaar.c"])
+def test_two_tasks_of_one_name_are_refused_if_the_pool_serves_both(package, modules):
+    package({"a": source("delete"), "b": source("delete", "'other'"), "c": source("delete")})
+    for queues in ((), ["q"]):
+        with pytest.raises(penstock.InvalidArgument, match=r"two tasks called 'delete', in bazaar\.a and in bazaar\."):
+            tasks_by_queue(modules, queues)
+    assert tasks_by_queue(modules, ["other"])["other"]["delete"]() == "bazaar.b"
+
+
+@pytest.mark.slow
+def test_commands_take_several_modules_and_a_later_file_does_not_reach_the_workers(desk):
+    desk.write("mail.py", source("send", "QUEUE"))
+    desk.write("shop/images.py", source("shrink", "QUEUE"))
+    both = ("--tasks=mail", "--tasks=shop")
+    desk.pool(*both, "--jobs-per-process=1")
+    assert "mail" in desk.penstock("job", "submit", desk.queue, "{}", "--task=send", "--wait", *both).stdout
+    for words in (both, ()):
+        done = desk.penstock("job", "debug", f"{desk.queue}/0", *words)
+        assert "mail" in done.stdout
+        assert "differs" not in done.stderr
+    desk.write("shop/later.py", source("later") + BROKEN)
+    desk.write("shop/images.py", BROKEN)
+    assert [desk.client.submit(desk.queue, {}, task="shrink").result(60) for _ in range(2)] == ["shop.images"] * 2
+
+
+@pytest.mark.slow
+def test_up_reloads_with_the_queues_that_edits_add_and_remove(desk):
+    desk.write("shop/__init__.py", source("first", "'first'"))
+    del desk.environment["PENSTOCK_ENDPOINT"], desk.environment["PENSTOCK_STATE_DIR"]
+    log = desk.directory / "up.log"
+    words = ["up", "--data=data", "--listen=tcp://127.0.0.1:*", "--tasks=shop", "--reload", "--ranks=1", "--no-web"]
+    with log.open("wb") as file:
+        desk.pools.append(subprocess.Popen([*PENSTOCK, *words], cwd=desk.directory, env=desk.environment, stderr=file))
+    wait_for_log(log, "Ctrl-C stops both")
+    desk.write("shop/deep/new.py", source("second", "'second'") + BROKEN)
+    assert "missing_library" in wait_for_log(log, "the old code goes on running")
+    with penstock.connect((desk.directory / "data/endpoint").read_text().split()[0]) as client:
+        for file, queue, module in (("deep/new", "second", "shop.deep.new"), ("__init__", "third", "shop")):
+            desk.write("draft", source(queue, repr(queue))).replace(desk.directory / f"shop/{file}.py")
+            wait_until(lambda queue=queue: any(queue in pool.queues for pool in client.pools()), "the new queue")
+            assert client.submit(queue, {}).result(60) == module
+    assert log.read_text().count("the code has changed") == 2
