@@ -36,6 +36,7 @@ CHECKED = "penstock.checked"
 # Set if the arguments were converted to plain values, and the worker must rebuild them from the task's type
 # annotations.
 TYPED = "penstock.typed"
+POSITIONAL = "penstock.positional"  # How many arguments the submitter gave by position, if the task has decorators.
 BUNDLE = "penstock.bundle"  # The location of the submitter's code. See `bundles.py`.
 TARGET = "penstock.target"  # The task in the code bundle, as "module:name".
 EXECUTABLE = "penstock.executable"  # The file that the submitter's shell would run for a command job.
@@ -46,7 +47,9 @@ LABELS = "penstock.labels"  # A packed dictionary of values that tables of resul
 STUDY = "penstock.study"
 # Marks a call of `Executor.local` whose function belongs to a task. The value says whether that is a batch task.
 AS_TASK = "penstock.as-task"
-FOR_POOLS = frozenset({AS_TASK, STUDY, LABELS, REUSE, ONLY_TASK, CHECKED, TYPED, BUNDLE, TARGET, EXECUTABLE, CODE})
+FOR_POOLS = frozenset(
+    {AS_TASK, STUDY, LABELS, REUSE, ONLY_TASK, CHECKED, TYPED, POSITIONAL, BUNDLE, TARGET, EXECUTABLE, CODE}
+)
 
 # The built-in tasks, which a pool runs without a tasks module, and the `penstock pool start` options that enable them.
 FUNCTION = "penstock.function"  # Calls a function that the pool can import.

@@ -9,6 +9,7 @@ from bisect import bisect_right
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from inspect import isawaitable
 from traceback import format_exception
 from typing import Any, Final
 
@@ -19,9 +20,9 @@ from django.core.exceptions import ImproperlyConfigured
 from ...client import default_client
 from ...client.jobs.spec import JobSpec
 from ...compute.tasks.current_job import cancellable, current_job, mark_returned, running_call
+from ...compute.tasks.parameters import Parameters, signature_of
 from ...compute.tasks.result_error import unsendable
 from ...compute.tasks.retry_later import OtherVersion
-from ...compute.tasks.signature import signature_of
 from ...compute.tasks.task import Task as PoolTask
 from ...compute.tasks.task_mistakes import QUEUE
 from ...peers.errors import Interrupted, InvalidArgument, NotFound
@@ -140,10 +141,14 @@ class Backend(BaseTaskBackend):
 
     def pool_task(self, task: Any, queues: Sequence[str] | None) -> PoolTask[..., Any]:
         """Wrap a Django task so that a pool can run it from `queues`, or from any queue if that is None."""
+        parameters = Parameters(task.func, task.takes_context)
 
         def run(args: Sequence[Any] = (), kwargs: dict[str, Any] | None = None, about: Any = None, **named: Any) -> Any:
             """Run the task. `named` holds the arguments of a job from the command line, HTTP or a schedule."""
-            return _run(task, {"args": args, "kwargs": {**(kwargs or {}), **named}, "about": about})
+            kwargs = {**(kwargs or {}), **named}
+            if not (about or args):
+                args, kwargs, _ = parameters.split(kwargs)
+            return _run(task, {"args": args, "kwargs": kwargs, "about": about})
 
         made = PoolTask(run, queue=task.queue_name, name=task.module_path, **self.options_of(task))
         made._queues, made._shares_limit = queues, False
@@ -183,6 +188,8 @@ def _value_of(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
         value = async_to_sync(cancellable)(task.acall(*args, **kwargs))
     else:
         value = task.call(*args, **kwargs)
+        if isawaitable(value):
+            value = async_to_sync(cancellable)(value)
     mark_returned()
     try:
         return normalize_json(value)

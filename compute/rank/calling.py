@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Mapping, Sequence
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextvars import Context, copy_context
-from functools import partial
+from functools import lru_cache, partial
+from itertools import count
 from typing import Any, Final
 
 from ...client.types.job_errors import reason_of
 from ...peers.errors import CommandFailed, Interrupted, InvalidArgument, JobCancelled, ProtocolError
-from ...peers.headers import CHECKED, ONLY_TASK, REUSE, TYPED, pool_option
+from ...peers.headers import CHECKED, ONLY_TASK, POSITIONAL, REUSE, TYPED, pool_option
+from ...peers.log_lines import NOTE
 from ...peers.values import pack, unpack
 from ..protocol.frames import Fault
 from ..protocol.job_errors import pack_exception, trace_of_user
@@ -28,6 +31,8 @@ from ..tasks.saved_values import JobOrigin
 from ..tasks.task import Task
 from ..tasks.typed_results import pack_converted
 
+# How many jobs of a task get a warning in each minute and process. Writing a log costs more than a tiny job.
+NOTES_MAX: Final = 100
 _STRINGS: Final = frozenset({str})
 _PICKLE_HINT: Final = "; with Executor(pickled_results=True), a call may return any object"
 
@@ -55,7 +60,7 @@ class Calling:
             _mark_other_code(task)
         if not self.hooks.of_job:
             return self._call(task, body, headers, leading)
-        if inspect.iscoroutinefunction(task.function):
+        if inspect.iscoroutinefunction(task.function) and not leading:
             return self.hooks.runner.run(self.acall(task, body, headers), context=copy_context())
         return self.hooks.call(_first_job(), partial(self._call, task, body, headers, leading))
 
@@ -67,8 +72,9 @@ class Calling:
 
         async def call() -> bytes:
             arguments = checked_arguments(task, body, headers)
+            values, arguments = ((), arguments) if task._parameters is None else _split(task, arguments, headers)
             with OnlyParent():
-                result = task.function(**arguments)
+                result = task.function(*values, **arguments)
                 if inspect.isawaitable(result):
                     result = await result
             mark_returned()
@@ -78,11 +84,14 @@ class Calling:
 
     def _call(self, task: Task[..., Any], body: bytes, headers: Headers, leading: tuple[Any, ...]) -> bytes:
         arguments = checked_arguments(task, body, headers)
+        values = leading
+        if task._parameters is not None:
+            values, arguments = _split(task, arguments, headers, leading)
         is_sent = not leading or leading[0].Get_rank() == 0  # Only the first rank's result of a collective job is sent.
         try:
             with OnlyParent():
-                result = task.function(*leading, **arguments)
-                if task.is_coroutine:
+                result = task.function(*values, **arguments)
+                if hasattr(result, "__await__") and not pool_option(task.name):
                     result = self._awaited(result)
         except SystemExit as leaving:
             if not leading or leaving.code not in (0, None):
@@ -101,9 +110,7 @@ class Calling:
 
         def call() -> Any:
             with OnlyParent():
-                answers = task.function(*arguments)
-                if task.is_coroutine:
-                    answers = self._awaited(answers)
+                answers = self._awaited(task.function(*arguments))
             mark_returned()
             return answers
 
@@ -115,12 +122,14 @@ class Calling:
         return self.hooks.call(job or _first_job(), call)
 
     def _awaited(self, result: Any) -> Any:
-        """If `result` is a coroutine, run it in a copy of the current context and return its value.
-
-        Otherwise return `result` itself, because a decorator has already run the coroutine.
-        """
-        if not inspect.iscoroutine(result):
+        """Return the value of an awaitable, which runs in a copy of the current context, or else `result` itself."""
+        if not inspect.isawaitable(result):
             return result
+        import asyncio
+
+        loop = self.hooks.runner.get_loop()
+        if loop.is_running():  # This is a thread of a concurrent task.
+            return asyncio.run_coroutine_threadsafe(cancellable(result), loop).result()
         return self.hooks.runner.run(cancellable(result), context=copy_context())
 
     def fault(self, place: int, error: BaseException, rank: int, task: str, job: JobMetadata | None) -> Fault:
@@ -148,6 +157,27 @@ class Calling:
         return Fault(
             place, packed, final, isinstance(error, Interrupted), delay_s, is_failure, has_returned=has_returned
         )
+
+
+def _split(
+    task: Task[..., Any], arguments: dict[str, Any], headers: Headers, leading: tuple[Any, ...] = ()
+) -> tuple[tuple[Any, ...], dict[str, Any]]:
+    """Return the positional and the keyword arguments with which a job calls its task."""
+    assert task._parameters is not None
+    values, named, warning = task._parameters.split(arguments, headers and headers.get(POSITIONAL))
+    _note(task, warning)
+    return (*leading, *values), named
+
+
+def _note(task: Task[..., Any], warning: str) -> None:
+    """Add a warning, unless it is empty, to the log of the running job."""
+    if warning and (running := running_call()) and next(_notes(task, time.monotonic() // 60)) < NOTES_MAX:
+        running.log([f"{NOTE}task {task.name}: {warning}"])
+
+
+@lru_cache
+def _notes(task: Task[..., Any], minute: float) -> Iterator[int]:
+    return count()
 
 
 def _mark_other_code(task: Task[..., Any]) -> None:

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from ...peers.errors import InvalidArgument, shown
 from .current_job import CurrentJob
-from .signature import signature_of
+from .parameters import signature_of
 
 if TYPE_CHECKING:
     import asyncio

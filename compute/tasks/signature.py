@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import inspect
-import sys
 import types
 import typing
 from collections.abc import Callable, Mapping, Sequence
@@ -12,9 +11,10 @@ from functools import cached_property
 from typing import Any
 
 from ...peers.errors import InvalidArgument
+from .parameters import Parameters
 from .plain_values import can_travel, is_converted
 from .rebuilding import Rebuilder, checked_plain, hints_of, needs_rebuilding
-from .type_checks import Check, check_of, words_of
+from .type_checks import check_of, words_of
 
 ARRAY_INDEX = """; `job submit --array` adds `index`, unless "{index}" is in the arguments: '{"x": "{index}"}'"""
 
@@ -26,30 +26,32 @@ _NEVER_CONVERTED = frozenset({int, float, str, bytes, bool, type(None), list, di
 class Signature:
     """The parameters of a function, with a check for each one whose annotation restricts its values."""
 
-    def __init__(self, name: str, function: Callable[..., Any], skip: int, typed: bool = False) -> None:
+    def __init__(
+        self, name: str, function: Callable[..., Any], skip: int, typed: bool = False, positional: bool | None = None
+    ) -> None:
         """Inspect `function`, ignoring its first `skip` parameters.
 
         With `typed`, every annotated argument is converted to its annotated type before the call.
         """
         self.name = name
-        parameters = list(signature_of(function).parameters.values())[skip:]
+        self.parameters = Parameters(function, skip, positional)
+        parameters = self.parameters.all
         named = [p for p in parameters if p.kind not in (p.VAR_KEYWORD, p.VAR_POSITIONAL)]
         self.takes_any = any(p.kind is p.VAR_KEYWORD for p in parameters)
         self.known = {p.name for p in named}
-        self._places = [p.name for p in named if p.kind in (p.POSITIONAL_ONLY, p.POSITIONAL_OR_KEYWORD)]
+        self._places = [p.name for p in self.parameters.places]
         self.needed = {p.name for p in named if p.default is p.empty}
         self._needed_in_order = [p.name for p in named if p.default is p.empty]
         self.hints = hints = _hints(function)
         self.text = f"{name}({', '.join(_text_of(p, hints) for p in parameters)})"
-        self.checks: dict[str, Check] = {}
-        self.expected: dict[str, str] = {}
-        for parameter in named:
-            check = check_of(hints.get(parameter.name, Any))
-            if check is not None:
-                self.checks[parameter.name] = check
-                self.expected[parameter.name] = words_of(hints[parameter.name])
-        annotated = {name: hint for name, hint in hints_of(function).items() if typed or needs_rebuilding(hint)}
-        self._rebuilt = {p.name: annotated[p.name] for p in named if p.name in annotated}
+        resolved = hints_of(function)
+        if rest := self.parameters.rest:
+            self.known.add(rest)
+            for each in hints, resolved:
+                each[rest] = types.GenericAlias(list, each.get(rest.lstrip("*"), Any))
+        self.checks = {name: check for name in self.known if (check := check_of(hints.get(name, Any)))}
+        annotated = {name: hint for name, hint in resolved.items() if typed or needs_rebuilding(hint)}
+        self._rebuilt = {name: hint for name, hint in annotated.items() if name in self.known}
         self._others = next((annotated.get(p.name) for p in parameters if p.kind is p.VAR_KEYWORD), None)
         self.converts = bool(self._rebuilt) or self._others is not None
         self._typed = typed
@@ -136,12 +138,14 @@ class Signature:
 
     def by_name(self, values: Sequence[Any], arguments: Mapping[str, Any]) -> dict[str, Any]:
         """Merge the positional `values` into the keyword `arguments`. Raises InvalidArgument."""
-        if len(values) > len(self._places):
+        placed = dict(zip(self._places, values, strict=False))
+        if len(values) > len(placed) and self.parameters.rest:
+            placed[self.parameters.rest] = [*values[len(placed) :]]
+        elif len(values) > len(placed):
             raise InvalidArgument(
                 f"{self.name} takes {len(self._places)} arguments without a name, {len(values)} are given",
                 f"it is {self.text}",
             )
-        placed = dict(zip(self._places, values, strict=False))
         if twice := placed.keys() & arguments.keys():
             raise InvalidArgument(f"{self.name}: {sorted(twice)[0]} is given twice", f"it is {self.text}")
         return {**placed, **arguments}
@@ -159,16 +163,8 @@ class Signature:
         for name, value in arguments.items():
             check = self.checks.get(name)
             if check is not None and not check(value):
-                raise InvalidArgument(f"{self.name}: {name} is {_shortened(value)}", f"give {self.expected[name]}")
-
-
-def signature_of(function: Callable[..., Any], follow_wrapped: bool = True) -> inspect.Signature:
-    """Return the signature of a function, even if an annotation names a type that only type checkers import."""
-    if sys.version_info >= (3, 14):  # reading annotations would evaluate them
-        from annotationlib import Format
-
-        return inspect.signature(function, follow_wrapped=follow_wrapped, annotation_format=Format.FORWARDREF)
-    return inspect.signature(function, follow_wrapped=follow_wrapped)
+                hint = f"give {words_of(self.hints[name])}"
+                raise InvalidArgument(f"{self.name}: {name} is {_shortened(value)}", hint)
 
 
 def _hints(function: Callable[..., Any]) -> dict[str, Any]:

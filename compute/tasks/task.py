@@ -11,7 +11,6 @@ any client may have submitted the job, perhaps with another version of the modul
 from __future__ import annotations
 
 import copy
-import inspect
 import typing
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -24,15 +23,17 @@ from ...client.jobs.spec import Arguments, JobSpec, Reuse
 from ...client.reuse.options import check_version, keeping, reuse_ms_of
 from ...client.types.message_options import ArrayOptions, Backoff, JobOptions, OwnRetryOptions
 from ...peers.errors import InvalidArgument, shown
-from ...peers.headers import AS_TASK, BUNDLED, CHECKED, ONLY_TASK, TYPED, pool_option
+from ...peers.headers import AS_TASK, BUNDLED, CHECKED, ONLY_TASK, POSITIONAL, TYPED, pool_option
 from ...peers.job_needs import Needs, pack_needs
 from ...peers.queue_options import Options
 from ...peers.units import Duration, duration_ms
 from .hooks import registered
+from .parameters import Parameters
 from .rebuilding import hints_of, needs_rebuilding
 from .signature import Signature
-from .task_mistakes import refuse_impossible, refuse_no_function
+from .task_mistakes import refuse_impossible, refuse_no_function, warn, warn_if_wrapped
 from .typed_results import unpack_result
+from .wrapper_code import is_async
 
 if TYPE_CHECKING:
     from ...client import AsyncClient, AsyncJob, Client, Job
@@ -110,6 +111,7 @@ class Task(Generic[P, R]):
         rate: str | None = None,
         reuse: bool | Duration = _UNSET,
         version: str | None = None,
+        positional: bool | None = None,
         **policy: Unpack[Policy],
     ) -> None:
         refuse_no_function(function, name)
@@ -124,7 +126,9 @@ class Task(Generic[P, R]):
         self.batch = batch
         self.ranks = ranks
         self.concurrency = concurrency
-        self.is_coroutine = inspect.iscoroutinefunction(inspect.unwrap(function))
+        self.is_coroutine = is_async(function)
+        self._positional = positional
+        self._warned: set[str] = set()
         self.validate = validate
         # Whether the task also works without MPI. Only the demo's task sets this; see `without_mpi`.
         self._is_mpi_optional = False
@@ -190,7 +194,11 @@ class Task(Generic[P, R]):
     def _validate(self, arguments: Mapping[str, Any]) -> None:
         assert self.validate is not None
         try:
-            self.validate(**arguments)
+            if self._parameters is None:
+                self.validate(**arguments)
+            else:
+                values, named, _ = self._parameters_of_validate.split(arguments)
+                self.validate(*values, **named)
         except (ValueError, TypeError) as error:
             raise InvalidArgument(f"{self.name}: {error}") from error
 
@@ -203,7 +211,12 @@ class Task(Generic[P, R]):
             )
         named = self.by_name(values, arguments)
         plain = self._converted(named)
-        return (named, {}) if plain is None else (plain, {TYPED: True})
+        headers: dict[str, Any] = {} if plain is None else {TYPED: True}
+        if (parameters := self._parameters) is not None:
+            if values and parameters.is_wrapped:
+                headers[POSITIONAL] = min(len(values), len(parameters.places))
+            warn(self, parameters.split(named, headers.get(POSITIONAL))[2])
+        return plain or named, headers
 
     def _converted(self, arguments: Mapping[str, Any]) -> dict[str, Any] | None:
         """Check a job's arguments, and return them as plain values, or None if they need no conversion."""
@@ -336,9 +349,21 @@ class Task(Generic[P, R]):
 
         A batch function takes a list of jobs, so the signature of its `validate` function is used instead.
         """
+        warn_if_wrapped(self)
         source = self.validate if self.batch else self.function
         skip = int(self.collective and not self.batch)
-        return None if source is None else Signature(self.name, source, skip, self.typed)
+        return None if source is None else Signature(self.name, source, skip, self.typed, self._positional)
+
+    @cached_property
+    def _parameters(self) -> Parameters | None:
+        """The parameters that arrange a job's arguments for the call, or None if all are simply passed by name."""
+        signature = self._signature
+        return None if signature is None or self.batch or signature.parameters.takes_names else signature.parameters
+
+    @cached_property
+    def _parameters_of_validate(self) -> Parameters:
+        assert self.validate is not None
+        return Parameters(self.validate)
 
     @cached_property
     def _returns(self) -> Any:
@@ -408,6 +433,9 @@ class Task(Generic[P, R]):
         if self.validate is not None:
             self._validate(named)
         count = 0 if self.batch else len(values)
+        if self._parameters is not None and self._parameters.rest in named:
+            values, named, _ = self._parameters.split(named)
+            return (*values,), named
         return (*named.values(),)[:count], dict([*named.items()][count:])
 
 
@@ -581,6 +609,7 @@ def task(
     rate: str | None = None,
     reuse: bool | Duration = False,
     version: str | None = None,
+    positional: bool | None = None,
     **policy: Unpack[Policy],
 ) -> Callable[[Callable[..., R]], Task[..., R]]: ...
 @overload
@@ -596,6 +625,7 @@ def task(
     rate: str | None = None,
     reuse: bool | Duration = False,
     version: str | None = None,
+    positional: bool | None = None,
     **policy: Unpack[Policy],
 ) -> Callable[[Callable[P, R]], Task[P, R]]: ...
 def task(
@@ -613,6 +643,7 @@ def task(
     rate: str | None = None,
     reuse: bool | Duration = _UNSET,
     version: str | None = None,
+    positional: bool | None = None,
     priority: int = _UNSET,
     max_failures: int | None = _UNSET,
     retry_delay: Duration | None = _UNSET,
@@ -680,6 +711,10 @@ def task(
             results are reused only by an executor that has `reuse` or a directory. `False` prevents that too.
         version: With `reuse`, a string that stands for the code and the globals. Results are reused until you change
             the string, whatever else you edit.
+        positional: How decorators below `@task` get a job's arguments. Set it if Penstock warns that it cannot tell.
+            With `True`, positional arguments stay positional, and a job that has only named arguments passes them by
+            position. With `False`, arguments are passed by name. With either value, a decorator may supply any
+            argument, so a missing argument is noticed only when the job runs.
         priority: A number from 0 (the default) to 9. Jobs with a higher priority run first.
         max_failures: The number of failures after which a job is dead, or `None` for no limit. The default is the
             queue's value, normally 5. If all tasks of a new queue set this option, the queue gets the limit too.
@@ -710,22 +745,8 @@ def task(
     given: dict[str, Any] = {option: value for option, value in policy.items() if value is not _UNSET}
 
     def decorate(function: Callable[P, R]) -> Task[P, R]:
-        return Task(
-            function,
-            queue,
-            name,
-            time_limit,
-            batch,
-            ranks,
-            concurrency,
-            validate,
-            bundle,
-            typed,
-            rate,
-            reuse,
-            version,
-            **given,
-        )
+        running = time_limit, batch, ranks, concurrency
+        return Task(function, queue, name, *running, validate, bundle, typed, rate, reuse, version, positional, **given)
 
     return decorate if function is None else decorate(function)
 

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import inspect
+import logging
 import re
+import sys
 from collections.abc import Callable, Collection
 from typing import Any, Final
 
@@ -13,11 +15,25 @@ from ...peers.headers import SET_BY_CLIENTS, TASK
 from ...peers.job_needs import NEED_OPTIONS, pack_needs
 from ...peers.kinds import Name
 from ...peers.queue_options import pack_options
-from .signature import signature_of
+from .parameters import signature_of
 
 QUEUE: Final = Name()
 # The highest `concurrency` that a task may have. A pool holds at most four times this many jobs.
 CONCURRENCY_MAX: Final = 4096
+
+
+def warn(task: Any, text: str) -> None:
+    """Log a warning about a task, unless it is empty or this process has logged it before."""
+    if text and text not in task._warned:
+        task._warned.add(text)
+        logging.getLogger("penstock").warning("task %s: %s", task.name, text)
+
+
+def warn_if_wrapped(task: Any) -> None:
+    """Warn if the task's name in its module stands for a wrapper around the task, which jobs would bypass."""
+    found = getattr(sys.modules.get(task.__module__), "__dict__", {}).get(getattr(task, "__name__", ""), task)
+    if found is not task and inspect.unwrap(found, stop=lambda each: each is task) is task:
+        warn(task, "its jobs do not run the decorators above @task: put @task above all other decorators")
 
 
 def refuse_no_function(function: Any, name: str | None) -> None:
@@ -48,7 +64,7 @@ def _refuse_wrong_function(task: Any) -> None:
         raise InvalidArgument(
             f"task {task.name!r} is a generator, and a pool calls it once for its result", "return a list"
         )
-    if task.is_coroutine and task.collective:
+    if task.is_coroutine and task.collective and inspect.iscoroutinefunction(function):
         raise InvalidArgument(
             f"task {task.name!r} is a coroutine and has ranks={task.ranks!r}",
             "give a plain function, or leave out ranks",
@@ -64,6 +80,8 @@ def _refuse_wrong_function(task: Any) -> None:
 def _refuse_wrong_options(task: Any, job_options: Collection[str]) -> None:
     if not isinstance(task.typed, bool):
         raise _wrong(task, "typed", task.typed, "give True or False")
+    if not isinstance(task._positional, bool | None):
+        raise _wrong(task, "positional", task._positional, "give True or False")
     try:
         pack_options({"rate": task.rate})
     except InvalidArgument as error:
