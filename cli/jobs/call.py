@@ -49,7 +49,7 @@ def call(
     known = task_of(options, queue, tasks, task)
     spec = spec_of(queue, task, known, chosen)
     if known is not None:
-        known.check(arguments_for(known, value))
+        known._prepare((), arguments_for(known, value))
     with options.connect() as client:
         with explain_if_idle(client, lambda: queued(client, queue, own=True), options):
             result = client._run(client._call(queue, value, spec, options.timeout, keep, spec.options))

@@ -173,7 +173,7 @@ def submit(
     lines, labelled = Numbers("Q"), list[dict[str, Any]]()
     with PackedJobs() as packed:
         if source is not None:
-            _pack(_rows(source, arguments, known, labels, lines, labelled), known, packed, lines)
+            _pack(_rows(source, arguments, known, labels, lines, labelled), None, packed, lines)
         elif array is not None:
             _pack(_array(parse_json("{}" if arguments is None else arguments, "ARGUMENTS"), array), known, packed)
         elif arguments == "-":
@@ -239,7 +239,7 @@ def _pack(many: Iterable[Any], task: Task[..., Any] | None, packed: PackedJobs, 
     for args in many:
         try:
             if task is not None:
-                task.check(arguments_for(task, args))
+                task._prepare((), arguments_for(task, args))
             packed.add(args)
         except InvalidArgument as error:
             if not lines:

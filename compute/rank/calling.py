@@ -107,6 +107,9 @@ class Calling:
         """
         if (running := running_call()) and any(each.headers and REUSE in each.headers for each in running.metadata):
             _mark_other_code(task)
+        if running and task._signature is not None and task._signature.watched:
+            for at, (named, each) in enumerate(zip(arguments[-1], running.metadata, strict=True)):
+                _note(task, task._signature.plain_warning(named, _has(each.headers, TYPED)), at)
 
         def call() -> Any:
             with OnlyParent():
@@ -169,10 +172,10 @@ def _split(
     return (*leading, *values), named
 
 
-def _note(task: Task[..., Any], warning: str) -> None:
-    """Add a warning, unless it is empty, to the log of the running job."""
+def _note(task: Task[..., Any], warning: str, index: int = 0) -> None:
+    """Add a warning, unless it is empty, to the log of the job with this index in the running call."""
     if warning and (running := running_call()) and next(_notes(task, time.monotonic() // 60)) < NOTES_MAX:
-        running.log([f"{NOTE}task {task.name}: {warning}"])
+        running.jobs(index + 1)[index].log(f"{NOTE}task {task.name}: {warning}")
 
 
 @lru_cache
@@ -226,6 +229,8 @@ def checked_arguments(task: Task[..., Any], body: bytes, headers: Headers) -> di
             if task.batch:
                 return arguments
             signature.check(arguments)
+            if signature.watched:
+                _note(task, signature.plain_warning(arguments, _has(headers, TYPED)))
         except InvalidArgument as error:
             if (_has(headers, CHECKED) or _has(headers, ONLY_TASK)) and not task.bundle:
                 raise OtherVersion(error) from None

@@ -100,7 +100,7 @@ class Parameters:
             return found[:first] + [_keyword(each) for each in found[first:] if each.kind is not each.VAR_POSITIONAL]
         self.is_wrapped = True
         found = found if body is None else self._through(function, body, inner, found)
-        declared = signature_of(function)  # It differs if the wrapper has a `__signature__` of its own.
+        declared = signature_of(function) if hasattr(function, "__signature__") else inherited
         return found if _outline(declared) == _outline(inherited) else [*declared.parameters.values()]
 
     def _through(self, wrapper: Any, body: Any, inner: Any, found: list[Parameter]) -> list[Parameter]:
@@ -148,6 +148,9 @@ class Parameters:
 
 def signature_of(function: Callable[..., Any], follow_wrapped: bool = True) -> inspect.Signature:
     """Return the signature of a function, even if an annotation names a type that only type checkers import."""
+    # Older versions of Python mistake an object with `__get__` for a built-in function.
+    if inspect.ismethoddescriptor(function) and not hasattr(function, "__wrapped__") and (body := body_of(function)):
+        function = function if hasattr(function, "__signature__") else MethodType(body, function)
     if sys.version_info >= (3, 14):  # reading annotations would evaluate them
         from annotationlib import Format
 

@@ -12,9 +12,11 @@ from typing import Any
 
 from ...peers.errors import InvalidArgument
 from .parameters import Parameters
+from .plain_arguments import is_left_plain, names_a_class
 from .plain_values import can_travel, is_converted
 from .rebuilding import Rebuilder, checked_plain, hints_of, needs_rebuilding
 from .type_checks import check_of, words_of
+from .wrapper_code import inner_of
 
 ARRAY_INDEX = """; `job submit --array` adds `index`, unless "{index}" is in the arguments: '{"x": "{index}"}'"""
 
@@ -37,14 +39,16 @@ class Signature:
         self.parameters = Parameters(function, skip, positional)
         parameters = self.parameters.all
         named = [p for p in parameters if p.kind not in (p.VAR_KEYWORD, p.VAR_POSITIONAL)]
-        self.takes_any = any(p.kind is p.VAR_KEYWORD for p in parameters)
+        self._kwargs = next((p.name for p in parameters if p.kind is p.VAR_KEYWORD), "")
+        self.takes_any = bool(self._kwargs)
         self.known = {p.name for p in named}
         self._places = [p.name for p in self.parameters.places]
         self.needed = {p.name for p in named if p.default is p.empty}
         self._needed_in_order = [p.name for p in named if p.default is p.empty]
         self.hints = hints = _hints(function)
         self.text = f"{name}({', '.join(_text_of(p, hints) for p in parameters)})"
-        resolved = hints_of(function)
+        while not (resolved := hints_of(function)) and inner_of(function) is not None:
+            function = inner_of(function)
         if rest := self.parameters.rest:
             self.known.add(rest)
             for each in hints, resolved:
@@ -52,7 +56,11 @@ class Signature:
         self.checks = {name: check for name in self.known if (check := check_of(hints.get(name, Any)))}
         annotated = {name: hint for name, hint in resolved.items() if typed or needs_rebuilding(hint)}
         self._rebuilt = {name: hint for name, hint in annotated.items() if name in self.known}
-        self._others = next((annotated.get(p.name) for p in parameters if p.kind is p.VAR_KEYWORD), None)
+        self._others = annotated.get(self._kwargs)
+        # The annotations whose arguments would be converted with `typed`, and may stay plain without it.
+        self.watched = {
+            name: it for name, it in resolved.items() if not typed and name != "return" and names_a_class(it)
+        }
         self.converts = bool(self._rebuilt) or self._others is not None
         self._typed = typed
         for parameter in named if typed else ():
@@ -83,6 +91,14 @@ class Signature:
             name: value if (hint := self._hint_of(name)) is None else rebuild(value, hint, f"{self.name}: {name}")
             for name, value in arguments.items()
         }
+
+    def plain_warning(self, arguments: Mapping[str, Any], is_rebuilt: bool) -> str:
+        """Return a warning if an argument lacks its annotated class, or "". `is_rebuilt` is the header TYPED."""
+        for name, value in arguments.items():
+            hint = self.watched.get(name if name in self.known else self._kwargs)
+            if hint is not None and not (is_rebuilt and self._hint_of(name)) and is_left_plain(value, hint):
+                return f"{name} arrives as a plain value, and not as {words_of(hint)}: use @task(typed=True)"
+        return ""
 
     def from_table(self, row: Mapping[str, Any]) -> dict[str, Any]:
         """Convert the values in a row of a table to the annotated types. Raises InvalidArgument.

@@ -212,6 +212,8 @@ class Task(Generic[P, R]):
         named = self.by_name(values, arguments)
         plain = self._converted(named)
         headers: dict[str, Any] = {} if plain is None else {TYPED: True}
+        if self._signature is not None and self._signature.watched:
+            warn(self, self._signature.plain_warning(named, plain is not None))
         if (parameters := self._parameters) is not None:
             if values and parameters.is_wrapped:
                 headers[POSITIONAL] = min(len(values), len(parameters.places))
@@ -701,7 +703,7 @@ def task(
             `ranks` or `concurrency`.
         typed: If true, also rebuild plain arguments from the annotations, such as JSON from the command line or HTTP,
             including ISO dates and times. Otherwise arguments are rebuilt only if the submitter passed objects that had
-            to be converted.
+            to be converted, and an argument that stays plain causes a warning.
         rate: The rate limit of the queue, such as `"30/m"`, which limits how many jobs start in a period. It is applied
             when the task creates the queue. If the queue exists with another rate, a warning is logged.
         reuse: `True`, or the greatest age of a result, such as `"30d"`. A call with the same arguments and the same

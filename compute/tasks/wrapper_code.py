@@ -18,7 +18,7 @@ _IGNORED: Final = ("EXTENDED_ARG", "TO_BOOL", "NOP", "NOT_TAKEN")
 _LOADS: Final = ("LOAD_FAST", "LOAD_DEREF", "LOAD_GLOBAL")
 _SEQUENCES: Final = ("BUILD_LIST", "BUILD_TUPLE")
 _STAR_CALL: Final = "CALL_FUNCTION_EX"
-_RUN_A_LOOP: Final = frozenset({"run", "run_until_complete", "async_to_sync"})
+_RUN_A_LOOP: Final = frozenset({"run", "run_until_complete", "run_until_future", "async_to_sync"})
 
 
 class _Step(NamedTuple):
@@ -34,6 +34,8 @@ def inner_of(function: Any) -> Any:
     """Return the callable that a wrapper, a bound method or a partial function calls, or None."""
     if type(function) is MethodType:
         return function.__func__
+    if type(function).__name__ == "AsyncToSync":  # asgiref sets no `__wrapped__`.
+        return getattr(function, "awaitable", None)
     return function.func if isinstance(function, partial) else getattr(function, "__wrapped__", None)
 
 
@@ -196,5 +198,5 @@ def _steps(
             yield _Step("VALUE" if op == "LOAD_CONST" else op, value, effect, line)
     for nested in code.co_consts:
         if isinstance(nested, CodeType):
-            shared = {name: role for name, role in roles.items() if name in nested.co_freevars}
+            shared: dict[Any, str] = {name: role for name, role in roles.items() if name in nested.co_freevars}
             yield from _steps(nested, shared, known, attributes)

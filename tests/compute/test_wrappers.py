@@ -1,0 +1,143 @@
+"""A job of a decorated task gives what the direct call gives."""
+
+import functools
+from decimal import Decimal
+
+import pytest
+from wrapped_functions import (
+    Later,
+    bill,
+    cache_by_args,
+    called_by_name,
+    called_by_position,
+    direct,
+    pops,
+    report,
+    shows,
+    supplies,
+    total,
+    wrap,
+)
+
+from penstock import InvalidArgument
+from penstock.compute.tasks.task import Task
+from penstock.testing.fixtures import broker, client  # noqa: F401
+
+# ruff: noqa: F811
+
+
+def task_of(function, **options):
+    return Task(function, queue="wrapped", name="wrapped", max_failures=1, **options)
+
+
+@pytest.fixture
+def results(broker):
+    def run(task, *jobs):
+        broker.run_tasks("wrapped", task)
+        return [job.result(30) for job in jobs]
+
+    return run
+
+
+@pytest.mark.parametrize("name", [*called_by_position(), *called_by_name()])
+def test_a_wrapper_gets_the_arguments_in_the_form_that_it_needs(client, results, caplog, name):
+    function, control = ((called_by_position() | called_by_name())[name] for _ in range(2))
+    task = task_of(function)
+    jobs = [task.submit(client, n) for n in range(4)]
+    jobs += task.submit_many(client, [{"customer": 4}, {"customer": 5}])
+    jobs += [client.submit("wrapped", {"customer": n}) for n in (6, 7)]
+    assert jobs[1].describe().arguments == {"customer": 1}
+    expected = [direct(control, customer=n) if name in called_by_name() else direct(control, n) for n in range(8)]
+    assert (results(task, *jobs), caplog.text) == (expected, "")
+
+
+def test_a_wrapper_that_reads_both_forms_sees_the_call_as_it_was_written(client, results):
+    task = task_of(wrap(shows))
+    calls = [((1, 2), {}), ((1,), {"year": 2}), ((), {"month": 2, "customer": 1})]
+    jobs = [task.submit(client, *args, **kwargs) for args, kwargs in calls]
+    assert [job.run_here(current=True) for job in jobs] == results(task, *jobs) == [*map(repr, calls)]
+
+
+def test_a_default_fills_the_gap_before_an_argument_that_must_be_positional(client, results):
+    task = task_of(wrap(cache_by_args))
+    jobs = task.submit_many(client, [{"customer": 1, "year": year} for year in (5, 6)])
+    assert results(task, *jobs) == [[1, 1, 5], [1, 1, 6]]
+
+
+def test_arguments_are_still_checked_and_a_wrapper_may_consume_one(client, results):
+    task = task_of(wrap(pops, wrap(supplies, bill)))
+    assert results(task, task.submit(client, 7, loud=True)) == [task(7, loud=True)]
+    for arguments, error in ({}, "needs the"), ({"customer": "7"}, "give int"), ({"session": 1}, "no argument"):
+        with pytest.raises(InvalidArgument, match=error):
+            task.submit(client, **arguments)
+
+
+@pytest.mark.parametrize("typed", [False, True])
+def test_variable_arguments_are_converted_validated_and_reused(client, results, typed):
+    def validate(first, /, *prices, scale=1):
+        if min(prices) < 0:
+            raise ValueError("negative price")
+
+    task = task_of(total, typed=typed, validate=validate, reuse=True, version="1")
+    calls = [(1, Decimal(2), Decimal(last)) for last in (3, 4, 3)]
+    jobs = [task.submit(client, *call, scale=2) for call in calls]
+    assert jobs[0].describe().arguments == {"first": 1, "prices": ["2", "3"], "scale": 2}
+    assert (results(task, *jobs), jobs[2].id) == ([total(*call, scale=2) for call in calls], jobs[0].id)
+    assert task._for_function(calls[0], {"scale": 2}) == (calls[0], {"scale": 2})
+    with pytest.raises(InvalidArgument, match="negative price"):
+        task.submit(client, 1, Decimal(-1))
+
+
+def test_a_keyword_may_have_the_name_of_the_variable_arguments(client, results):
+    task = task_of(shows(None))
+    jobs = task.submit(client, 1, args=[2]), task.submit(client, args=[2])
+    assert results(task, *jobs) == [task(1, args=[2]), task(args=[2])]
+
+
+def test_a_wrapper_without_wraps_gets_positions_and_warns_about_names(client, results, caplog):
+    task = task_of(cache_by_args(report))
+    assert (results(task, task.submit(client, 1), task.submit(client, 2)), caplog.text) == ([report(1), report(2)], "")
+    task.submit(client, customer=3)
+    assert "use functools.wraps" in caplog.text
+
+
+@pytest.mark.parametrize(("positional", "seen"), [(None, [0, 7]), (False, [0, 7]), (True, [1, None])])
+def test_an_unclear_wrapper_causes_a_warning_until_the_task_decides(client, results, caplog, positional, seen):
+    task = task_of(wrap(lambda f: lambda *a, **k: [len(a), k.get("customer")]), positional=positional)
+    jobs = task.submit(client, 7), task.submit(client, 7), client.submit("wrapped", {"customer": 7})
+    assert results(task, *jobs) == [seen] * 3
+    warned = [text.count("positional=True") for text in (caplog.text, *(str(job.describe().lines) for job in jobs))]
+    assert warned == [positional is None] * 4
+
+
+def test_the_annotations_behind_a_partial_function_apply(client, results):
+    task = task_of(functools.partial(total, 1))
+    assert results(task, task.submit(client, Decimal(2))) == [task(Decimal(2))]
+
+
+def test_an_undecorated_task_gets_no_header():
+    assert task_of(report)._prepare([1], {}) == ({"customer": 1}, {})
+
+
+def test_the_awaitable_of_a_batch_task_is_awaited(client, results):
+    task = task_of(lambda jobs: Later([job["n"] for job in jobs]), batch=True)
+    assert results(task, *task.submit_many(client, [{"n": 1}, {"n": 2}])) == [1, 2]
+
+
+def test_a_decorator_above_the_task_causes_a_warning(client, monkeypatch, caplog):
+    task = task_of(report)
+    monkeypatch.setattr("wrapped_functions.report", functools.cache(task))
+    task.submit(client, 1)
+    assert "put @task above all other decorators" in caplog.text
+
+
+@pytest.mark.slow
+def test_wrappers_work_with_concurrency_and_on_mpi_ranks(start):
+    controls = called_by_position()
+    jobs = [(name, {"customer": n}) for name in controls for n in (1, 2) if (name, n) != ("patch", 2)]
+    expected = [direct(controls[name], job["customer"]) for name, job in jobs] + [["db", 6], "1.5"]
+    run = start(
+        [*jobs, ("on_ranks", {"numbers": [1, 2]}), ("prices", {"price": "1.5"})], tasks="wrapped_tasks"
+    ).finish()
+    assert run.outcomes == {at: ("done", each) for at, each in enumerate(expected)}
+    assert "typed=True" in str([report.lines for report in run.source.reports[len(jobs) + 1]])
