@@ -157,3 +157,57 @@ def test_another_user_can_neither_plant_a_result_nor_have_code_run_unasked(with_
     with pytest.raises(penstock.PermissionDenied, match="runs code that bob has chosen"):
         ana.job(command.id).run_here()
     assert ana.job(command.id).run_here(trust=True)["exit_code"] == 0
+
+
+@pytest.mark.parametrize(
+    ("earlier", "later", "joins"),
+    [
+        ({"memory": "100TiB"}, {"memory": "100MiB"}, False),
+        ({"gpus": 1}, {}, False),
+        ({"time_limit": 1}, {"time_limit": 30}, False),
+        ({"delay": "1d"}, {}, False),
+        ({"due": "2035-01-01 00:00"}, {"delay": "1h"}, False),
+        ({}, {"priority": 9}, False),
+        (
+            {"time_limit": 30, "memory": 123_456_789, "cores": 1},
+            {"time_limit": 30, "memory": 123_456_789, "cores": 1},
+            True,
+        ),
+        ({"delay": "1h"}, {"delay": "1h"}, True),
+        ({"priority": 3}, {"delay": "1h"}, True),
+    ],
+)
+def test_a_call_joins_only_a_job_that_serves_it_as_well(client, earlier, later, joins):
+    first = price.options(**earlier).submit(client, 1)
+    second = price.options(**later).submit(client, 1)
+    assert (second.id == first.id) == joins
+    with penstock.Executor(client, **later) as executor:
+        assert executor.submit(price, 1).job_id == second.id
+        second.cancel()
+
+
+def test_the_result_of_a_corrected_call_is_reused_before_and_after_the_mistake_is_cancelled(broker, client):
+    mistake, corrected = price.options(delay="1d").submit(client, 1), price.submit(client, 1)
+    broker.run_tasks("reused", [price])
+    assert price.submit(client, 1).id == corrected.id
+    mistake.cancel()
+    assert price.submit(client, 1).id == corrected.id
+
+
+def test_equal_calls_of_one_array_do_not_share_a_job_with_other_needs_or_a_later_start(client):
+    assert (
+        price.options(needs=[{"gpus": 8}, None, {"gpus": 8}]).submit_many(client, calls(1, 1, 1)).id == "reused/0-1,0"
+    )
+    assert price.options(delays=["1d", 0, "2d"]).submit_many(client, calls(2, 2, 2)).id == "reused/2-3,2"
+
+
+def test_labelled_calls_are_reused_and_never_show_the_labels_of_another_call(broker, client):
+    def submit(*samples):
+        jobs = price.options(labels=[{"sample": each} for each in samples]).submit_many(client, calls(1, 1, 2))
+        broker.run_tasks("reused", [price])
+        table = client.job_array(jobs.id)._table()
+        rows = [row for _ in range(3) if not table.over for row in client._run(table.more())]
+        assert tuple(row["labels"]["sample"] for row in rows) == samples
+        return jobs.id
+
+    assert [submit(*"abc"), submit(*"abc"), submit(*"abd")] == ["reused/0-2", "reused/0-2", "reused/0-1,3"]

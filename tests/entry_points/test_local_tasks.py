@@ -1,0 +1,62 @@
+"""Tasks in `Executor.local`."""
+
+import pytest
+
+from penstock.compute.tasks.local_tasks import as_task
+from penstock.compute.tasks.result_error import ResultError
+
+STUDY = """
+    import random, sys, penstock
+
+    @penstock.task(reuse=True, version=sys.argv[1])
+    def versioned(x):
+        return random.random()
+
+    @penstock.task(reuse=False)
+    def fresh(x):
+        return random.random()
+
+    @penstock.task
+    def usual(x):
+        return random.random()
+
+    with penstock.Executor.local("study", max_workers=1) as executor:
+        print(*(executor.submit(each, 1).result(60) for each in (versioned, fresh, usual)))
+"""
+
+
+def test_a_batch_task_gets_one_job_or_the_list_of_a_direct_call():
+    call = as_task(lambda jobs: [job["answer"] for job in jobs if job], True)
+    assert (call(answer=2), call([{"answer": 2}])) == (2, [2])
+    with pytest.raises(KeyError, match="mine"):
+        call(answer=KeyError("mine"))
+    with pytest.raises(ResultError, match="0 results for 1 jobs"):
+        call()
+
+
+@pytest.mark.slow
+def test_a_study_follows_the_reuse_and_the_version_of_each_task(desk):
+    first, second, third = (desk.python(STUDY.replace("sys.argv[1]", repr(each))).stdout.split() for each in "112")
+    assert [a == b for a, b in zip(first, second, strict=True)] == [True, False, True]
+    assert [a == b for a, b in zip(first, third, strict=True)] == [False, False, True]
+
+
+@pytest.mark.slow
+def test_a_call_runs_with_a_warning_if_the_machine_lacks_what_it_needs(desk):
+    done = desk.python("""
+        import fractions, penstock
+
+        @penstock.around_job
+        def hook(job):
+            yield
+
+        @penstock.task(cores=99_999, gpus=999, memory="100TiB")
+        def double(x: int):
+            return 2 * x
+
+        with penstock.Executor.local(max_workers=1) as executor:
+            third = fractions.Fraction(1, 3)
+            assert [*executor.map(double, [1, third], timeout=60)] == [double(1), double(third)]
+    """)
+    for words in ("needs cores=99999", "needs gpus=999", "needs memory='100TiB'", "ignores the hooks of double"):
+        assert done.stderr.count(words) == 1, done.stderr
