@@ -7,14 +7,12 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from ..peers import values
 from ..peers.errors import InvalidArgument, PenstockError
 from ..peers.headers import BUNDLED, COMMAND
-from ..peers.queue_options import pack_options
 from ..peers.transport.curve import raw
 from ..peers.units import Duration
 from .code.program import Program, Wishes, delay_of
@@ -38,7 +36,6 @@ from .messages.producer import BaseProducer
 from .messages.replay import Replay, Start, Stop, pack_start
 from .session.request import Request
 from .types.checks import is_frame, several
-from .types.headers import with_headers
 from .types.info import Staleness
 from .types.job_ids import Span
 from .types.message_options import JobOptions
@@ -313,7 +310,9 @@ class BaseClient(Generic[P, C, M, J, A, S, W, U]):
         jobs = yield from self._submit_packed(spec, packed)
         if gather is not None:
             once = {} if spec.options.get("once") is None else {"once": f"{spec.options['once']}/gather"}
-            jobs.gather = yield from self._submit_one(last._replace(options={"after": jobs, **last.options, **once}), body)
+            jobs.gather = yield from self._submit_one(
+                last._replace(options={"after": jobs, **last.options, **once}), body
+            )
         return jobs
 
     def _map(

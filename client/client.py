@@ -728,7 +728,13 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
     # -- jobs ------------------------------------------------------------------------------------------------------
 
     def submit(
-        self, queue: str | TaskLike, args: Any, *, task: str | None = None, once: str | None = None, **options: Unpack[JobOptions]
+        self,
+        queue: str | TaskLike,
+        args: Any,
+        *,
+        task: str | None = None,
+        once: str | None = None,
+        **options: Unpack[JobOptions],
     ) -> Job:
         """Submit a job, and return it once it is stored durably.
 

@@ -14,15 +14,14 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent import futures
 from contextlib import contextmanager, suppress
 from functools import partial
-from itertools import groupby, islice
+from itertools import islice
 from operator import index
-from types import BuiltinFunctionType, FunctionType, TracebackType
+from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack
 
 from ..peers import values
 from ..peers.errors import Closed, InvalidArgument, PenstockError, shown
-from ..peers.headers import AS_TASK, FUNCTION, PICKLED
-from ..peers.reuse import DISCARD, SAVED_VALUES
+from ..peers.headers import FUNCTION, PICKLED
 from ..peers.units import Duration
 from .client import Client
 from .code.calls import CallMaker, CallOptions, Prepared
@@ -45,7 +44,6 @@ from .reuse.options import check_version, keeping, reuse_ms_of
 # named tuple then makes CPython forget the interrupt, and exit with 1 instead of by the signal.
 from .types import job_search, queues  # noqa: F401
 from .types.checks import several
-from .types.headers import with_headers
 from .types.message_options import JobOptions
 
 if TYPE_CHECKING:
@@ -166,7 +164,9 @@ class Executor(futures.Executor):
         )
         create = options.get("create", queue == FUNCTIONS_QUEUE)
         given = {**self._options, "create": keeping([age_ms]) if create is True else create}
-        spec = spec_for(LOCAL if self._broker else EXECUTOR, queue, PICKLED if self._calls.is_pickled else FUNCTION, given)
+        spec = spec_for(
+            LOCAL if self._broker else EXECUTOR, queue, PICKLED if self._calls.is_pickled else FUNCTION, given
+        )
         spec.pack(b"")  # reject invalid options early
         # the spec for calls of plain functions
         self._spec = spec._replace(reuse=None if age_ms is None else Reuse(age_ms, False, version))

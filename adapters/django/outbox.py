@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import secrets
 import time
-from collections.abc import Mapping
 from datetime import timedelta
 from functools import partial
 from typing import Any, Final
@@ -19,7 +18,6 @@ from ...client.jobs.support import OUTBOX
 from ...client.types.headers import with_headers
 from ...client.types.job_ids import array_id
 from ...peers import values
-from ...peers.errors import InvalidArgument
 from .handles import AsyncPendingJob, PendingJob
 from .models import OutboxJob
 from .relay import Call, relay_after_commit

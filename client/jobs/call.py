@@ -11,7 +11,6 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Any
 
-from ...peers import values
 from ...peers.errors import InvalidArgument, PenstockError, Timeout
 from ...peers.job_status import UNFINISHED
 from ...peers.limits import DELAY_MAX_MS
@@ -21,7 +20,6 @@ from ..connection.base_connection import BaseConnection
 from ..connection.steps import Deadline, Steps, within
 from ..connection.traced_steps import Pack, traced
 from ..session.request import OneWayRequest, Request
-from ..types.headers import with_own
 from . import idle
 from .idle import why_late
 from .outcomes import PARK_MS, JobOutcome
@@ -37,7 +35,9 @@ def call(connection: BaseConnection, spec: JobSpec, body: bytes, timeout: Durati
     return within(deadline, traced(connection, "call", spec.queue, steps))
 
 
-def _call(connection: BaseConnection, spec: JobSpec, body: bytes, deadline: Deadline, keep: bool, pack: Pack) -> Steps[Any]:
+def _call(
+    connection: BaseConnection, spec: JobSpec, body: bytes, deadline: Deadline, keep: bool, pack: Pack
+) -> Steps[Any]:
     queue, (_, header, properties) = spec.queue, spec.pack(body, is_checked=False)
     # The job must not start after the caller has given up, even if the connection is lost and `job_cancel` cannot be
     # sent. So the job gets a ttl as long as the timeout.

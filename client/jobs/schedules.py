@@ -4,16 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from functools import partial
-from typing import Any, Generic, Literal, Protocol, TypeVar, Unpack, cast
+from typing import Any, Generic, Literal, TypeVar, Unpack
 
-from ...peers import values, wire
+from ...peers import wire
 from ...peers.errors import InvalidArgument, shown
 from ...peers.units import Duration, duration_ms
 from ..connection import operations
 from ..connection.base_connection import BaseConnection
 from ..connection.steps import Steps, once_each
 from ..connection.sync_methods import SyncMethods
-from ..types.headers import Header
 from ..types.info import ScheduleInfo
 from ..types.message_options import PoolOptions, RepeatableOptions
 from .job import BaseJob, Job

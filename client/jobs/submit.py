@@ -12,13 +12,11 @@ from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import chain, groupby, islice
-from types import MappingProxyType
 from typing import Any, NamedTuple, Protocol, TypeAlias, TypeVar
 
 from ...peers import values, wire
 from ...peers.errors import AlreadyExists, InvalidArgument, NotFound, PenstockError, PermissionDenied, shown
-from ...peers.headers import LABELS, NEEDS, SET_BY_CLIENTS, TASK, TIME_LIMIT, pool_option
-from ...peers.job_needs import NEED_OPTIONS, pack_needs
+from ...peers.headers import LABELS, pool_option
 from ...peers.job_status import UNFINISHED
 from ...peers.operations import ONCE
 from ...peers.queue_options import pack_options
@@ -32,9 +30,9 @@ from ..messages.in_order import InOrder, args_of, parts
 from ..messages.producer import BaseProducer, R
 from ..session.request import PatientRequest, Request
 from ..types.checks import is_frame, several
-from ..types.headers import Header, Headers, one_header, with_own, with_own_each
+from ..types.headers import Header, Headers, with_own, with_own_each
 from ..types.job_ids import Span
-from ..types.message_options import JobOptions, pack_after, pack_batch
+from ..types.message_options import JobOptions, pack_after
 from .completions import statuses
 from .idle import pool_command
 from .keeping import keep_together, keeps_arrays

@@ -1,4 +1,4 @@
-"""The table of what each destination of a job supports. docs/reference/entry-points.md shows it to users."""
+"""The table of what each destination of a job supports. A test compares it with the reference."""
 
 from __future__ import annotations
 

@@ -5,25 +5,24 @@ from __future__ import annotations
 import logging
 import os
 import pickle
-import weakref
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import groupby, islice, zip_longest
 from operator import itemgetter
-from typing import Any, Protocol
+from typing import Any
 
 from ...peers import values
 from ...peers.headers import REUSE, STUDY
-from ..code.calls import NO_HEADER, CallMaker, Made, Prepared
+from ..code.calls import CallMaker, Made, Prepared
 from ..code.local_broker import LocalBroker
 from ..code.modules import stamp_of
 from ..code.surroundings import matching_files, named_variables, script
 from ..connection.operations import forget_jobs
 from ..connection.steps import Steps
-from ..jobs.futures import Begun, FutureReader, JobFuture
-from ..jobs.spec import Arguments, JobSpec
+from ..jobs.futures import JobFuture
+from ..jobs.spec import Arguments
 from ..session.request import Request
-from .calls import CALLS_MAX, Planned, Target, submit_planned
+from .calls import CALLS_MAX, Planned, Target
 from .code import Fingerprint, Parts, Scope, digest_of_file, doubting, loaded_sources
 from .reports import Tally
 from .stored import StoredResults, job_id, with_options
@@ -49,7 +48,13 @@ class Reuser:
         self._first_start = self._start_parts()  # the fingerprint of the initializer, from when it was pickled
 
     def plan(
-        self, target: Target, function: Any, prepared: Prepared | None, calls: Iterable[Arguments], is_lazy: bool, tally: Tally
+        self,
+        target: Target,
+        function: Any,
+        prepared: Prepared | None,
+        calls: Iterable[Arguments],
+        is_lazy: bool,
+        tally: Tally,
     ) -> Iterator[Planned]:
         """Yield the calls with their ids. `is_lazy` means that the user's code runs between two calls."""
         (reader, stored, spec, _), wishes, name = target, self._calls.wishes, name_of(function)
@@ -97,7 +102,6 @@ class Reuser:
         calls, read = self._calls, self._maker.sources if self._calls.is_pickled else loaded_sources
         return Scope(read, is_versioned=version is not None, has_argv=calls.is_local, has_bundle=calls.is_pickled)
 
-
     def _start_parts(self) -> Parts | Doubt:
         """Return the parts of an executor's initializer as they are now, or the reason why it has no fingerprint."""
         if not isinstance(start := self._calls.initializer, partial):
@@ -109,7 +113,6 @@ class Reuser:
             return parts | {"the initargs": initializer.of_arguments(start.args, start.keywords)[0]}
         except Doubt as doubt:
             return doubt
-
 
     def _parts_of(self, function: Any, version: str | None) -> tuple[Fingerprint, Parts]:
         """Return a function's fingerprint, and its parts together with all that the executor declares. Raises Doubt."""
@@ -129,7 +132,9 @@ class Reuser:
             if isinstance(start, Doubt):
                 raise Doubt(*start.args)
             parts |= {
-                f"{part} (changed)" if part in parts else part: it for part, it in start.items() if parts.get(part) != it
+                f"{part} (changed)" if part in parts else part: it
+                for part, it in start.items()
+                if parts.get(part) != it
             }
         for name, value in named_variables(calls.wishes.env if calls.wishes else ()).items():
             parts[f"the environment variable {name}"] = hashed(value, ())
@@ -180,5 +185,3 @@ def _forget_checkpoint(queue: str, offset: int, changed: str) -> Steps[None]:
     if (yield Request("job_info", {"queue": queue, "offset": offset})).body.get("saved"):
         log.warning("a checkpoint is not kept, because %s changed before its call had finished", changed)
         yield from forget_jobs(queue, [(offset, 1)])
-
-

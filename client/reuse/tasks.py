@@ -7,18 +7,15 @@ job is never reused.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from ...peers import values
 from ...peers.headers import LABELS, REUSE, TYPED
-from ...peers.reuse import Stored
 from ..connection.steps import Steps
 from ..jobs.keeping import keep_together
 from ..jobs.spec import JobSpec
 from ..jobs.submit import PackedJobs, batches_of, submit_many
 from ..messages.producer import BaseProducer
-from ..types.headers import with_headers
 from ..types.job_ids import Span, spans_of
 from .code import Fingerprint, Scope, loaded_sources
 from .reports import Tally

@@ -34,10 +34,10 @@ from ..connection import operations
 from ..connection.base_connection import BaseConnection
 from ..connection.steps import Steps, Wait
 from ..connection.sync_methods import SyncMethods
+from ..jobs.spec import TaskLike
 from ..types.job_errors import pack_error, reason_of
 from ..types.message_options import JobOptions
 from .rows import Row, checked_key, checked_table, get_rows
-from ..jobs.spec import TaskLike
 from .transaction import ATTEMPTS_MAX, PAUSE_S, BaseTransaction
 
 BATCH: Final = 100  # the maximum number of messages in one transaction

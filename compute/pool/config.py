@@ -206,6 +206,11 @@ class PoolPlan:
         }
 
     @property
+    def defaults(self) -> list[tuple[str, str]]:
+        """Return (queue, task name) for each task that runs the jobs that name no task."""
+        return [(queue, name) for queue, tasks in self.tasks.items() if (name := default_task(tasks))]
+
+    @property
     def runs(self) -> list[tuple[str, str]]:
         """Return (queue, task name) for each task that the pool runs."""
         return [(queue, name) for queue, tasks in self.tasks.items() for name in tasks]

@@ -166,7 +166,7 @@ class _Run:
     def _serve(self, client: Client, is_mpi_optional: bool) -> str:
         plan = self._plan
         prepare_queues(client, plan.tasks)
-        reporter = PoolReporter(client, first_state(plan), plan.code.version, plan.runs)
+        reporter = PoolReporter(client, first_state(plan), plan.code.version, plan.runs, plan.defaults)
         try:
             supervisor = self._supervise(plan, client, reporter)
             # Write the token file only after the signal handlers are installed, so that it is always removed.
@@ -192,7 +192,7 @@ class _Run:
             if ranks := self._state_file.wanted_ranks():
                 supervisor.scale(ranks)
 
-        reporter.runs = plan.runs
+        reporter.runs, reporter.defaults = plan.runs, plan.defaults
         source = QueueSource(client, plan.accepted, plan.config.lease, plan.only_tasks)
         supervisor = Supervisor(plan, source, first_state(plan), write, self._tracing, self._ending, self._output)
         supervisor.beat = self._state_file.beat

@@ -20,6 +20,7 @@ from ...client.types.info import PoolInfo, WorkerInfo
 from ...peers.errors import PenstockError
 from ...peers.headers import COMMAND
 from ...peers.limits import PATH_MAX, REASON_LISTED_MAX, WANTED_MAX, WORKERS_MAX
+from ...peers.version import PROTOCOLS, RESULTS_PROTOCOL
 from ..process.usage import UsageMeter
 from .registry import PoolState
 
@@ -32,10 +33,18 @@ TEXT_MAX = 1_000  # The maximum number of characters that the broker accepts in 
 class PoolReporter:
     """Sends `state` to the broker every REPORT_S until `stop` is called. You can replace `state` at any time."""
 
-    def __init__(self, client: Client, state: PoolState, code: str = "", runs: Sequence[tuple[str, str]] = ()) -> None:
+    def __init__(
+        self,
+        client: Client,
+        state: PoolState,
+        code: str = "",
+        runs: Sequence[tuple[str, str]] = (),
+        defaults: Sequence[tuple[str, str]] = (),
+    ) -> None:
         """Start reporting. `code` is the version of the pool's code, and `runs` lists its tasks as (queue, task)."""
         self.state = state
         self.runs = runs
+        self.defaults = defaults
         self._code = code
         self._client = client
         self._meter = UsageMeter()
@@ -53,6 +62,8 @@ class PoolReporter:
                 path = os.environ.get("PATH", "") if any(task == COMMAND for _, task in self.runs) else ""
                 is_plain = len(path) <= PATH_MAX and path.isprintable()
                 offer = {"runs": self.runs[:WANTED_MAX], "path": path if is_plain else ""}
+                if self._client._connection.session.revision >= PROTOCOLS[RESULTS_PROTOCOL].revision:
+                    offer["defaults"] = self.defaults
                 self._client._run(operations.report_pool(info, self._client._connection.session.revision, offer))
             except PenstockError as error:
                 if not self._stopping.is_set() and not error.retryable:

@@ -39,9 +39,7 @@ def _digest_of(called: Task[..., Any] | Callable[..., Any]) -> str:
     if called not in _own:
         try:
             _own[called] = check_of(
-                fingerprint_of(called)
-                if isinstance(called, Task)
-                else Fingerprint(called, Scope(loaded_sources))
+                fingerprint_of(called) if isinstance(called, Task) else Fingerprint(called, Scope(loaded_sources))
             )
         except Doubt:
             _own[called] = ""

@@ -61,7 +61,15 @@ class _Unset:
         return "<unset>"
 
 
+class _NoReuse(int):
+    """The default of `reuse`. It equals False, but only an explicit False also overrides the reuse of an executor."""
+
+    def __repr__(self) -> str:
+        return "False"
+
+
 _UNSET: Any = _Unset()
+_NO_REUSE: Any = _NoReuse()
 
 
 class Policy(OwnRetryOptions, total=False):
@@ -109,7 +117,7 @@ class Task(Generic[P, R]):
         bundle: bool = False,
         typed: bool = False,
         rate: str | None = None,
-        reuse: bool | Duration = _UNSET,
+        reuse: bool | Duration = _NO_REUSE,
         version: str | None = None,
         positional: bool | None = None,
         **policy: Unpack[Policy],
@@ -135,7 +143,7 @@ class Task(Generic[P, R]):
         self.bundle = bundle
         self.typed = typed
         self.rate = rate
-        self._reuse = None if reuse is _UNSET else reuse
+        self._reuse = None if reuse is _NO_REUSE else reuse
         self._reuse_ms = reuse_ms_of(self._reuse)
         self._version = version
         check_version(version, self._reuse_ms is not None)
@@ -643,7 +651,7 @@ def task(
     bundle: bool = False,
     typed: bool = False,
     rate: str | None = None,
-    reuse: bool | Duration = _UNSET,
+    reuse: bool | Duration = _NO_REUSE,
     version: str | None = None,
     positional: bool | None = None,
     priority: int = _UNSET,

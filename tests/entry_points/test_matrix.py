@@ -59,7 +59,9 @@ def project(tmp_path_factory):
     with PrivateDaemon() as daemon, closing(Desk(directory, daemon)) as desk:
         desk.environment["CUDA_VISIBLE_DEVICES"] = "0"
         desk.pool("--tasks=lab", "--tasks=travelling", "--allow=*", queue=False)
-        desk.write("travelling.py", (directory / "travelling.py").read_text().replace("of the pool", "of the submitter"))
+        desk.write(
+            "travelling.py", (directory / "travelling.py").read_text().replace("of the pool", "of the submitter")
+        )
         yield desk
 
 
