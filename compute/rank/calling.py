@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from ...client.types.job_errors import reason_of
 from ...peers.errors import CommandFailed, Interrupted, InvalidArgument, JobCancelled, ProtocolError
-from ...peers.headers import CHECKED, ONLY_TASK, POSITIONAL, REUSE, TYPED, pool_option
+from ...peers.headers import CHECKED, ONLY_TASK, POSITIONAL, REUSE, TARGET, TYPED, pool_option
 from ...peers.log_lines import NOTE
 from ...peers.values import pack, unpack
 from ..protocol.frames import Fault
@@ -33,6 +33,7 @@ from ..tasks.typed_results import pack_converted
 
 # How many jobs of a task get a warning in each minute and process. Writing a log costs more than a tiny job.
 NOTES_MAX: Final = 100
+_BY_TASK: Final = "submit the task itself, or add --tasks MODULE to the command"
 _STRINGS: Final = frozenset({str})
 _PICKLE_HINT: Final = "; with Executor(pickled_results=True), a call may return any object"
 
@@ -56,8 +57,8 @@ class Calling:
 
     def call(self, task: Task[..., Any], body: bytes, headers: Headers, leading: tuple[Any, ...] = ()) -> bytes:
         """Run one job, and return its packed result. Exceptions from the task or a hook propagate."""
-        if headers and REUSE in headers:
-            _mark_other_code(task)
+        if task._of_submitter or (headers and REUSE in headers):
+            _check_submitter(task)
         if not self.hooks.of_job:
             return self._call(task, body, headers, leading)
         if inspect.iscoroutinefunction(task.function) and not leading:
@@ -67,8 +68,8 @@ class Calling:
     async def acall(self, task: Task[..., Any], body: bytes, headers: Headers) -> bytes:
         """Run one job in the current event loop."""
         mark_coroutine()
-        if headers and REUSE in headers:
-            _mark_other_code(task)
+        if task._of_submitter or (headers and REUSE in headers):
+            _check_submitter(task)
 
         async def call() -> bytes:
             arguments = checked_arguments(task, body, headers)
@@ -105,8 +106,9 @@ class Calling:
 
         The hooks receive `job`, which defaults to the call's first job.
         """
-        if (running := running_call()) and any(each.headers and REUSE in each.headers for each in running.metadata):
-            _mark_other_code(task)
+        running = running_call()
+        if running and (task._of_submitter or any(each.headers and REUSE in each.headers for each in running.metadata)):
+            _check_submitter(task)
         if running and task._signature is not None and task._signature.watched:
             for at, (named, each) in enumerate(zip(arguments[-1], running.metadata, strict=True)):
                 _note(task, task._signature.plain_warning(named, _has(each.headers, TYPED)), at)
@@ -183,11 +185,15 @@ def _notes(task: Task[..., Any], minute: float) -> Iterator[int]:
     return count()
 
 
-def _mark_other_code(task: Task[..., Any]) -> None:
+def _check_submitter(task: Task[..., Any]) -> None:
+    """Tell the running jobs if their submitter had other code, or did not have the task and so lacked its options."""
     from ..tasks.reuse_check import mark_other_code  # imported here because few pools need it
 
     if not pool_option(task.name):  # The built-in task for plain functions checks the function that it calls.
         mark_other_code(task)
+    for at, job in enumerate(running.metadata if task._of_submitter and (running := running_call()) else ()):
+        if {CHECKED, ONLY_TASK, TARGET}.isdisjoint(job.headers or ()):
+            _note(task, f"submitting by name ignores the {task._of_submitter} of {task.name}: {_BY_TASK}", at)
 
 
 def _is_cancelled(error: BaseException) -> bool:

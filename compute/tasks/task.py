@@ -145,6 +145,8 @@ class Task(Generic[P, R]):
         self.rate = rate
         self._reuse = None if reuse is _NO_REUSE else reuse
         self._reuse_ms = reuse_ms_of(self._reuse)
+        # The options that only a submitter that has this task can apply.
+        self._of_submitter = " and ".join(["reuse"] * bool(self._reuse_ms) + ["bundle"] * bool(bundle))
         self._version = version
         check_version(version, self._reuse_ms is not None)
         self._queues: Sequence[str] | None = (self.queue,)  # the queues served (several under Django); None means any
@@ -431,7 +433,7 @@ class Task(Generic[P, R]):
 
     def _for_function(self, values: Sequence[Any], arguments: Mapping[str, Any]) -> Arguments:
         """Validate and convert a call for `Executor.local`. Annotations do not restrict values that are pickled."""
-        if not (self.batch or self.typed or self.validate):
+        if not (self.batch or self.typed or self.validate or self._positional is not None):
             return values, arguments
         signature, jobs = self._signature, values[0] if self.batch and len(values) == 1 and not arguments else None
         if type(jobs) is list and (
@@ -443,8 +445,8 @@ class Task(Generic[P, R]):
         if self.validate is not None:
             self._validate(named)
         count = 0 if self.batch else len(values)
-        if self._parameters is not None and self._parameters.rest in named:
-            values, named, _ = self._parameters.split(named)
+        if self._parameters is not None and (self._parameters.rest in named or self._positional is not None):
+            values, named, _ = self._parameters.split(named, count or None)
             return (*values,), named
         return (*named.values(),)[:count], dict([*named.items()][count:])
 

@@ -103,3 +103,13 @@ def test_up_reloads_with_the_queues_that_edits_add_and_remove(desk):
             wait_until(lambda queue=queue: any(queue in pool.queues for pool in client.pools()), "the new queue")
             assert client.submit(queue, {}).result(60) == module
     assert log.read_text().count("the code has changed") == 2
+
+
+@pytest.mark.slow
+def test_a_filter_finds_the_unnamed_jobs_of_the_default_among_several_tasks(desk):
+    desk.write("two.py", source("usual", "QUEUE") + source("special", "QUEUE, name='special'"))
+    desk.pool("--tasks=two", "--no-mpi")
+    job = desk.client.submit(desk.queue, {})
+    assert job.result(60) == "two"
+    wait_until(lambda: desk.client.jobs(desk.queue, task="usual").id == job.id, "the pool to report its default task")
+    assert not desk.client.jobs(desk.queue, task="special")

@@ -121,11 +121,6 @@ def test_the_page_says_what_an_older_broker_has_not_kept(
     assert "gets the default on_failure" in page(web, f"/jobs/{job.id}")
 
 
-def test_the_api_refuses_two_values_of_an_option(web: TestClient, client: penstock.Client, queue: str) -> None:
-    answer = web.post(f"/v1/queues/{queue}/jobs?priority=1&priority=2", json={})
-    assert (answer.status_code, len(client.jobs(queue))) == (400, 0)
-
-
 def test_a_changed_schedule_keeps_its_options(web: TestClient, client: penstock.Client, queue: str) -> None:
     client.schedules.add(queue, queue, {"x": (1, b"2")}, every="1h", ttl=9, headers={TYPED: True}, **OPTIONS)
     old = client.schedules.get(queue)

@@ -25,7 +25,7 @@ TRACE = {"traceparent": "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01
 # Each row has the part that answers, the status, and the URL, headers and body of a POST request.
 TABLE: list[tuple[str, int, str, dict[str, str], bytes]] = [
     (LEAN, 201, JOBS, {}, b"[1]"),
-    (LEAN, 201, f"/root{JOBS}?task=b&task=b&delay_ms=0", TRACE, b"[2]"),
+    (LEAN, 201, f"/root{JOBS}?task=a&task=b&delay_ms=0", TRACE, b"[2]"),
     (LEAN, 201, JOBS, {"Content-Type": "application/msgpack", "Origin": "https://a.example"}, b"\x91\x03"),
     (LEAN, 201, JOBS, {"Content-Encoding": "gzip"}, gzip.compress(b"[4]")),
     (LEAN, 201, JOBS, ONCE, b"[5]"),
@@ -38,9 +38,7 @@ TABLE: list[tuple[str, int, str, dict[str, str], bytes]] = [
     (LEAN, 201, MESSAGES, {"Content-Type": "application/x-ndjson", **ONCE}, b"1\n2\n"),
     (LEAN, 400, MESSAGES, {"Content-Type": "application/msgpack"}, b"\x01"),
     (LEAN, 201, TOPIC, {}, b""),
-    (LEAN, 201, f"{TOPIC}?key=b", {}, b"b"),
-    (ROUTER, 400, f"{TOPIC}?key=a&key=b", {}, b"b"),
-    (ROUTER, 400, f"{JOBS}?task=a&task=b", {}, b"1"),
+    (LEAN, 201, f"{TOPIC}?key=a&key=b", {}, b"b"),
     (ROUTER, 400, f"{TOPIC}?key={'k' * 5000}", {}, b"b"),
     (ROUTER, 400, f"{TOPIC}?delay_ms=1", {}, b"b"),
     (ROUTER, 400, f"{JOBS}?delay=1", {}, b"1"),

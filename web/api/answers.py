@@ -99,16 +99,14 @@ ERRORS: Final[dict[int | str, dict[str, Any]]] = {
 
 
 async def _check_names(request: Request) -> None:
-    """Raise Malformed for a query parameter that would be ignored, because it is unknown or has two values."""
+    """Raise Malformed for an unknown query parameter, so that a typo in a name such as `delay_ms` is not ignored."""
     if request.scope["query_string"]:
         known = request.scope["endpoint"].parameters
-        for name, value in request.query_params.multi_items():
+        for name in request.query_params:
             if name not in known:
                 raise Malformed(
                     f"there is no parameter {shown(name)}", f"valid parameters: {', '.join(known) or 'none'}"
                 )
-            if value != request.query_params[name] and not known[name]:
-                raise Malformed(f"the parameter {name} has several values", "give it once")
 
 
 def _all(dependant: Dependant) -> Iterator[Dependant]:
@@ -141,9 +139,8 @@ class Api(APIRouter):
         own = [each for part in parts for each in getattr(part.call, "parameters", ())]
         if own:
             route.openapi_extra = {**(route.openapi_extra or {}), "parameters": own}
-        # Each name is mapped to whether the parameter may be repeated.
-        names = {it.alias: "list[" in str(it.field_info.annotation) for part in parts for it in part.query_params}
-        answering.parameters = dict(sorted((names | {it["name"]: it["name"] == "after" for it in own}).items()))
+        names = {each.alias for part in parts for each in part.query_params} | {each["name"] for each in own}
+        answering.parameters = sorted(names)
 
 
 def _answering(endpoint: Callable[..., Any], status: int) -> Callable[..., Any]:

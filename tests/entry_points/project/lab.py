@@ -5,7 +5,7 @@ import json
 import threading
 import time
 from decimal import Decimal
-from functools import partial
+from functools import partial, wraps
 
 import penstock
 from penstock.client.session.request import Request
@@ -98,3 +98,13 @@ def reused(tag):
 @task(reuse=True, version="1")
 def versioned(tag):
     record(tag, NOISE)
+
+
+def spy(function):
+    return wraps(function)(lambda *args, **kwargs: record(function(*args, **kwargs), [len(args), len(kwargs)]))
+
+
+@task(positional=True)
+@spy
+def wrapped(tag):
+    return tag

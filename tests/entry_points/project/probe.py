@@ -75,7 +75,7 @@ def web():
 
 
 def post(task, args):
-    web().post(f"/api/v1/queues/{task.queue}/jobs", params={"task": task.name}, json=args).raise_for_status()
+    web().post(f"/v1/queues/{task.queue}/jobs", params={"task": task.name}, json=args).raise_for_status()
 
 
 ENTRIES = {
@@ -149,6 +149,7 @@ with contextlib.redirect_stderr(io.StringIO()), stack:
         "validate": cell("validate", lab.validated, [1].__eq__, -1, 1),
         "typed": cell("typed", lab.converted, ["Decimal('9.50')"].__eq__, "9.50"),
         "batch": cell("batch", lab.batched, [5].__eq__, 5),
+        "positional": cell("positional", lab.wrapped, [[1, 0]].__eq__),
         "async": cell("async", lab.awaited, ["awaited"].__eq__),
         "ranks": cell("ranks", lab.collective, [1].__eq__),
         "concurrency": cell("concurrency", lab.threaded, [True].__eq__),
