@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib
+import inspect
 import os
 import sys
 from collections.abc import Iterable, Mapping, Sequence
@@ -18,6 +19,7 @@ from .functions import function_tasks, refused_function
 from .import_faults import import_error, other_module
 from .import_watch import watched_import
 from .task import Task
+from .task_mistakes import warn
 from .task_packages import task_submodules
 
 Tasks = dict[str, Task[..., Any]]
@@ -92,6 +94,9 @@ def _tasks_in(name: str, caught: tuple[type[BaseException], ...] = (Exception,))
             module = importlib.import_module(name)
     except caught as error:
         raise import_error(name, error) from error
+    for value in [*vars(module).values()]:
+        if type(inner := inspect.getattr_static(value, "__wrapped__", None)) is Task and not isinstance(value, Task):
+            warn(inner, "pools do not find it under another decorator: put @task above all other decorators")
     return [value for value in vars(module).values() if isinstance(value, Task)]
 
 

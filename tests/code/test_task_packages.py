@@ -113,3 +113,9 @@ def test_a_filter_finds_the_unnamed_jobs_of_the_default_among_several_tasks(desk
     assert job.result(60) == "two"
     wait_until(lambda: desk.client.jobs(desk.queue, task="usual").id == job.id, "the pool to report its default task")
     assert not desk.client.jobs(desk.queue, task="special")
+
+
+def test_a_task_under_another_decorator_is_reported(package, caplog):
+    package({"__init__": source("shown") + source("hidden") + "import functools\nhidden = functools.cache(hidden)\n"})
+    assert [*load_tasks("bazaar")] == ["shown"]
+    assert "task hidden: pools do not find it under another decorator" in caplog.text

@@ -26,7 +26,7 @@ def observe(tag):
 
     job, client = penstock.current_job(), running_call().origin.client
     info = client._run(ask())
-    rate = client.describe(job.queue).options.rate
+    rate = client.describe(job.queue).rate
     record(tag, {**info["properties"], **job.needs.named(), "queue": job.queue, "name": info["task"], "rate": rate})
 
 
