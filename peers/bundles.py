@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
 from .access import TABLE_SUFFIX
@@ -18,6 +19,9 @@ TABLE_OPTIONS: Final = {"max_value": VALUE_MAX}
 # The owner in the row keys of code that a client without a user stores. It is not a valid user name.
 NO_USER: Final = "@"
 VERSION_LENGTH: Final = 10
+# What a pool declares about its code is kept among its queue's task options, under this prefix and the version.
+DECLARED_CODE: Final = "penstock.code."
+CODE_REVISION: Final = 12  # The first revision of the client protocol in which pools declare their code.
 
 _REFERENCE: Final = re.compile(
     rf"([^/]{{1,230}})/([^/]{{1,230}})/([0-9a-f]{{12}})/([0-9a-f]{{32}})/((?:[0-9a-f]{{{VERSION_LENGTH}}})?)"
@@ -63,6 +67,7 @@ def pool_client_name(name: str, host: str, pid: int, version: str, runs_bundles:
     return f"pool {name}"[: OWNER_MAX - len(place) - len(code)] + place + code
 
 
+@lru_cache(maxsize=1_000)
 def code_of_owner(owner: str | None) -> tuple[str | None, bool]:
     """Return (code version, whether the pool also runs code sent with jobs), parsed from a pool's client name."""
     found = _POOL_NAME.search(owner or "")

@@ -47,8 +47,10 @@ LABELS = "penstock.labels"  # A packed dictionary of values that tables of resul
 STUDY = "penstock.study"
 # Marks a call of `Executor.local` whose function belongs to a task. The value says whether that is a batch task.
 AS_TASK = "penstock.as-task"
+# Set on the jobs of a schedule whose task the user did not name, so that the client has asked the pools.
+INFERRED = "penstock.inferred"
 FOR_POOLS = frozenset(
-    {AS_TASK, STUDY, LABELS, REUSE, ONLY_TASK, CHECKED, TYPED, POSITIONAL, BUNDLE, TARGET, EXECUTABLE, CODE}
+    {INFERRED, AS_TASK, STUDY, LABELS, REUSE, ONLY_TASK, CHECKED, TYPED, POSITIONAL, BUNDLE, TARGET, EXECUTABLE, CODE}
 )
 
 # The built-in tasks, which a pool runs without a tasks module, and the `penstock pool start` options that enable them.

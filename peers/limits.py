@@ -57,6 +57,7 @@ ARRAY_RANGES_MAX = 500  # The maximum number of ranges of jobs that one request 
 ARRAYS_OF_JOB_MAX = 64  # The maximum number of unfinished arrays that keep the result of one job.
 LEASES_MAX = 100_000
 SOURCES_MAX = 100  # The maximum number of queues and groups from which one pull takes messages.
+DIGESTS_MAX = 48_000  # The most characters of module digests that a queue keeps about the code of its pools.
 WANTED_MAX = 1_000  # The maximum number of task names in a pull.
 # The maximum number of queues per `demand` request. The reply may list 240 kinds of job for each queue, each described
 # by up to 1,000 characters.

@@ -500,8 +500,10 @@ OPERATIONS = {
         defaults=Optional(ListOf(Row(queue=OTHER_NAME, task=Text()), limits.SOURCES_MAX, 0), ()),
     ),
     "tasks_declare": _counted(
-        may(PULL), queue=NAME, tasks=ListOf(Row(task=Text(), properties=MAP), limits.WANTED_MAX)
+        may(PULL), queue=NAME, tasks=ListOf(Row(task=Text(), properties=MAP), limits.WANTED_MAX),
+        code=Optional(Row(version=Text(100), default=Text(), modules=Text(limits.DIGESTS_MAX))),
     ),
+    "pool_code": _uncounted(may(SEE), queue=NAME, version=Text(100)),
     "pools": _uncounted(ANYONE, limit=LIMIT, after=Optional(SESSION, 0)),
     "pool_history": _uncounted(
         ANYONE, queue=Optional(QueueName(SEE)), since_ms=Optional(MOMENT, 0), limit=LIMIT, after=Optional(POSITION, 0)

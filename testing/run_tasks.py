@@ -11,6 +11,7 @@ import logging
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from copy import copy
 from functools import partial
 from operator import add
 from types import ModuleType
@@ -30,9 +31,18 @@ from ..compute.tasks.ending import NEVER, Ending
 from ..compute.tasks.failure_log import FailureLog
 from ..compute.tasks.hooks import Hooks
 from ..compute.tasks.job_metadata import BatchMetadata, JobMetadata
+from ..compute.tasks.known import find_task, full_name, known_tasks
 from ..compute.tasks.saved_values import JobOrigin
-from ..compute.tasks.task import Task, known_tasks
-from ..compute.tasks.task_module import built_in_tasks, choose_tasks, default_task, load_tasks, only_task, unknown_task
+from ..compute.tasks.task import Task
+from ..compute.tasks.task_module import (
+    built_in_tasks,
+    choose_tasks,
+    default_task,
+    load_tasks,
+    only_task,
+    serves,
+    unknown_task,
+)
 from ..peers.errors import InvalidArgument, LeaseLost
 from ..peers.headers import BUNDLED, ONLY_TASK, pool_option
 from ..peers.log_lines import NOTE
@@ -287,6 +297,10 @@ def tasks_for(queue: str, tasks: Tasks, allow: Sequence[str], allow_commands: bo
         raise InvalidArgument(f"tasks has {wrong[0]!r}, which is no task", "decorate the function with @penstock.task")
     source = tasks if isinstance(tasks, str) else tasks.__name__ if isinstance(tasks, ModuleType) else "`tasks`"
     chosen = built_in if built_in and not found else choose_tasks(found, queue, source) | built_in
+    for task in found:
+        if serves(task, queue) and (full := full_name(task)) and full != full_name(chosen[task.name]):
+            chosen[full] = namesake = copy(task)  # Another task has taken the short name.
+            namesake.name, namesake.named = full, True
     if any(task.is_coroutine for task in chosen.values()):
         _refuse_event_loop()
     return chosen
@@ -324,6 +338,12 @@ def _task_for(message: Message, spec: JobSpec, tasks: dict[str, Task[..., Any]])
     name = spec.task or default_task(tasks)
     if name == BUNDLED and spec.target.partition(":")[2] in tasks:
         return spec.target.partition(":")[2]
+    if name is not None and name not in tasks:
+        meant = find_task(spec.queue, name)
+        for each in tasks.values():
+            # A task that the test itself defines has no full name, and stands in for any task of its name.
+            if (full := full_name(each)) == name or (full is None and meant is not None and meant.name == each.name):
+                return each.name
     own = only_task(tasks)
     if name is None or name in tasks or own is None or pool_option(name):
         return name

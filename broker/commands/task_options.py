@@ -47,7 +47,7 @@ def retry_options_of(queue: Queue, task: str | None) -> dict[str, Any]:
         return is_inherited or bool(getattr(queue.options, name) == OPTIONS[name].default)
 
     declared = queue.task_options.get(task or "", {})
-    return {name: value for name, value in declared.items() if name != "priority" and is_default(name)}
+    return {name: value for name, value in declared.items() if name in OPTIONS and is_default(name)}
 
 
 def _has_inherited_limit(queue: Queue) -> bool:
@@ -58,6 +58,6 @@ def with_priority(queue: Queue, kinds: cmd.JobKinds, asked: dict[str, Any] | Non
     """Return the message properties `asked` of a batch, adding the priority declared for its task if it has none."""
     if queue.options.ordered_by or (asked is not None and "priority" in asked):
         return asked
-    tasks = {kind_of(kind).task for kind in (kinds if isinstance(kinds, tuple) else (kinds,))}
+    tasks = {kind_of(kind).task for kind in ({*kinds} if isinstance(kinds, tuple) else (kinds,))}
     priority = queue.task_options.get(tasks.pop() or "", {}).get("priority") if len(tasks) == 1 else None
     return {**(asked or {}), "priority": priority} if priority else asked

@@ -8,16 +8,17 @@ or row needs a field for the version.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import groupby, pairwise
-from typing import Final
+from typing import Any, Final
 
 from msgpack import packb, unpackb
 
-from ...peers.bundles import code_of_owner, reference_in
+from ...peers.bundles import DECLARED_CODE, code_of_owner, reference_in
 from ...peers.headers import BUNDLE, CODE
 from ...peers.job_status import JobStatus
 from ..queues.message_ranges import Extent, Outcome
+from ..queues.queue import Queue
 from ..state.access import Caller
 from ..state.job_status import job_queue
 from ..state.state import State
@@ -45,6 +46,29 @@ def job_codes(state: State, args: Args, now_ms: int, payload: PayloadReader, cal
             for code, count in _codes_of_results(outcome, payload):
                 codes[code] += count
     return ReadResult({"codes": [*codes.items()], "next": end})
+
+
+def pool_code(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
+    """Return what a pool has declared about a version of its code. The values are empty if the version is unknown."""
+    code = job_queue(state, args["queue"]).task_options.get(DECLARED_CODE + args["version"], {})
+    return ReadResult({name: code.get(name, "") for name in ("default", "modules")})
+
+
+def declared_codes(queue: Queue, outcomes: Iterable[tuple[str, int, int]]) -> dict[str, Any]:
+    """Return the field `codes` for a reply, given the owner, first offset and end of each outcome in it.
+
+    It groups the jobs by task and version of the code. Versions that `pool_code` does not know are left out.
+    """
+    found: dict[tuple[str, str], list[list[int]]] = {}
+    task, start, stop = "", 0, 0  # The jobs [start, stop) are known to have this task.
+    for owner, first, end in outcomes if queue.task_options else ():
+        version = code_of_owner(owner)[0] or ""
+        while first < end and DECLARED_CODE + version in queue.task_options:
+            if not start <= first < stop:
+                origin, until = queue.submitters.run_at(first)
+                task, start, stop = origin.task or "", first, until or max(end, queue.next)
+            found.setdefault((task, version), []).append([first, first := min(stop, end)])
+    return {"codes": [(*key, ranges) for key, ranges in found.items()]} if found else {}
 
 
 def code_of(outcome: Outcome | None, offset: int, message: tuple[Extent, int] | None, payloads: PayloadReader) -> str:

@@ -18,6 +18,7 @@ from ..queues.ranges import RangeSet
 from ..state.access import Caller
 from ..state.job_status import Jobs, job_queue
 from ..state.state import State
+from .job_codes import declared_codes
 from .payload import Part, bounds_of, join_payload
 from .payload_reader import PayloadReader, ReadResult
 from .permissions import only_of
@@ -56,7 +57,8 @@ def job_result(
         at = outcome.start + (offset - outcome.first if outcome.each else 0)
         raw = pack_payload(payload.messages(outcome.entry_index, at, 1)[0])
     acked = {"acked": True} if "acked" in info else {}
-    return ReadResult({"status": info["status"], "reason": info.get("reason", ""), **acked}, raw)
+    codes = {} if outcome is None else declared_codes(queue, [(outcome.owner, offset, offset + 1)])
+    return ReadResult({"status": info["status"], "reason": info.get("reason", ""), **acked, **codes}, raw)
 
 
 def call(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult | None:
@@ -82,6 +84,7 @@ def outcomes(
     user, read_max, passed = only_of(caller, queue.name), state.work + READ_WORK, 0
     rows: list[list[Any]] = []
     parts: list[Part] = []
+    sent: list[Outcome] = []
     for entry_index, step in queue.outcomes.after(after):
         after = entry_index
         state.work += OUTCOME_WORK * len(step)
@@ -91,6 +94,7 @@ def outcomes(
             step = _own_part(step, queue, user)
         passed += not step
         if step and args["bodies"]:
+            sent += step
             parts += (added := list(_bodies(step, payload)))
             size_max -= sum([part.bounds.size(part.start, part.end) for part in added if part.bounds is not None])
         long = None if len(step) <= WHOLE_REASONS_MAX else REASON_LISTED_MAX
@@ -105,6 +109,7 @@ def outcomes(
     if not rows:
         return None if limit > 0 else ReadResult({"next": after, "outcomes": rows, "more": True})
     body = {"next": after, "outcomes": rows}
+    body |= declared_codes(queue, ((it.owner, it.first, it.first + it.count) for it in sent))
     if queue.job_records.rows and "jobs" not in args and (logged := [*_logged(queue, rows)]):
         body["logged"] = logged
     return ReadResult(body, join_payload(parts) if parts else None)

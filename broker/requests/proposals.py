@@ -6,17 +6,27 @@ operations whose command depends on the payload, on configured limits, or on a c
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from itertools import pairwise
 from operator import itemgetter
 from typing import Any, NamedTuple
 
 from ...peers import commands as cmd
+from ...peers.bundles import DECLARED_CODE
 from ...peers.commands import Command, JobKinds
 from ...peers.errors import InvalidArgument, TooLarge, shown
 from ...peers.job_status import JobStatus
-from ...peers.limits import CHANGES_MAX, LINES_BYTES_MAX, NESTING_MAX, PARENTS_MAX, RANGES_MAX, RECLAIM_MAX, SAVED_BYTES
+from ...peers.limits import (
+    CHANGES_MAX,
+    DIGESTS_MAX,
+    LINES_BYTES_MAX,
+    NESTING_MAX,
+    PARENTS_MAX,
+    RANGES_MAX,
+    RECLAIM_MAX,
+    SAVED_BYTES,
+)
 from ...peers.message_options import OF_TASKS
 from ...peers.notices import NOTICES
 from ...peers.operations import EARLIEST, LATEST, OPERATIONS
@@ -25,6 +35,7 @@ from ...peers.reuse import CONTINUE, SAVED_VALUES
 from ...peers.version import PROTOCOLS, RESULTS_PROTOCOL, RIGHTS_PROTOCOL, TASKS_PROTOCOL
 from ...peers.wire import Headers, pack_payload, unpack_payload
 from ..queues.queue import Queue
+from ..state.job_status import job_queue
 from ..state.once import check_answer
 from ..state.state import State
 from ..state.tenants import check_tenant
@@ -35,6 +46,7 @@ NO_PAYLOAD = b""
 OWN_NAMES = "penstock."
 # The protocol version that added imports and queues that end with a lease. Release 0.1 has neither.
 NEW_COMMANDS_PROTOCOL = 2
+CODES_MAX = 50  # The most versions of its pools' code that a queue keeps.
 
 # The operations whose arguments are exactly the fields of their command.
 DIRECT: dict[str, Callable[..., Command]] = {
@@ -428,7 +440,21 @@ def _tasks_declare(args: Args, payload: bytes | None, bounds: Bounds) -> Proposa
             if not OF_TASKS[name].fits(value):
                 raise OF_TASKS[name].wrong(value, f"{name} in tasks")
     check_protocol(bounds.state, "stores the options of tasks", TASKS_PROTOCOL)
-    return Proposal(cmd.DeclareTasks(args["queue"], args["tasks"]), NO_PAYLOAD)
+    rows = args["tasks"]
+    if "code" in args and bounds.state.protocol >= RESULTS_PROTOCOL:
+        rows = (*rows, *_code_rows(job_queue(bounds.state, args["queue"]).task_options, *args["code"]))
+    return Proposal(cmd.DeclareTasks(args["queue"], rows), NO_PAYLOAD)
+
+
+def _code_rows(declared: Mapping[str, Args], version: str, default: str, modules: str) -> Iterator[tuple[str, Args]]:
+    """Yield the rows that store a version of a pool's code, and that remove the oldest versions to make room."""
+    own, size = DECLARED_CODE + version, len(modules)
+    older = sorted(((it["number"], name) for name, it in declared.items() if "modules" in it), reverse=True)
+    yield own, {"default": default, "modules": modules, "number": older[0][0] + 1 if older else 0}
+    for count, name in enumerate((name for _, name in older if name != own), 2):
+        size += len(declared[name]["modules"])
+        if size > DIGESTS_MAX or count > CODES_MAX:
+            yield name, {}
 
 
 def _keep(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:

@@ -31,7 +31,7 @@ from ..state.status_runs import counts_of_block, status_runs
 from ..state.tenants import tenants_info
 from . import access_reads, job_outcomes, job_reads, job_search, study_reads, table_reads
 from .demand import demand
-from .job_codes import job_codes
+from .job_codes import job_codes, pool_code
 from .payload_reader import PayloadReader, ReadResult, delivery, left_out
 from .permissions import only_of
 from .proposals import Args, start_of
@@ -204,7 +204,7 @@ READS: Mapping[str, Read] = {
     "job_status": job_reads.job_status, "job_ranges": job_reads.job_ranges, "job_find": job_reads.find_jobs,
     "jobs": job_search.search_jobs, "job_counts": job_search.count_jobs, "demand": demand,
     "job_matches": job_search.count_matches, "job_courses": job_status_runs, "job_parts": job_parts,
-    "job_errors": job_errors, "job_codes": job_codes, "job_runs": study_reads.job_runs,
+    "job_errors": job_errors, "job_codes": job_codes, "pool_code": pool_code, "job_runs": study_reads.job_runs,
     "job_arrays": study_reads.job_arrays, "pool_history": study_reads.pool_history,
     "job_info": job_reads.job_info, "job_saved": job_reads.saved_value, "whoami": access_reads.whoami,
     "users": access_reads.list_users, "roles": access_reads.list_roles, "keys": access_reads.list_keys,

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import logging
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any
+
+import click
 
 from ...peers.errors import NotFound, PenstockError
 from ..common import output
@@ -82,6 +85,18 @@ def note_mixed_code(jobs: JobArray, options: Options) -> None:
     """Warn if different versions of the code ran these jobs. With --json, the warning is a JSON object."""
     if warning := jobs._run(jobs._mixed_code()):
         output.warn(warning, options.json)
+
+
+def note_other_code(options: Options) -> None:
+    """Print the warning about results of other code in the style of this command, until the command ends."""
+
+    def show(record: logging.LogRecord) -> bool:
+        output.warn(record.getMessage(), options.json)
+        return False
+
+    log = logging.getLogger("penstock.code")
+    log.addFilter(show)
+    click.get_current_context().call_on_close(lambda: log.removeFilter(show))
 
 
 def wait_for(client: Client, arrays: Sequence[JobArray], name: str, options: Options) -> None:

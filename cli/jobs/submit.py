@@ -32,7 +32,7 @@ from ..common.options import DEMO_TASKS, Command, Options, complete_names, durat
 from .from_table import SHOWN_MAX, Source, print_dry_run, table_flags
 from .notify import check_notify, notify_option, watch_submitted
 from .packed_jobs import PackedJobs
-from .results import print_results
+from .results import note_other_code, print_results
 from .submitted import LINE, NUMBER, ids_in, note_retention, print_ids, stored_jobs
 
 if TYPE_CHECKING:
@@ -270,6 +270,7 @@ def task_of(options: Options, queue: str, module: str | None, name: str | None) 
         module = DEMO_TASKS
     from ...compute.tasks.task_module import default_task, load_tasks
 
+    note_other_code(options)
     found = load_tasks(module, [queue]).values()
     tasks = {task.name: task for task in found if task.queue == queue}
     if not tasks:

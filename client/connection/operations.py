@@ -376,6 +376,11 @@ def job_message(queue: str, offset: int) -> Steps[Request]:
     return answer
 
 
+def pool_code(queue: str, version: str) -> Steps[Mapping[str, Any]]:
+    """Return what a pool has declared about a version of its code: its `modules` and its `default` task."""
+    return dict((yield _request("pool_code", queue=queue, version=version)).body)
+
+
 def is_of_only_task(queue: str, offset: int) -> Steps[bool]:
     """Return whether a job has the header ONLY_TASK, meaning that its submitter knew only one task for the queue."""
     body = (yield Request("job_info", {"queue": queue, "offset": offset})).body

@@ -24,6 +24,7 @@ from ..connection.steps import AllOf, Deadline, Steps, within
 from ..session.request import Request
 from ..types.info import ACKED
 from ..types.job_ids import Span
+from . import other_code
 from .completions import OUTCOMES_MAX, REQUESTS_MAX, WAIT_MS, check_spans_exist, present_cursor, statuses
 from .idle import Patience, explained
 from .outcomes import JobOutcome, Unpacker
@@ -108,13 +109,14 @@ class _Stream:
                 raise
             self._only = {}  # older brokers cannot filter, and send the outcomes of all jobs
             answer = yield Request("outcomes", args, wait_ms=wait_ms)
-        self.cursor = int(answer.body["next"])
         bodies = wire.unpack_payload(answer.data)[0] if answer.data else []
         found: list[JobOutcome] = []
         for first, count, status, reason in answer.body["outcomes"]:
             for offset in range(first, first + count):
                 at = len(found)
                 found.append(JobOutcome(self._queue, offset, status, bodies[at] if bodies else None, reason))
+        yield from other_code.mark(self._queue, answer.body, found)
+        self.cursor = int(answer.body["next"])
         return found, bool(answer.body.get("more"))
 
 

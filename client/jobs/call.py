@@ -20,7 +20,7 @@ from ..connection.base_connection import BaseConnection
 from ..connection.steps import Deadline, Steps, within
 from ..connection.traced_steps import Pack, traced
 from ..session.request import OneWayRequest, Request
-from . import idle
+from . import idle, other_code
 from .idle import why_late
 from .outcomes import PARK_MS, JobOutcome
 from .spec import JobSpec
@@ -70,6 +70,7 @@ def _call(
         request = yield Request("job_result", {**job_args, "wait_ms": wait_ms}, wait_ms=wait_ms, orphaned=abandon)
     yield OneWayRequest("job_forget", job_args)
     outcome = JobOutcome.from_answer(queue, offset, request)
+    yield from other_code.mark(queue, request.body, [outcome])
     outcome._unpack = spec.unpack
     return outcome.result()
 

@@ -22,6 +22,7 @@ from ..types.checks import several
 from ..types.info import ACKED, JobInfo
 from ..types.job_ids import Span, spans_of
 from ..types.queues import unfinished
+from . import other_code
 from .idle import Patience, explained
 from .job import BaseJob
 from .outcomes import JobOutcome
@@ -48,11 +49,12 @@ class OutcomeStream:
         """Return the next outcomes, or [] if no job finishes within `wait_ms`."""
         args = {"queue": self._queue, "after": self.cursor, "limit": OUTCOMES_MAX, "wait_ms": wait_ms}
         answer = yield Request("outcomes", args, wait_ms=wait_ms)
-        self.cursor, self.logged = int(answer.body["next"]), answer.body.get("logged", ())
         bodies = wire.unpack_payload(answer.data)[0] if answer.data else []
         found: list[JobOutcome] = []
         for first, count, status, reason in answer.body["outcomes"]:
             found += [JobOutcome(self._queue, first + i, status, bodies[len(found) + i], reason) for i in range(count)]
+        yield from other_code.mark(self._queue, answer.body, found)
+        self.cursor, self.logged = int(answer.body["next"]), answer.body.get("logged", ())
         return found
 
 

@@ -28,6 +28,7 @@ from ..connection.steps import Deadline, Steps, once_each, within
 from ..connection.sync_methods import SyncMethods
 from ..session.request import OneWayRequest, Request
 from ..types.info import JobInfo, Reason
+from . import other_code
 from .idle import explained, with_idle_warning
 from .outcomes import PARK_MS, JobOutcome, Unpacker
 from .read_ahead import read_ahead_of
@@ -141,7 +142,9 @@ class BaseJob:
             request = yield Request("job_result", {**self._job_args, "wait_ms": wait_ms}, wait_ms=wait_ms)
             status = str(request.body["status"])
             if status not in UNFINISHED:
-                self.ended(JobOutcome.from_answer(self.queue, self.offset, request))
+                outcome = JobOutcome.from_answer(self.queue, self.offset, request)
+                yield from other_code.mark(self.queue, request.body, [outcome])
+                self.ended(outcome)
             elif deadline.over:
                 late = f"within {deadline.timeout_s:g} s" if deadline.timeout_s else "yet"
                 raise Timeout(f"job {self.id} is {status} and did not end {late}", "wait longer")

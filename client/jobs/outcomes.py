@@ -11,6 +11,7 @@ from ...peers.job_status import JobStatus, status_in
 from ..session.request import Request
 from ..types.info import ACKED
 from ..types.job_errors import job_failed
+from . import other_code
 
 REASON_OF_CANCEL = "it was cancelled"  # the broker's reason when a client has cancelled the job
 NOT_KEPT = "it was purged or forgotten, or it ended longer ago than the result_ttl of its queue"
@@ -31,7 +32,7 @@ class JobOutcome:
         data: The encoded result or error. Use `value` and `error` to decode it.
     """
 
-    __slots__ = ("_unpack", "data", "offset", "queue", "reason", "status")
+    __slots__ = ("_other_code", "_unpack", "data", "offset", "queue", "reason", "status")
 
     def __init__(self, queue: str, offset: int, status: str, data: bytes | None, reason: str | None) -> None:
         self.queue = queue
@@ -39,6 +40,7 @@ class JobOutcome:
         self.status = status
         self.data = data
         self.reason = reason
+        self._other_code: tuple[str, dict[str, str]] | None = None  # set by `other_code.mark`
         self._unpack: Unpacker | None = None  # decodes a typed result; set if the job was submitted through a task
 
     @classmethod
@@ -56,6 +58,8 @@ class JobOutcome:
     @property
     def value(self) -> Any:
         """The value that the task returned, or `None` if the job did not succeed."""
+        if self._other_code:
+            other_code.warn(self.id, *self._other_code)
         return (self._unpack or values.unpack)(self.data) if self.status == _DONE and self.data else None
 
     @property
@@ -75,6 +79,8 @@ class JobOutcome:
             case JobStatus.DONE:
                 return NotFound(f"job {self.id} is done, and has no result: {ACKED}", "only `complete` stores a result")
             case JobStatus.DEAD:
+                if self._other_code:
+                    other_code.warn(self.id, *self._other_code)
                 return job_failed(self.id, self.data, self.reason)
             case JobStatus.CANCELLED:
                 why = "" if self.reason == REASON_OF_CANCEL else self.reason or ""

@@ -17,6 +17,7 @@ from ...peers.job_status import JobStatus
 from ..connection.base_connection import BaseConnection
 from ..connection.steps import Steps
 from ..session.request import Request
+from . import other_code
 from .outcomes import JobOutcome
 
 JOBS_MIN, JOBS_MAX = 8, 1_024  # The first request asks for few jobs, and each further one for twice as many.
@@ -67,6 +68,7 @@ class ReadAhead:
                 for offset, body in zip(range(start, start + count), bodies, strict=False):
                     if status == JobStatus.DONE and body and not reason:
                         found[offset] = JobOutcome(queue, offset, status, body, None)
+            yield from other_code.mark(queue, answer.body, [*found.values()])
         self._fetched = key, until_s, found
         self._count = min(JOBS_MAX, max(JOBS_MIN, 2 * len(found)))
         if not found:

@@ -2,23 +2,29 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Any, Generic, Literal, TypeVar, Unpack
 
 from ...peers import wire
-from ...peers.errors import InvalidArgument, shown
+from ...peers.errors import InvalidArgument, NotFound, PermissionDenied, ProtocolError, shown
+from ...peers.headers import CHECKED, INFERRED, ONLY_TASK, TASK, pool_option
 from ...peers.units import Duration, duration_ms
 from ..connection import operations
 from ..connection.base_connection import BaseConnection
 from ..connection.steps import Steps, once_each
 from ..connection.sync_methods import SyncMethods
+from ..types.headers import Header
 from ..types.info import ScheduleInfo
 from ..types.message_options import PoolOptions, RepeatableOptions
 from .job import BaseJob, Job
 from .spec import TaskLike, is_task, job_for
 from .submit import with_queue
 from .support import SCHEDULE
+
+log = logging.getLogger("penstock")
 
 J = TypeVar("J", bound=BaseJob)
 Missed = Literal["once", "all", "skip"]
@@ -97,7 +103,8 @@ class Schedules(SyncMethods, BaseSchedules[Job]):
             cron: A cron expression, such as `"30 2 * * MON-FRI"` or `"@daily"`.
             tz: The time zone of the cron expression.
             every: An interval. The first job is created one interval from now.
-            task: The name of the task, if `queue` is a name and the queue has several tasks.
+            task: The name of the task, if `queue` is a name and the queue has several tasks. The default is the task
+                that the connected pools would choose.
             body: A raw message body, in place of `args` and `task`.
             missed: What happens to due times that passed while the broker was down or the schedule was paused. `"once"`
                 creates one job for all of them, `"all"` creates one for each (at most 1,000), and `"skip"` creates
@@ -115,13 +122,14 @@ class Schedules(SyncMethods, BaseSchedules[Job]):
         if body is not None and (args is not None or task is not None or is_task(queue)):
             raise InvalidArgument("body and args are both given", "give a body, or a task and its arguments")
         spec, packed = job_for(SCHEDULE, queue, args, task, options)
+        if ONLY_TASK in spec.headers:  # A schedule may outlive its task, and no other task may then stand in.
+            spec = spec._replace(headers={CHECKED if key == ONLY_TASK else key: it for key, it in spec.headers.items()})
         packed, header, asked = spec.pack(packed if body is None else body, is_checked=False)
         asked |= {"name": name, "queue": spec.queue, "tz": tz, "missed": missed, "overlap": overlap, "replace": replace}
         if (cron is None) == (every is None):
             raise InvalidArgument(f"cron is {shown(cron)}, every is {shown(every)}", "give one of them")
         asked |= {"cron": cron} if every is None else {"every_ms": duration_ms(every, "every")}
-        payload = wire.pack_payload([packed], [header] if header else None)
-        return self._run(with_queue(self._connection, spec, partial(operations.add_schedule, asked, payload)))
+        return self._run(with_queue(self._connection, spec, partial(_add, asked, packed, header, body is None)))
 
     def list(self) -> list[ScheduleInfo]:
         """Return all schedules, sorted by name."""
@@ -171,3 +179,32 @@ class Schedules(SyncMethods, BaseSchedules[Job]):
             InvalidArgument: The schedule has `overlap=False`, and its previous job is unfinished.
         """
         return self._run(once_each(once, self._run_now(name)))
+
+
+def _add(asked: Mapping[str, Any], body: bytes, header: Header, is_job: bool) -> Steps[ScheduleInfo]:
+    with suppress(ProtocolError):  # An older broker may not know the requests about pools.
+        if is_job and TASK not in (header or {}) and (task := (yield from _inferred_task(asked))):
+            header = {**(header or {}), TASK: task, INFERRED: True}
+    return (yield from operations.add_schedule(asked, wire.pack_payload([body], [header] if header else None)))
+
+
+def _inferred_task(asked: Mapping[str, Any]) -> Steps[str | None]:
+    """Return the task for a schedule that names only a queue, or None if the connected pools do not agree on one.
+
+    A replacement keeps the earlier choice, because applications add their schedules again at every start.
+    """
+    queue, tasks = asked["queue"], set[str]()
+    for offer in (yield from operations.pool_offers(queue)):
+        own = {task for each, task in offer.runs if each == queue and not pool_option(task)}
+        if len(own) > 1:
+            with suppress(ProtocolError):  # The broker is older than 0.5.0.
+                own = {(yield from operations.pool_code(queue, offer.info.code))["default"]} & own or own
+        tasks |= own
+    task = min(tasks) if len(tasks) == 1 else None
+    with suppress(NotFound, PermissionDenied):
+        former = (yield from operations.describe_schedule(asked["name"])) if asked["replace"] else None
+        if former and former.queue == queue and (INFERRED in former.headers or TASK not in former.headers):
+            task = former.headers.get(TASK)
+            if task and tasks and task not in tasks:
+                log.warning("the schedule %s still names the task %r: give a task to change that", former.name, task)
+    return task

@@ -106,6 +106,11 @@ class JobSpec(NamedTuple):
     def header(self) -> Header:
         """Return the headers of the jobs. Raises InvalidArgument."""
         options, task = self.options, self.task
+        if self.task == "" and self.source is not None:
+            raise InvalidArgument(
+                f"one function has made several tasks called {str(self)!r} for the queue {self.queue!r}",
+                'give each of them a name="..." of its own, so that pools can tell them apart',
+            )
         header = one_header(options.get("headers"), options.get("key")) or {}
         if task is not None:
             header[TASK] = _task_header(task)

@@ -20,6 +20,7 @@ from ...peers.units import duration_text
 from ..code import rows
 from ..connection.base_connection import BaseConnection
 from ..connection.steps import Steps
+from ..jobs.other_code import accept_reused
 from ..jobs.spec import Reuse
 from ..jobs.submit import JOIN, Batch, check_revision
 from ..messages.in_order import args_of
@@ -129,6 +130,7 @@ class StoredResults:
                 call.state = UNFIT if offset in terms and not call.may_join(*terms[offset]) else state
                 call.offset = offset if call.state in (Stored.DONE, Stored.UNFINISHED) else None
                 call.has_saved = offset in saved
+            accept_reused(self.queue, (call.offset for call in some if call.state == Stored.DONE))
             blocked = [call for call in some if call.state in (UNFIT, Stored.FAILED)]
             spares = [Wanted(job_id(b"", call.id.encode()), call.batch, call.index) for call in blocked]
             yield from self.find(spares, reuse)

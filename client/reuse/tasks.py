@@ -55,6 +55,7 @@ def identify(
     except Doubt as doubt:
         stored.warn(name, doubt)
         return spec, [], str(doubt)
+    name = spec.source._job_name or name  # This tells different tasks with one name and `version` apart.
     parts = with_options(fingerprint.parts, options) | {"the name": name.encode()}
     prefix, tally.changed = yield from stored.prepare(name, parts, spec.reuse.age_ms)
     return spec.with_headers({REUSE: check_of(fingerprint)}), [job_id(prefix, digest) for digest in digests], ""

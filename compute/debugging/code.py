@@ -24,9 +24,10 @@ from ...peers.errors import InvalidArgument
 from ..tasks import hooks
 from ..tasks.bundles import enter
 from ..tasks.frozen import show_in_tracebacks
+from ..tasks.known import find_task, full_name, remembering_tasks
 from ..tasks.pool_code import PoolCode
 from ..tasks.programs import Entered, programs
-from ..tasks.task import Task, known_tasks, refusing_jobs, remembering_tasks
+from ..tasks.task import Task, refusing_jobs
 from ..tasks.task_module import choose_tasks, default_task, load_tasks, search_here
 
 log = logging.getLogger("penstock")
@@ -88,8 +89,7 @@ def local_task(queue: str, name: str | None, module: str | None, of_pools: Seque
     Unless the user names the `module`, it is one that is imported already, that a pool of the queue uses (`of_pools`),
     or that is in the current directory and defines a function with the task's name.
     """
-    if module is None and name is not None and name in known_tasks(queue):
-        task = known_tasks(queue)[name]
+    if module is None and name is not None and (task := find_task(queue, name)):
         return task, next((each for each in of_pools if sys.modules.keys() & each.split(",")), task.__module__)
     search_here()
     problem = ""
@@ -97,7 +97,8 @@ def local_task(queue: str, name: str | None, module: str | None, of_pools: Seque
         try:
             with refusing_jobs(each):
                 tasks = choose_tasks(load_tasks(each, [queue]).values(), queue, each)
-            if (found := name or default_task(tasks)) not in tasks:
+            short = next((task.name for task in tasks.values() if name and full_name(task) == name), name)
+            if (found := short or default_task(tasks)) not in tasks:
                 raise InvalidArgument(f"{each} has no task {name!r} for the queue {queue}")
             return tasks[str(found)], each
         except InvalidArgument as error:

@@ -48,6 +48,7 @@ from .queue_source import QueueSource
 from .registry import PoolState, StateFile, pool_status, read_state, state_path, wait_until
 from .reloading import Reloader
 from .reporter import PoolReporter
+from .stand_ins import full_names
 from .supervisor import Supervisor
 from .task_queues import prepare_queues
 
@@ -165,7 +166,7 @@ class _Run:
 
     def _serve(self, client: Client, is_mpi_optional: bool) -> str:
         plan = self._plan
-        prepare_queues(client, plan.tasks)
+        prepare_queues(client, plan.tasks, plan.code)
         reporter = PoolReporter(client, first_state(plan), plan.code.version, plan.runs, plan.defaults)
         try:
             supervisor = self._supervise(plan, client, reporter)
@@ -193,7 +194,7 @@ class _Run:
                 supervisor.scale(ranks)
 
         reporter.runs, reporter.defaults = plan.runs, plan.defaults
-        source = QueueSource(client, plan.accepted, plan.config.lease, plan.only_tasks)
+        source = QueueSource(client, plan.accepted, plan.config.lease, plan.only_tasks, full_names(plan.tasks))
         supervisor = Supervisor(plan, source, first_state(plan), write, self._tracing, self._ending, self._output)
         supervisor.beat = self._state_file.beat
         supervisor.stop_on_signals()

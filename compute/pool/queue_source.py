@@ -51,10 +51,11 @@ class QueueSource:
         tasks: Mapping[str, Sequence[str | None] | None],
         lease: Duration,
         only_tasks: Mapping[str, str] = MappingProxyType({}),
+        full_names: Mapping[tuple[str, str], str] = MappingProxyType({}),
     ) -> None:
         self.reclaims = True  # If this is false before the first `take`, an ended lease loses its jobs.
         self._only_tasks = only_tasks
-        self._stand_ins = StandIns(client, only_tasks)
+        self._stand_ins = StandIns(client, only_tasks, full_names)
         self._client = client
         self._tasks = tasks
         self._queues = list(tasks)  # The queues, in order of preference.
@@ -126,6 +127,8 @@ class QueueSource:
             spec = _spec(message.queue, message.all_headers)
             if spec.queue in self._only_tasks and message.all_headers.get(ONLY_TASK):
                 spec = spec._replace(task=self._only_tasks[spec.queue])
+            elif short := self._stand_ins.full_names.get((spec.queue, spec.task or "")):
+                spec = spec._replace(task=short)
             self._latest = found, spec
         return self._latest[1]
 

@@ -6,7 +6,8 @@ know exactly one task for the queue, and no connected pool has the task that the
 function from a wrong function, so it always logs a warning.
 
 The broker delivers only jobs of the tasks that a pull names. So the pool asks the broker once a second which other
-tasks have waiting jobs.
+tasks have waiting jobs. In the same way it finds jobs that carry the full name of one of its tasks (`tasks/known.py`).
+These jobs are rare, and listing every full name would slow down all pulls.
 """
 
 from __future__ import annotations
@@ -23,6 +24,8 @@ from ...peers.errors import NotFound, ProtocolError
 from ...peers.headers import ONLY_TASK, TASK, client_header, pool_option
 from ...peers.job_status import JobStatus
 from ...peers.log_lines import NOTE
+from ..tasks.known import full_name
+from ..tasks.task_module import Tasks
 
 log = logging.getLogger("penstock")
 
@@ -36,14 +39,22 @@ def stand_in_warning(wanted: str, own: str) -> str:
     )
 
 
+def full_names(tasks_of: Mapping[str, Tasks]) -> dict[tuple[str, str], str]:
+    """Return the name of each task, by its queue and its full name."""
+    every = ((queue, full_name(task), name) for queue, tasks in tasks_of.items() for name, task in tasks.items())
+    return {(queue, full): name for queue, full, name in every if full and full not in tasks_of[queue]}
+
+
 class StandIns:
     """Tracks the unknown task names whose jobs this pool runs with its own task. Not thread-safe.
 
     `own` maps each queue to the pool's only task for that queue, if that task has no `name=`.
     """
 
-    def __init__(self, client: Client, own: Mapping[str, str]) -> None:
-        self.own = own
+    def __init__(self, client: Client, own: Mapping[str, str], full_names: Mapping[tuple[str, str], str]) -> None:
+        self.own, self.full_names = own, full_names
+        self._queues = sorted({*own, *(queue for queue, _ in full_names)})
+        self._in_use: set[tuple[str, str]] = set()  # The keys of `full_names` that jobs have carried.
         self._client = client
         # Each (queue, unknown task name) whose jobs this pool runs with its own task. The value holds the client ids of
         # the pools of older releases that served the queue when this was decided.
@@ -57,17 +68,17 @@ class StandIns:
 
         These are the names in `tasks`, plus the unknown task names whose jobs this pool runs with its own task.
         """
-        if self.own and time.monotonic() >= self._look_s and self._client._connection.stands:
+        if self._queues and time.monotonic() >= self._look_s and self._client._connection.stands:
             self._look_s = time.monotonic() + LOOK_S
             try:
                 self._look()
             except NotFound:  # A queue or job was deleted in the meantime.
                 pass
             except ProtocolError:  # The broker is older than 0.2.0.
-                self.own = {}
-        more = dict(tasks) if self._taken else {}
-        for queue, name in self._taken:
-            if self.own[queue] in (some := more.get(queue) or ()):
+                self._queues = []
+        more = dict(tasks) if self._taken or self._in_use else {}
+        for queue, name in (*self._taken, *self._in_use):
+            if (self.full_names.get((queue, name)) or self.own[queue]) in (some := more.get(queue) or ()):
                 more[queue] = [*some, name]
         return more or tasks
 
@@ -78,7 +89,7 @@ class StandIns:
         kept, offers = [], None
         for message in messages:
             queue, name = key = message.queue, client_header(message.all_headers, TASK)
-            if name is None or name == self.own.get(queue, name) or pool_option(name):
+            if name is None or name == self.own.get(queue, name) or key in self._in_use or pool_option(name):
                 kept.append(message)
                 continue
             offers = self._client._run(operations.pool_offers()) if offers is None else offers
@@ -99,9 +110,10 @@ class StandIns:
             log.warning("%s: %s", key[0], warning)
 
     def _look(self) -> None:
-        kinds = self._client._run(operations.demand(self.own))
+        kinds = self._client._run(operations.demand(self._queues))
+        self._in_use |= self.full_names.keys() & {(kind.queue, kind.task) for kind in kinds}
         waiting = {(kind.queue, kind.task) for kind in kinds if kind.ready and kind.task and not pool_option(kind.task)}
-        others = sorted(key for key in waiting if key[1] != self.own[key[0]] and key not in self._taken)
+        others = sorted(key for key in waiting - {*self._taken, *self._in_use} if key[1] != self.own.get(*key))
         offers = self._client._run(operations.pool_offers()) if others else []
         for queue, name in others:
             older = _older(offers, queue)

@@ -7,14 +7,17 @@ from collections.abc import Mapping
 from typing import Any
 
 from ...client import Client
+from ...client.code.comparing import digests_of
 from ...client.connection import operations
 from ...client.jobs.spec import properties_of
 from ...client.jobs.submit import check_revision
 from ...client.reuse.options import keeping
+from ...peers.bundles import CODE_REVISION
 from ...peers.errors import AlreadyExists, InvalidArgument
 from ...peers.headers import pool_option
-from ...peers.limits import WANTED_MAX
+from ...peers.limits import DIGESTS_MAX, WANTED_MAX
 from ...peers.queue_options import pack_options
+from ..tasks.pool_code import PoolCode
 from ..tasks.task import Task
 from ..tasks.task_module import default_task
 
@@ -23,8 +26,10 @@ log = logging.getLogger("penstock")
 Tasks = Mapping[str, Task[..., Any]]
 
 
-def prepare_queues(client: Client, tasks_of: Mapping[str, Tasks]) -> None:
+def prepare_queues(client: Client, tasks_of: Mapping[str, Tasks], code: PoolCode | None = None) -> None:
     """Create missing queues, and declare the tasks' options. Warn if an existing queue has a different rate limit."""
+    has_own = any(not pool_option(name) for tasks in tasks_of.values() for name in tasks)
+    digests = (code.version, digests_of(code.modules)[:DIGESTS_MAX]) if code and has_own else None
     for queue, tasks in tasks_of.items():
         try:
             info = client.create_queue(queue, **_queue_options(tasks))
@@ -33,11 +38,14 @@ def prepare_queues(client: Client, tasks_of: Mapping[str, Tasks]) -> None:
             info = client.create_queue(queue, exist_ok=True)
         for rate in dict.fromkeys(task.rate for task in tasks.values() if task.rate is not None):
             operations.warn_of_other_options(info, pack_options({"rate": rate}))
-        declare_tasks(client, queue, tasks)
+        declare_tasks(client, queue, tasks, digests)
 
 
-def declare_tasks(client: Client, queue: str, tasks: Tasks) -> None:
-    """Store the options of these tasks in their queue, so that they also apply to jobs submitted by name."""
+def declare_tasks(client: Client, queue: str, tasks: Tasks, code: tuple[str, str] | None = None) -> None:
+    """Store the options of these tasks in their queue, so that they also apply to jobs submitted by name.
+
+    `code` has the version of the pool's code and the digests of its modules, which readers of results compare.
+    """
     declared = {name: properties_of(task.job_options, 1) for name, task in tasks.items() if not pool_option(name)}
     if not declared:
         return
@@ -48,8 +56,10 @@ def declare_tasks(client: Client, queue: str, tasks: Tasks) -> None:
         if any(declared.values()):
             log.warning("jobs of %s get the options of their task only from task.submit, because %s", queue, error)
         return
+    is_known = client._connection.session.revision >= CODE_REVISION
+    more = {"code": (code[0], default_task(tasks) or "", code[1])} if code and is_known else {}
     for first in range(0, len(rows), WANTED_MAX):
-        client._run(operations.command("tasks_declare", queue=queue, tasks=rows[first : first + WANTED_MAX]))
+        client._run(operations.command("tasks_declare", queue=queue, tasks=rows[first : first + WANTED_MAX], **more))
 
 
 def _queue_options(tasks: Tasks) -> dict[str, Any]:

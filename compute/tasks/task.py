@@ -28,6 +28,7 @@ from ...peers.job_needs import Needs, pack_needs
 from ...peers.queue_options import Options
 from ...peers.units import Duration, duration_ms
 from .hooks import registered
+from .known import current_home, job_name, known_tasks, register
 from .parameters import Parameters
 from .rebuilding import hints_of, needs_rebuilding
 from .signature import Signature
@@ -48,8 +49,6 @@ A = TypeVar("A", covariant=True)
 Ranks = int | Literal["all"] | None
 Async: TypeAlias = Coroutine[Any, Any, T]  # the return type of an `async def` function
 
-# The tasks that this process has defined, by queue and name.
-_known: dict[str, dict[str, Task[..., Any]]] = {}
 # The name of the module that is being imported inside a `refusing_jobs` block, or "".
 _importing: ContextVar[str] = ContextVar("penstock-importing", default="")
 
@@ -154,8 +153,9 @@ class Task(Generic[P, R]):
         refuse_impossible(self, Policy.__annotations__)
         if (bundle or self._reuse) and self.__module__ == "__main__":
             script()  # read the script now, before it can be edited
+        self._home = current_home()
         if pool_option(self.name) is None:
-            _known.setdefault(self.queue, {})[self.name] = self
+            register(self)
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
         return self.function(*args, **kwargs)
@@ -243,7 +243,7 @@ class Task(Generic[P, R]):
     @property
     def queue_options(self) -> dict[str, Any]:
         """The options with which the task creates its queue if the queue is missing."""
-        tasks: list[Task[Any, Any]] = [self, *_known.get(self.queue, {}).values()]
+        tasks: list[Task[Any, Any]] = [self, *known_tasks(self.queue).values()]
         # The queue gets a limit only if all its tasks set one, so that no task inherits another task's limit.
         has_limit, ages_ms, rate = self._shares_limit, [], None
         for each in tasks:
@@ -404,9 +404,10 @@ class Task(Generic[P, R]):
         asked = given.pop("reuse", self._reuse)
         age_ms = reuse_ms_of(asked) or self._reuse_ms or reuse_ms
         reuse = None if age_ms is None else Reuse(age_ms, asked is False, self._version)
+        name = job_name(self)
         # If submitter and pool each have only one task for the queue, the names need not match (`pool/stand_ins.py`).
-        headers = {CHECKED if self.named or len(_known.get(self.queue, ())) > 1 else ONLY_TASK: True}
-        spec = JobSpec(self.queue, self.name, given, headers, reuse, self._unpack, self, self._features)
+        headers = {CHECKED if self.named or name != self.name or len(known_tasks(self.queue)) > 1 else ONLY_TASK: True}
+        spec = JobSpec(self.queue, name, given, headers, reuse, self._unpack, self, self._features)
         return self._with_limit(spec, BUNDLED, {}) if self.bundle else spec
 
     @cached_property
@@ -419,6 +420,8 @@ class Task(Generic[P, R]):
         found = {"bundle": self.bundle, "ranks": self.ranks, "concurrency": self.concurrency > 1, "rate": self.rate}
         found["hooks"] = any(not hook.function.__module__.startswith("penstock.") for hook in registered)
         return [name for name, value in found.items() if value]
+
+    _job_name = property(job_name)
 
     def _with_limit(self, spec: JobSpec, name: str | None, headers: Mapping[str, Any], **more: Any) -> JobSpec:
         """Put the time limit on jobs whose code travels with them, because the pool cannot read it from the task."""
@@ -572,22 +575,6 @@ def refusing_jobs(module: str) -> Iterator[None]:
         yield
     finally:
         _importing.reset(token)
-
-
-@contextmanager
-def remembering_tasks() -> Iterator[None]:
-    """Forget the tasks that the block defines, and restore the tasks that they have replaced."""
-    before = {queue: dict(tasks) for queue, tasks in _known.items()}
-    try:
-        yield
-    finally:
-        _known.clear()
-        _known.update(before)
-
-
-def known_tasks(queue: str) -> Mapping[str, Task[..., Any]]:
-    """Return the tasks that this process has defined for a queue, by name."""
-    return _known.get(queue, {})
 
 
 # Batch and collective functions take different arguments than their jobs, so their overloads cannot type the jobs.

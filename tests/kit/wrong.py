@@ -58,7 +58,8 @@ def wrong_values(kind: kinds.Kind) -> list[Any]:
         case kinds.Rate():
             return [5, [1], [0, 1], [1, 0], [1, 1, 1], ["1", 1], [1.5, 1], "1/s"]
         case kinds.Text():
-            return [*NO_TEXT, "x" * (kind.high + 1), *([""] if kind.low else [])]
+            wrong = [value for value in NO_TEXT if type(value) is not str or len(value) > kind.high]
+            return [*wrong, "x" * (kind.high + 1), *([""] if kind.low else [])]
         case kinds.RowKey():
             return [*NO_TEXT, "ä" * 201, *([] if kind.empty else [""])]
         case kinds.Name():
@@ -146,6 +147,7 @@ NO_OPTIONS = (
 # Arguments of a right request, where those of their kind would not do: the test's node has these things.
 RIGHT: dict[str, dict[str, Any]] = {
     "create": {"name": "new"},
+    "pool_code": {"version": "0123456789"},
     "tasks_declare": {"tasks": [["task", {"priority": 1}]]},
     "group_create": {"group": "new", "start": "latest"},
     "group_seek": {"group": "g", "start": "offset", "at": 0},

@@ -1,0 +1,111 @@
+"""Compares the modules of a task, as this process has imported them, with the modules of a pool.
+
+The digests cover source text, so they are the same in every directory and on every Python. They leave out comments,
+blank lines and the block under `if __name__ == "__main__":`, which no pool runs.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+from binascii import b2a_base64
+from collections.abc import Iterator, Mapping, Sequence
+from functools import cache
+from hashlib import sha256
+from typing import Any, Final
+
+from ..jobs.other_code import Comparison
+from . import modules
+from .modules import Source, Sources
+
+_LENGTH: Final = 6  # The length of the digest of a module's name, and of the digest of its text.
+# Most programs never compare, so these patterns are compiled on first use.
+_STRING: Final = "|".join(rf"{q}{q}{q}(?:[^\\{q}]++|\\.|{q})*?{q}{q}{q}|{q}(?:[^\\\n{q}]++|\\.)*+{q}" for q in "'\"")
+_COMMENTS: Final = rf"(?s)({_STRING})|#[^\n]*"
+_MAIN: Final = r"""\nif __name__ ?== ?["']__main__["']:[^\n]*(?:\n[ \t][^\n]*|\n(?=\n))*"""
+_IGNORED: Final = rf"(?s)({_STRING})|{_MAIN}|(?<![ \t])[ \t]++(?=\n)|\n[ \t]*+(?=\n)"
+_IMPORTS: Final = r"(?m)(?:^|[;:])[ \t]*(?:from[ \t]+(\.*)([\w.]*)[ \t]*)?import\b[ \t]*(\([^)]*|(?:[\w.,* \t]|\\\n)+)"
+_IMPORT_CALLS: Final = r"""import(?:_module|__)\(\s*['"]([\w.]+)"""
+
+_seen: set[str] = set()  # The modules that `remember_sources` has looked at.
+_imported: dict[str, tuple[object, Source | None]] = {}  # The spec and source of each imported file, by path.
+
+
+def import_name(namespace: Mapping[str, Any]) -> str:
+    """Return the name by which a pool imports the module with these globals, which may be a script."""
+    name = str(getattr(namespace.get("__spec__"), "name", None) or namespace.get("__name__"))
+    path = namespace.get("__file__") if name in ("__main__", "__mp_main__") else None
+    return os.path.basename(path).removesuffix(".py") if path else name
+
+
+def remember_sources(namespace: Mapping[str, Any]) -> None:
+    """Read the file of a task's module and the user's other imported files now, because they may be edited later."""
+    _source_of(namespace)
+    for name in sys.modules.copy().keys() - _seen:
+        _seen.add(name)
+        if name.partition(".")[0] not in sys.stdlib_module_names:
+            path = (other := modules.attributes_of(sys.modules.get(name))).get("__file__")
+            if isinstance(path, str) and "site-packages" not in path and modules.is_own(name, path, ""):
+                _source_of(other)
+
+
+def digests_of(sources: Sources) -> str:
+    """Return the digests of a pool's modules, for `compare`."""
+    return "".join(_digest(name) + _digest(_essence(source)) for name, source in sorted(sources.items()))
+
+
+def compare(namespaces: Sequence[Mapping[str, Any]], digests: str) -> Comparison:
+    """Compare the modules with these globals, and all that they import. A module that one side lacks is skipped."""
+    parts = (digests[at : at + _LENGTH] for at in range(0, len(digests), _LENGTH))
+    theirs, roots = dict(zip(parts, parts, strict=False)), {import_name(each): each for each in namespaces}
+    files = cache(lambda top: dict(modules.files_of(top, top)))
+    found = Comparison(next(iter(roots), ""), {}, [])
+    waiting, seen = [*roots], set()
+    while waiting:
+        if (name := waiting.pop()) in seen or _digest(name) not in theirs:
+            continue
+        seen.add(name)
+        if namespace := roots.get(name) or modules.attributes_of(sys.modules.get(name)):
+            found.imports.append((namespace, namespace.get("__spec__")))
+            source = _source_of(namespace)
+        else:
+            source = modules.read_source(name, files(name.partition(".")[0]).get(name, ""))
+        if source is not None:
+            if (digest := _digest(text := _essence(source))) != theirs[_digest(name)]:
+                found.changed[name] = digest
+            waiting += _imports_in(text, name if source.is_package else name.rpartition(".")[0], theirs)
+    return found
+
+
+def _source_of(namespace: Mapping[str, Any]) -> Source | None:
+    path, spec = namespace.get("__file__"), namespace.get("__spec__")
+    if not isinstance(path, str) or not path.endswith(".py"):
+        return None
+    # IPython's `%run` and autoreload replace code without a new spec.
+    is_replaced = "IPython" in sys.modules and (spec is None or "IPython.extensions.autoreload" in sys.modules)
+    if path not in _imported or _imported[path][0] is not spec or is_replaced:
+        _imported[path] = spec, modules.read_source(import_name(namespace), path)
+    return _imported[path][1]
+
+
+def _imports_in(text: str, package: str, known: Mapping[str, str]) -> Iterator[str]:
+    yield from re.findall(_IMPORT_CALLS, text)
+    for dots, module, listed in re.findall(_IMPORTS, re.sub(_COMMENTS, "", text)):
+        base = ".".join(filter(None, [dots and package.rsplit(".", len(dots) - 1)[0], module]))
+        for name in re.findall(r"([\w.*]+)(?:\s+as\s+\w+)?", listed):
+            if base:
+                yield f"{base}.{name}" if _digest(f"{base}.{name}") in known else base
+            else:
+                yield from (name, name.partition(".")[0])
+
+
+def _essence(source: Source) -> str:
+    text = source.text.decode("utf-8-sig", "surrogateescape").replace("\r\n", "\n")
+    for pattern in (_COMMENTS, _IGNORED):
+        text = "".join(filter(None, re.split(pattern, f"\n{text}\n")))  # Splitting keeps the captured strings.
+    return text.strip()
+
+
+def _digest(text: str) -> str:
+    return b2a_base64(sha256(text.encode(errors="surrogateescape")).digest())[:_LENGTH].decode()

@@ -1,0 +1,87 @@
+"""Warns when a program that has a task's code reads a result that other code has computed.
+
+A reply with outcomes names their tasks and the versions of their pools' code. The digests of a version's modules are
+fetched once, and only by a process that has defined a task for the queue.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from ...peers.errors import PenstockError
+
+if TYPE_CHECKING:
+    from ..connection.steps import Steps
+
+log = logging.getLogger("penstock.code")
+
+
+class Comparison(NamedTuple):
+    """How the code of a task in `module` differs from a pool's code.
+
+    `changed` has this process's digest of each module that differs. `imports` has the globals and the spec of each
+    compared module, which show whether it has been reloaded since.
+    """
+
+    module: str
+    changed: dict[str, str]
+    imports: list[tuple[Mapping[str, Any], object]]
+
+    def is_current(self) -> bool:
+        return not [1 for namespace, spec in self.imports if namespace.get("__spec__") is not spec]
+
+
+Compare = Callable[[str, str], Comparison]  # takes the name of a task and the digests of a pool's modules
+
+_watched: dict[str, tuple[Compare, dict[tuple[str, str], Comparison]]] = {}  # by queue, and then by task and version
+_reused: dict[str, set[int | None]] = {}  # the offsets of reused results, by queue
+_warned: dict[tuple[str, str], object] = {}
+
+
+def watch(queue: str, compare: Compare) -> None:
+    """Check the results of a queue from now on, and forget earlier comparisons."""
+    _watched[queue] = compare, {}
+
+
+def accept_reused(queue: str, offsets: Iterable[int | None]) -> None:
+    """Exempt stored results from the warning, because their fingerprint or `version` matches this program's."""
+    if queue in _watched:
+        _reused.setdefault(queue, set()).update(offsets)
+
+
+def mark(queue: str, body: Mapping[str, Any], outcomes: Sequence[Any]) -> Steps[None]:
+    """Mark each `JobOutcome` of a reply that other code has computed, so that reading it logs the warning."""
+    if queue not in _watched:
+        return
+    compare, compared = _watched[queue]
+    for task, version, ranges in body.get("codes", ()):
+        found = compared.get((task, version))
+        if found is None or not found.is_current():
+            from ..connection.operations import pool_code  # Workers import this module, but not the client.
+
+            try:
+                code = yield from pool_code(queue, version)
+            except PenstockError as error:  # The caller must still get its results. The next reply tries again.
+                log.debug("the code %s of %s cannot be compared: %s", version, queue, error)
+                return
+            found = compared[task, version] = compare(task or code["default"], code["modules"])
+        if found.changed and not found.changed.items() <= _warned.keys():
+            offsets = {offset for first, end in ranges for offset in range(first, end)} - _reused.get(queue, set())
+            for outcome in outcomes:
+                if outcome.offset in offsets:
+                    outcome._other_code = found.module, found.changed
+
+
+def warn(job: str, module: str, changed: Mapping[str, str]) -> None:
+    """Log the warning, unless this process has already warned about all these versions of its modules."""
+    this = object()  # `setdefault` is atomic, so only one thread warns.
+    if this in [_warned.setdefault(each, this) for each in changed.items()]:
+        log.warning(
+            "job %s was computed by other code than this program has: its pool had a different version of %s%s. "
+            "If the pool is out of date, restart it and submit the jobs again",
+            job,
+            f"the module{'s' * (len(changed) > 1)} {', '.join(sorted(changed))}",
+            "" if module in changed else f", which {module} uses",
+        )

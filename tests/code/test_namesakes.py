@@ -1,0 +1,123 @@
+"""Tasks with one name and queue never run each other's jobs, and a schedule runs only its own task."""
+
+from __future__ import annotations
+
+import importlib
+import sys
+
+import pytest
+from upgrade.old_release import FOURTH, OldRelease
+
+import penstock
+from penstock.cli.local.processes import stop
+from penstock.compute.tasks.known import job_name, remembering_tasks
+from penstock.testing.fixtures import broker as broker
+
+DELETE = "from penstock import task\n@task(queue=QUEUE)\ndef delete(): return __name__\n"
+FACTORY = """
+from penstock import task
+def make(kind):
+    @task(queue=QUEUE)
+    def delete(): return kind
+    return delete
+"""
+CLASS = "from penstock import task\nclass {0}:\n    @task(queue=QUEUE)\n    def delete(): return '{0}'\n"
+
+
+@pytest.fixture
+def load(tmp_path, monkeypatch):
+    def load(name, text):
+        (tmp_path / f"{name}.py").write_text(text.replace("QUEUE", "'namesakes'"))
+        importlib.invalidate_caches()
+        monkeypatch.setitem(sys.modules, name, None)
+        del sys.modules[name]
+        return importlib.import_module(name)
+
+    monkeypatch.syspath_prepend(tmp_path)
+    with remembering_tasks():
+        yield load
+
+
+def test_reloads_stubs_and_explicit_names_keep_the_short_name(load):
+    drafts = load("drafts", DELETE)
+    tasks = [drafts.delete, importlib.reload(drafts).delete]
+    for number, body in enumerate(["...", "'A stub.'", "raise NotImplementedError('in the pool')"]):
+        tasks.append(load(f"stub{number}", DELETE.replace("return __name__", body)).delete)
+    tasks.append(load("named", DELETE.replace("QUEUE", "QUEUE, name='delete'")).delete)
+    tasks += map(load("factory", FACTORY).make, "ab")  # Tests define tasks in this way.
+    assert {*map(job_name, tasks)} == {"delete"}
+    accounts = load("accounts", DELETE)
+    assert [*map(job_name, [accounts.delete, *tasks[:3]])] == ["accounts.delete", *["drafts.delete"] * 2, "delete"]
+
+
+@pytest.mark.parametrize("cell", [DELETE, FACTORY + "delete = make(1)\n"])
+def test_a_notebook_may_define_a_task_again(load, cell):
+    notebook = {"__name__": "__main__"}
+    for number in range(2):
+        exec(f"{cell}_{number} = delete".replace("QUEUE", "'namesakes'"), notebook)
+    assert job_name(notebook["delete"]) == "delete"
+
+
+def test_tasks_of_factories_and_classes_are_told_apart_or_refused(load, broker):
+    made = load("made", FACTORY + "a, b = make(1), make(2)\nmore = [make(3)]\n" + CLASS.format("C") + CLASS.format("D"))
+    names = [*map(job_name, [made.a, made.b, made.C.delete, made.D.delete])]
+    assert names == ["made.a", "made.b", "made.C.delete", "made.D.delete"]
+    with pytest.raises(penstock.InvalidArgument, match="several tasks called 'delete'"):
+        made.more[0].submit(broker.connect())
+
+
+def test_the_test_broker_runs_each_job_with_its_own_task(load, broker):
+    tasks = [load(name, DELETE).delete for name in ("drafts", "accounts")]
+    with broker.connect() as client:
+        jobs = [task.submit(client) for task in tasks]
+        broker.run_tasks("namesakes", tasks)
+        assert [job.result(0) for job in jobs] == ["drafts", "accounts"]
+        job = tasks[0].submit(client)
+        broker.run_tasks("namesakes", tasks[1])
+        with pytest.raises(penstock.JobFailed, match=r"names the task 'drafts\.delete'"):
+            job.result(0)
+
+
+def test_namesakes_with_one_version_do_not_share_results(load, broker):
+    tasks = [load(name, DELETE.replace("QUEUE", "QUEUE, reuse=True, version='1'")).delete for name in ("one", "two")]
+    with broker.connect() as client:
+        assert [task.submit(client).offset for task in tasks * 2] == [0, 1, 0, 1]
+
+
+@pytest.mark.slow
+def test_each_job_waits_for_the_pool_of_its_own_task(desk):
+    desk.write("accounts.py", DELETE)
+    desk.write("drafts.py", DELETE + DELETE.replace("delete", "save"))
+    desk.pool("--tasks=accounts", program=OldRelease(desk.directory / "old", FOURTH).program)
+    twice = "if __name__ == '__main__':\n    import accounts\n    print(delete.enqueue().result(60))"
+    assert desk.python(DELETE + twice, "accounts.py").stdout == "accounts\n"
+    desk.pool("--tasks=accounts")
+    both = desk.python("import accounts, drafts\nprint(drafts.delete.enqueue().id, accounts.delete.enqueue().id)")
+    draft, account = map(desk.client.job, both.stdout.split())
+    assert (account.result(60), draft.status()) == ("accounts", "queued")
+    desk.pool("--tasks=drafts")
+    assert draft.result(60) == "drafts"
+
+
+@pytest.mark.slow
+def test_a_schedule_never_runs_the_task_that_is_left(desk, caplog):
+    schedules, queue = desk.client.schedules, desk.queue
+    unknown, by_queue, by_task = names = [f"{queue}-{number}" for number in range(3)]
+    desk.write("drafts.py", DELETE)
+    desk.write("left.py", DELETE.replace("delete", "remind"))
+    desk.python(f"import penstock, drafts\npenstock.connect().schedules.add({by_task!r}, drafts.delete, every='1d')")
+    schedules.add(unknown, queue, {}, every="1d")
+    desk.pool("--tasks=drafts")
+    schedules.add(by_queue, queue, {}, every="1d")
+    assert [schedules.run(name).result(60) for name in names] == ["drafts"] * 3
+    stop(desk.pools[0])
+    waiting = [schedules.run(by_task)]
+    desk.pool("--tasks=left")
+    for name in (unknown, by_queue):
+        before = schedules.get(name)
+        schedules.add(name, queue, {}, every="1d", replace=True)
+        assert schedules.get(name) == before
+    assert caplog.text.count("still names the task 'delete'") == 1
+    waiting.append(schedules.run(by_queue))
+    assert schedules.run(unknown).result(60) == "left"
+    assert [job.status() for job in waiting] == ["queued"] * 2
