@@ -8,7 +8,6 @@ from decimal import Decimal
 from functools import partial, wraps
 
 import penstock
-from penstock.client.session.request import Request
 from penstock.compute.tasks.current_job import running_call
 
 NOISE = 0
@@ -21,19 +20,43 @@ def record(tag, value=None):
 
 
 def observe(tag):
-    def ask():
-        return (yield Request("job_info", {"queue": job.queue, "offset": job.offset})).body
-
     job, client = penstock.current_job(), running_call().origin.client
-    info = client._run(ask())
-    rate = client.describe(job.queue).rate
-    record(tag, {**info["properties"], **job.needs.named(), "queue": job.queue, "name": info["task"], "rate": rate})
+    info, rate = client.job(job.id).describe(), client.describe(job.queue).rate
+    record(tag, {**job.needs.named(), "queue": job.queue, "name": info.task, "priority": info.priority, "rate": rate})
 
 
-@task(
-    name="renamed", priority=7, retry_delay="3s", retry_backoff="exponential", retry_delay_max="9s", retry_jitter=40,
-    cores=1, gpus=1, memory=4096,
-)  # fmt: skip
+def flaky(tag, x):
+    """Fail `x` times."""
+    record(tag, time.monotonic())
+    if penstock.current_job().attempt <= x:
+        raise OSError("as planned")
+
+
+delayed = task(name="delayed", retry_delay="200ms")(flaky)
+doubled = task(name="doubled", retry_delay="100ms", retry_backoff="exponential")(flaky)
+capped = task(name="capped", max_failures=None, retry_delay="1ms", retry_backoff="exponential", retry_delay_max="1ms")(
+    flaky
+)
+
+
+@task(retry_delay="1000d", retry_jitter=50)
+def jittered(tag):
+    """Fail, and let a thread record the days until the retry and cancel the job."""
+    job = running_call().origin.client.job(penstock.current_job().id)
+
+    def watch():
+        for _ in range(6_000):
+            if (info := job.describe()).due_ms:
+                record(tag, (info.due_ms - info.submitted_ms) / 86_400_000)
+                job.cancel()
+                return
+            time.sleep(0.01)
+
+    threading.Thread(target=watch, daemon=True).start()
+    raise OSError("as planned")
+
+
+@task(name="renamed", priority=7, cores=1, gpus=1, memory=4096)
 def declared(tag):
     observe(tag)
 
@@ -43,7 +66,7 @@ def limited(tag):
     observe(tag)
 
 
-@task(time_limit="1s", max_failures=1)
+@task(time_limit="300ms", max_failures=1)
 def stuck(tag):
     time.sleep(30)
     record(tag)

@@ -8,6 +8,7 @@ import json
 import os
 import re
 import sys
+from concurrent.futures import CancelledError
 from pathlib import Path
 
 import lab
@@ -44,7 +45,18 @@ def schedule(task, args):
 
 
 def schedule_by_command(task, args):
-    cli("schedule", "add", "probe", task.queue, json.dumps(args), "--every=1d", "--replace", *known(task))
+    cli(
+        "schedule",
+        "add",
+        "probe",
+        "--queue",
+        task.queue,
+        "--args",
+        json.dumps(args),
+        "--every=1d",
+        "--replace",
+        *known(task),
+    )
     client.schedules.run("probe")
 
 
@@ -110,8 +122,8 @@ def outcome(task, *calls):
             ENTRIES[sys.argv[1]](task, {"tag": str(tag)} | ({} if x is None else {"x": x}))
         except penstock.InvalidArgument as error:
             refusal = str(error)
-        except penstock.PenstockError:
-            if task not in (lab.stuck, lab.failing):
+        except (penstock.PenstockError, CancelledError):
+            if task not in (lab.stuck, lab.failing, lab.jittered):
                 raise
         client.jobs(task.queue, status="unfinished").wait(60)
     jobs = [job.describe() for job in client.jobs(task.queue) if job.id not in before]
@@ -137,10 +149,10 @@ with contextlib.redirect_stderr(io.StringIO()), stack:
         "queue": declared("queue", "lab"),
         "name": declared("name", "renamed"),
         "priority": declared("priority", 7),
-        "retry_delay": declared("retry_delay_ms", 3000),
-        "retry_backoff": declared("retry_backoff", "exponential"),
-        "retry_delay_max": declared("retry_delay_max_ms", 9000),
-        "retry_jitter": declared("retry_jitter", 40),
+        "retry_delay": cell("retry_delay", lab.delayed, lambda seen: seen[1] - seen[0] > 0.19, 1),
+        "retry_backoff": cell("retry_backoff", lab.doubled, lambda seen: seen[2] - seen[1] > 0.19, 2),
+        "retry_delay_max": cell("retry_delay_max", lab.capped, lambda seen: len(seen) == 21, 20),  # 17 min without it
+        "retry_jitter": cell("retry_jitter", lab.jittered, lambda seen: 500 <= seen[0] < 1000),
         "cores": declared("cores", 1),
         "gpus": declared("gpus", 1),
         "memory": declared("memory_bytes", 4096),
