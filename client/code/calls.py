@@ -225,7 +225,8 @@ class CallMaker:
         if arguments is None and not callable(value):
             raise InvalidArgument(f"{value!r} is no function", "give a function, followed by its arguments")
         try:
-            return dump_function(value, findings) if arguments is None else dump(value, findings, arguments)
+            start = self._options.initializer
+            return dump_function(value, findings, start) if arguments is None else dump(value, findings, arguments)
         except Exception as error:  # pickling runs user code, which can raise anything
             raise unpicklable(error) from error
 

@@ -11,10 +11,12 @@ from __future__ import annotations
 
 import dis
 import functools
+import inspect
 import io
 import marshal
 import os
 import pickle
+import pkgutil
 import sys
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -25,9 +27,10 @@ from typing import Any, Final, NamedTuple
 
 import cloudpickle
 
+from ..jobs.spec import is_task
 from . import unpickling
 from .constants import LOOK_UPS, names_in_strings, referenced
-from .modules import codes_in
+from .modules import attributes_of, codes_in
 from .rows import LARGE_BYTES
 from .surroundings import imports_of
 
@@ -110,7 +113,30 @@ class Findings:
         return found, {name: self.fingerprint(value) for name, value in found.items()}
 
 
-def dump_function(function: Callable[..., Any], findings: Findings) -> Pickled:
+def dump_function(function: Any, findings: Findings, initializer: Any = None) -> Pickled:
+    """Pickle a function, or the function of a task.
+
+    A task hides its function from pickle, so the function travels with a copy of its globals. The worker imports the
+    task instead if those cannot be pickled, or if `initializer`, a partial function, may set one of them.
+    """
+    module, name = str(getattr(function, "__module__", "")), str(getattr(function, "__qualname__", ""))
+    home = attributes_of(sys.modules.get(module))
+    if home is findings.main or not is_task(home.get(name)) or getattr(home[name], "function", None) is not function:
+        return _dump_function(function, findings)
+    shared = _names_of(function) & _names_of(initializer and initializer.func) & home.keys()
+    if all(callable(home[each]) or type(home[each]) is ModuleType for each in shared):
+        with suppress(Exception):  # Pickling runs user code, which can raise anything.
+            return _dump_function(function, findings)
+    findings.modules.add(module)
+    return dump(_Reduced(pkgutil.resolve_name, (f"{module}:{name}.function",)), findings)
+
+
+def _names_of(function: Any) -> set[str]:
+    code = getattr(inspect.unwrap(function), "__code__", None)
+    return {name for each in (codes_in(code) if code else ()) for name in each.co_names}
+
+
+def _dump_function(function: Any, findings: Findings) -> Pickled:
     """Pickle a function. If the function is a global of `__main__`, unpickling makes it a global in the worker too."""
     # Behave like a forked worker: writes to a global `numpy.memmap` reach its file, but writes to a memmap that is
     # passed as an argument do not.

@@ -60,3 +60,46 @@ def test_a_call_runs_with_a_warning_if_the_machine_lacks_what_it_needs(desk):
     """)
     for words in ("needs cores=99999", "needs gpus=999", "needs memory='100TiB'", "ignores the hooks of double"):
         assert done.stderr.count(words) == 1, done.stderr
+
+
+@pytest.mark.slow
+def test_a_task_of_a_module_sees_locks_caches_and_what_the_script_or_the_initializer_has_set(desk):
+    desk.write(
+        "lab.py",
+        """
+        import functools, threading, penstock
+
+        LOCK, MODEL, FACTOR = threading.Lock(), None, 1
+
+        def load():
+            global MODEL
+            MODEL = "loaded"
+
+        @penstock.task
+        def locked(x):
+            with LOCK:
+                return x
+
+        @penstock.task
+        @functools.cache
+        def cached(x):
+            return x
+
+        @penstock.task
+        def predict(x):
+            return MODEL
+
+        @penstock.task
+        def scale(x):
+            return FACTOR * x
+    """,
+    )
+    desk.python("""
+        import lab, penstock
+
+        lab.FACTOR, tasks = 5, [lab.locked, lab.cached, lab.predict, lab.scale]
+        with penstock.Executor.local(max_workers=1, initializer=lab.load) as executor:
+            found = [executor.submit(each, 2).result(60) for each in tasks]
+        lab.load()
+        assert found == [each(2) for each in tasks], found
+    """)
