@@ -122,8 +122,7 @@ class Schedules(SyncMethods, BaseSchedules[Job]):
         if body is not None and (args is not None or task is not None or is_task(queue)):
             raise InvalidArgument("body and args are both given", "give a body, or a task and its arguments")
         spec, packed = job_for(SCHEDULE, queue, args, task, options)
-        if ONLY_TASK in spec.headers:  # A schedule may outlive its task, and no other task may then stand in.
-            spec = spec._replace(headers={CHECKED if key == ONLY_TASK else key: it for key, it in spec.headers.items()})
+        spec = spec._replace(headers=_strict(spec.headers))
         packed, header, asked = spec.pack(packed if body is None else body, is_checked=False)
         asked |= {"name": name, "queue": spec.queue, "tz": tz, "missed": missed, "overlap": overlap, "replace": replace}
         if (cron is None) == (every is None):
@@ -182,18 +181,28 @@ class Schedules(SyncMethods, BaseSchedules[Job]):
 
 
 def _add(asked: Mapping[str, Any], body: bytes, header: Header, is_job: bool) -> Steps[ScheduleInfo]:
+    former = None
+    with suppress(NotFound, PermissionDenied):
+        former = (yield from operations.describe_schedule(asked["name"])) if asked["replace"] else None
+    if former and former.body == body and header == _strict(former.headers):
+        header = former.headers  # A schedule of 0.4.0 must still count as identical, or it would start again.
     with suppress(ProtocolError):  # An older broker may not know the requests about pools.
-        if is_job and TASK not in (header or {}) and (task := (yield from _inferred_task(asked))):
+        if is_job and TASK not in (header or {}) and (task := (yield from _inferred_task(asked["queue"], former))):
             header = {**(header or {}), TASK: task, INFERRED: True}
     return (yield from operations.add_schedule(asked, wire.pack_payload([body], [header] if header else None)))
 
 
-def _inferred_task(asked: Mapping[str, Any]) -> Steps[str | None]:
+def _strict(headers: Mapping[str, Any]) -> dict[str, Any]:
+    """Forbid other tasks to stand in for a job's task, because a schedule may outlive its task."""
+    return {CHECKED if name == ONLY_TASK else name: value for name, value in headers.items()}
+
+
+def _inferred_task(queue: str, former: ScheduleInfo | None) -> Steps[str | None]:
     """Return the task for a schedule that names only a queue, or None if the connected pools do not agree on one.
 
     A replacement keeps the earlier choice, because applications add their schedules again at every start.
     """
-    queue, tasks = asked["queue"], set[str]()
+    tasks = set[str]()
     for offer in (yield from operations.pool_offers(queue)):
         own = {task for each, task in offer.runs if each == queue and not pool_option(task)}
         if len(own) > 1:
@@ -201,10 +210,8 @@ def _inferred_task(asked: Mapping[str, Any]) -> Steps[str | None]:
                 own = {(yield from operations.pool_code(queue, offer.info.code))["default"]} & own or own
         tasks |= own
     task = min(tasks) if len(tasks) == 1 else None
-    with suppress(NotFound, PermissionDenied):
-        former = (yield from operations.describe_schedule(asked["name"])) if asked["replace"] else None
-        if former and former.queue == queue and (INFERRED in former.headers or TASK not in former.headers):
-            task = former.headers.get(TASK)
-            if task and tasks and task not in tasks:
-                log.warning("the schedule %s still names the task %r: give a task to change that", former.name, task)
+    if former and former.queue == queue and (INFERRED in former.headers or TASK not in former.headers):
+        task = former.headers.get(TASK)
+        if task and tasks and task not in tasks:
+            log.warning("the schedule %s still names the task %r: give a task to change that", former.name, task)
     return task

@@ -57,3 +57,11 @@ def test_an_application_can_wrap_or_mock_the_client(broker, client):
     assert job.result(0) == Decimal("1.5")
     half.submit(mock := Mock(), Decimal(3))
     mock.submit.assert_called_once_with("halves", {"amount": "3"}, task="half", create={}, priority=4)
+
+
+def test_a_paused_schedule_of_an_earlier_release_stays_paused_when_it_is_added_again(client):
+    headers = {"penstock.typed": True, "penstock.only-task": True}
+    client.create_queue("halves")
+    client.schedules.add("daily", "halves", {"amount": "3"}, task="half", every="1d", priority=4, headers=headers)
+    before = client.schedules.pause("daily")
+    assert client.schedules.add("daily", half, {"amount": Decimal(3)}, every="1d", replace=True) == before
