@@ -4,6 +4,9 @@ msgpack itself supports None, bool, int, float, str, bytes, list and dict. `_PLA
 The data of each extension is itself a msgpack value, so programs in other languages can read it. NumPy arrays are
 extension 78, and objects that consist of arrays are extension 79 (see `arrays.py`). Any other value is refused with a
 hint on how to convert it, because a value that came back as a different type would be a silently wrong result.
+
+msgpack has headers of several lengths for each type, and packers choose the shortest. The longest header therefore
+serves as a *mark* that other readers do not notice. It marks converted results, and the unset fields of models.
 """
 
 from __future__ import annotations
@@ -27,6 +30,17 @@ NESTED_MAX = 32  # The maximum nesting depth of tuples and sets. Each level uses
 REUSED_BYTES = 64 << 10  # A packer that has produced more is not used again, because it would keep its large buffer.
 
 WHAT_FITS = "use None, bool, int, float, complex, str, bytes, lists, tuples, sets, dictionaries, dates and numpy arrays"
+
+_LONGEST: dict[type, bytes] = {dict: b"\xdf", list: b"\xdd", str: b"\xdb"}
+_MARKED_KEY = b"\xdb\0\0"
+
+
+class MarkedKey(str):
+    """A key of a dictionary that `pack` marks. `unpack` returns it as a string, and `unpack_marked` restores it."""
+
+
+class _HasMarkedKey(Exception):
+    """Interrupts msgpack's packer, which cannot write marks."""
 
 
 class _Plain(NamedTuple):
@@ -118,6 +132,8 @@ def pack(value: Any) -> bytes:
         packer = msgpack.Packer(default=partial(_pack_other, 0), strict_types=True)
     try:
         packed: bytes = packer.pack(value)
+    except _HasMarkedKey:
+        return _pack_parts(value)
     except (TypeError, ValueError, OverflowError) as error:  # This includes UnicodeEncodeError for lone surrogates.
         raise InvalidArgument(f"this value cannot be packed: {error}", WHAT_FITS) from error
     if len(packed) <= REUSED_BYTES:
@@ -138,6 +154,63 @@ def unpack(data: bytes | memoryview) -> Any:
         raise ProtocolError(
             f"these bytes are not a packed value: {type(error).__name__}: {error}", "pack it with msgpack"
         ) from error
+
+
+def pack_marked(value: Any) -> bytes:
+    """Serialize a value with the longest header. Floats, booleans and some other types have only one header."""
+    if type(value) is int and -(1 << 63) <= value < 1 << 63:
+        return b"\xd3" + value.to_bytes(8, "big", signed=True)
+    data = pack(value)
+    if type(value) is str:
+        return _LONGEST[str] + len(body := value.encode()).to_bytes(4, "big") + body
+    if type(value) in (dict, list):
+        header = msgpack.Packer().pack_array_header(len(value))  # A dictionary's header has the same length.
+        return _LONGEST[type(value)] + len(value).to_bytes(4, "big") + data[len(header) :]
+    if type(value) in (tuple, set, frozenset) and type(ext := msgpack.unpackb(data, strict_map_key=False)) is not list:
+        return b"\xc9%b%c%b" % (len(ext.data).to_bytes(4, "big"), ext.code, ext.data)
+    return data
+
+
+def is_marked(data: bytes) -> bool:
+    """Return whether a packed value has a longer header than it needs."""
+    if data[0] == 0xD3:
+        return int.from_bytes(data[1:], "big", signed=True) >= -(1 << 31)
+    return data[0] in b"\xdf\xdd\xdb\xc9" and data[1:3] == b"\0\0"
+
+
+def has_marked_keys(data: bytes) -> bool:
+    """Return whether a packed value may contain a `MarkedKey`."""
+    return _MARKED_KEY in data
+
+
+def unpack_marked(data: bytes) -> Any:
+    """Deserialize bytes like `unpack`, but restore each `MarkedKey`."""
+    value = unpack(data)
+    if type(value) not in (dict, list, tuple) or not has_marked_keys(data):
+        return value
+    if type(value) is tuple:
+        return tuple(unpack_marked(msgpack.unpackb(data).data))
+    reader, parts = msgpack.Unpacker(max_buffer_size=len(data)), []
+    reader.feed(data)
+    for _ in range(reader.read_array_header() if type(value) is list else 2 * reader.read_map_header()):
+        start = reader.tell()
+        reader.skip()
+        parts.append(data[start : reader.tell()])
+    if type(value) is list:
+        return [*map(unpack_marked, parts)]
+    keys = [MarkedKey(unpack(key)) if key.startswith(_MARKED_KEY) else unpack(key) for key in parts[::2]]
+    return dict(zip(keys, map(unpack_marked, parts[1::2]), strict=True))
+
+
+def _pack_parts(value: Any) -> bytes:
+    """Serialize a `MarkedKey`, or a dictionary, list or tuple that contains one."""
+    if type(value) is MarkedKey:
+        return pack_marked(str(value))
+    packer = msgpack.Packer()
+    if isinstance(value, dict):
+        return b"".join([packer.pack_map_header(len(value)), *(pack(key) + pack(value[key]) for key in value)])
+    data = b"".join([packer.pack_array_header(len(value)), *map(pack, value)])
+    return data if isinstance(value, list) or _sends_lists() else pack(msgpack.ExtType(_BY_TYPE[tuple].code, data))
 
 
 def _pack(value: Any, depth: int) -> bytes:
@@ -167,6 +240,8 @@ def _pack_other(depth: int, value: Any) -> Any:
         if depth == NESTED_MAX:
             raise InvalidArgument(f"more than {NESTED_MAX} tuples or sets are nested", "use lists")
         return msgpack.ExtType(plain.code, _pack(plain.to_plain(value), depth + 1))
+    if type(value) is MarkedKey:
+        raise _HasMarkedKey
     if (parts := parts_of(value)) is not None:
         return msgpack.ExtType(MADE_OF_ARRAYS, _pack(parts, depth + 1))
     # A caller that has an array has already imported numpy. Do not import it here, because that is slow.

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Mapping
 from datetime import datetime
+from enum import Enum
 from importlib import import_module
 from typing import Any, Final
 
@@ -86,7 +87,7 @@ def to_pandas(rows: Iterable[Mapping[str, Any]]) -> Any:
     pandas, series = library("pandas", "pandas"), {}
     for name, values in _columns(rows).items():
         kinds, has_gaps = _kinds(values), any(value is None for value in values)
-        dtype: Any = object if len(kinds) > 1 else None
+        dtype: Any = object if len(kinds) > 1 or any(issubclass(kind, Enum) for kind in kinds) else None
         if kinds == {float} or (not kinds and name == "seconds"):
             dtype = "float64"
         elif kinds == {bool} and has_gaps:

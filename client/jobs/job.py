@@ -20,8 +20,8 @@ from typing import TYPE_CHECKING, Any, Generic, Self
 
 from ...peers.errors import Closed, NoQuorum, NotFound, Timeout
 from ...peers.job_status import UNFINISHED, JobStatus
+from ...peers.reuse import SAVED_TYPES
 from ...peers.units import Duration
-from ...peers.values import unpack
 from ..connection import operations
 from ..connection.base_connection import BaseConnection, Consistency
 from ..connection.steps import Deadline, Steps, once_each, within
@@ -29,6 +29,7 @@ from ..connection.sync_methods import SyncMethods
 from ..session.request import OneWayRequest, Request
 from ..types.info import JobInfo, Reason
 from . import other_code
+from .decoders import of_tasks
 from .idle import explained, with_idle_warning
 from .outcomes import PARK_MS, JobOutcome, Unpacker
 from .read_ahead import read_ahead_of
@@ -115,7 +116,14 @@ class BaseJob:
 
     def _saved(self, name: str) -> Steps[Any]:
         data = yield from operations.saved_value(self.queue, self.offset, name)
-        return None if data is None else unpack(data)
+        if data is None:
+            return None
+        shapes = yield from operations.saved_value(self.queue, self.offset, SAVED_TYPES)
+        types = of_tasks("saved_types").SavedTypes(shapes)
+        is_missing = name in types.shapes and not types.entry(name, data)
+        if is_missing and data != (yield from operations.saved_value(self.queue, self.offset, name)):
+            return (yield from self._saved(name))  # The job has replaced the value and its types in the meantime.
+        return types.unpack(data, types.entry(name, data), is_needed=False)
 
     def _end(self, timeout: Duration | None) -> Steps[JobOutcome]:
         deadline = Deadline(timeout)

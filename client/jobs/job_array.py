@@ -17,6 +17,7 @@ from ...peers.errors import PenstockError
 from ...peers.job_status import JobStatus
 from ...peers.limits import RETRY_MAX
 from ...peers.units import Duration
+from ...peers.values import is_marked
 from ..connection import operations
 from ..connection.base_connection import BaseConnection
 from ..connection.steps import Deadline, Steps
@@ -26,6 +27,7 @@ from ..types.info import JobInfo
 from ..types.job_ids import Span, array_id, distinct, parse_id, spans_of
 from .array_reading import ArrayReading, ArrayWait, InOrder, JobRange, ranges_of
 from .completions import statuses
+from .decoders import Decoders
 from .job import BaseJob, Job
 from .keeping import missing_results
 from .outcomes import JobOutcome, Unpacker
@@ -155,11 +157,11 @@ class BaseJobArray(Sequence[J]):
         """Return whether the array contains a job more than once."""
         return len(self._spans) > 1 and sum(count for _, count in distinct(self._spans)) < len(self)
 
-    def _table(self) -> JobTable:
+    def _table(self, decoders: Decoders | None = None) -> JobTable:
         """Return a reader that yields a table row for each job."""
         from .job_table import JobTable
 
-        return JobTable(self.queue, self._spans, self._is_repeated())
+        return JobTable(self.queue, self._spans, self._is_repeated(), decoders)
 
     def _to_pandas(self, timeout: Duration | None, wait: bool) -> Steps[Any]:
         from .frames import library, to_pandas
@@ -168,7 +170,7 @@ class BaseJobArray(Sequence[J]):
         pandas = library("pandas", "pandas")  # Fail before waiting for hours.
         if wait:
             yield from self._until_ended(timeout)
-        table, rows = self._table(), list[dict[str, Any]]()
+        table, rows = self._table(Decoders(self.queue, self._unpack)), list[dict[str, Any]]()
         while not table.over:
             rows += [dict(columns_of(row)) for row in (yield from table.more())]
         for warning in filter(None, (table.missing, table.warning, (yield from self._mixed_code()))):
@@ -221,6 +223,11 @@ class BaseJobArray(Sequence[J]):
         bad = [error for outcome in outcomes if (error := outcome.error) is not None]
         if bad:
             raise _with_hint(bad[0], f"{len(bad)} of {len(outcomes)} jobs did not end well: outcomes() has all of them")
+        if self._unpack is None and any(outcome.data and is_marked(outcome.data) for outcome in outcomes):
+            log.warning(
+                "the results of %s are plain values, such as a string for a Decimal, because this array does not come "
+                "from their task: convert them, or use to_pandas()", self.id,
+            )  # fmt: skip
         return [outcome.value for outcome in outcomes]
 
     def _mixed_code(self) -> Steps[str]:
@@ -397,6 +404,9 @@ class JobArray(SyncMethods, BaseJobArray[Job]):
         result that is a dictionary gets a column for each key instead, such as `result.price`. Columns such as
         `job.memory_bytes` describe the run. A failed job raises no error: its row has an `error` and no result.
         A warning is logged if some rows have no result.
+
+        Decimals and enums keep their types. Dataclasses and models count as dictionaries, and UUIDs and paths are
+        strings. If you have opened the array by its id, import its task first, or you get plain values and a warning.
 
         Args:
             timeout: How long to wait for all jobs together. `None` waits forever.

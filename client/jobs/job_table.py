@@ -4,17 +4,19 @@ from __future__ import annotations
 
 from collections import Counter, deque
 from collections.abc import Iterator, Mapping
+from enum import Enum
+from functools import partial
 from typing import Any, Final
 
 from ...peers.job_status import JobStatus
 from ...peers.limits import ITEMS_MAX
 from ...peers.units import datetime_of
-from ..connection.operations import search_jobs
 from ..connection.steps import Deadline, Steps
 from ..types.job_details import JobRun, host_of
 from ..types.job_ids import Span
 from ..types.job_search import JobRow
 from .array_reading import ArrayReading, InOrder, ranges_of
+from .decoders import Decoders, rows_between
 from .keeping import missing_results
 from .outcomes import NOT_KEPT, JobOutcome
 
@@ -24,11 +26,12 @@ FIRST_COLUMNS: Final = ("id", "status", "error", "seconds", "host")
 class JobTable:
     """A reader that returns a table row for each job of an array, in array order and page by page.
 
-    Unfinished jobs also get a row. `is_repeated` means that the array may contain a job twice.
+    Unfinished jobs also get a row. `is_repeated` means that the array may contain a job twice. Without `decoders`,
+    the rows have plain values.
     """
 
-    def __init__(self, queue: str, spans: list[Span], is_repeated: bool) -> None:
-        self._queue, self._spans, self._is_repeated = queue, spans, is_repeated
+    def __init__(self, queue: str, spans: list[Span], is_repeated: bool, decoders: Decoders | None = None) -> None:
+        self._queue, self._spans, self._is_repeated, self._decoders = queue, spans, is_repeated, decoders
         self._parts = (
             (start, min(ITEMS_MAX, first + count - start))
             for first, count in spans
@@ -70,8 +73,10 @@ class JobTable:
             self._reading = InOrder(ArrayReading(self._queue, kept, Deadline(None)), offsets, self._is_repeated)
         first, count = next(self._parts)
         self._left -= count
-        known = yield from self._known(first, first + count)
-        self._incomplete += sum(first <= at < first + count and not job.has_all_arguments for at, job in known.items())
+        known = yield from rows_between(self._queue, first, first + count, True)
+        if decoders := self._decoders:
+            yield from decoders.learn([*known], known)
+        self._incomplete += sum(not job.has_all_arguments for job in known.values())
         rows = []
         for offset in range(first, first + count):
             outcome = None
@@ -79,7 +84,10 @@ class JobTable:
                 while not self._outcomes:
                     self._outcomes += yield from self._reading.more()
                 outcome = self._outcomes.popleft()
+                outcome._unpack = partial(decoders.result, offset) if decoders else None
             rows.append(_row(f"{self._queue}/{offset}", known.get(offset), outcome))
+            if decoders and offset in known:
+                rows[-1]["arguments"] = decoders.arguments(offset, known[offset].arguments)
             if outcome is None or not outcome._has_result or offset not in known:
                 status = rows[-1]["status"]
                 if status == JobStatus.DONE:
@@ -88,16 +96,6 @@ class JobTable:
                     rows[-1]["error"] = f"no result is kept: {NOT_KEPT}"
                 self._missing[status] += 1
         return rows
-
-    def _known(self, first: int, end: int) -> Steps[dict[int, JobRow]]:
-        """Return the JobRow of each job whose offset is in [first, end), keyed by offset."""
-        known: dict[int, JobRow] = {}
-        after: int | None = first - 1
-        while after is not None and after < end - 1:
-            page = yield from search_jobs(self._queue, False, end - 1 - after, after, True, {})
-            known |= {int(job.id.rpartition("/")[2]): job for job in page.jobs}
-            after = page.next
-        return known
 
 
 def _row(id: str, job: JobRow | None, outcome: JobOutcome | None) -> dict[str, Any]:
@@ -135,7 +133,7 @@ def columns_of(row: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
             yield from () if value is None else ((name, value),)
             continue
         for key, each in value.items():
-            column = str(key)
+            column = str(key.value if isinstance(key, Enum) else key)
             is_taken = column in (*FIRST_COLUMNS, "retried_as", "result") or column.startswith(("result.", "job."))
             if name == "labels":
                 is_taken |= column in arguments if isinstance(arguments, Mapping) else column == "arguments"

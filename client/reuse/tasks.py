@@ -51,7 +51,7 @@ def identify(
         if any(each and each.get("ranks") for each in options.get("needs") or ()):
             raise Doubt("its jobs have different numbers of ranks")
         fingerprint = fingerprint_of(spec.source)
-        digests = [fingerprint.of_arguments((TYPED in spec.headers,), values.unpack(body))[0] for body in bodies]
+        digests = [fingerprint.of_arguments(_conversion(spec, body), values.unpack(body))[0] for body in bodies]
     except Doubt as doubt:
         stored.warn(name, doubt)
         return spec, [], str(doubt)
@@ -86,3 +86,9 @@ def submit_reusing(
     if not is_single:
         tally.report()
     return submitted
+
+
+def _conversion(spec: JobSpec, body: bytes) -> tuple[Any, ...]:
+    """Return what distinguishes calls with equal plain arguments. Only the body shows a model's unset fields."""
+    is_typed = TYPED in spec.headers
+    return (True, body) if is_typed and values.has_marked_keys(body) else (is_typed,)

@@ -14,7 +14,7 @@ from ...client.types.job_errors import reason_of
 from ...peers.errors import CommandFailed, Interrupted, InvalidArgument, JobCancelled, ProtocolError
 from ...peers.headers import CHECKED, ONLY_TASK, POSITIONAL, REUSE, TARGET, TYPED, pool_option
 from ...peers.log_lines import NOTE
-from ...peers.values import pack, unpack
+from ...peers.values import has_marked_keys, pack, unpack, unpack_marked
 from ..protocol.frames import Fault
 from ..protocol.job_errors import pack_exception, trace_of_user
 from ..tasks.current_job import CurrentJob, cancellable, mark_coroutine, mark_returned, running_call
@@ -231,6 +231,7 @@ def checked_arguments(task: Task[..., Any], body: bytes, headers: Headers) -> di
     if signature is not None:
         try:
             if signature.converts and ((is_marked := _has(headers, TYPED)) or task.typed):
+                arguments = unpack_marked(body) if is_marked and has_marked_keys(body) else arguments
                 arguments = signature.from_plain(arguments, is_json=not is_marked)
             if task.batch:
                 return arguments

@@ -29,7 +29,6 @@ from ...peers.job_status import UNFINISHED
 from ...peers.limits import REASON_KEPT_MAX
 from ...peers.log_lines import STDERR
 from ...peers.units import Duration
-from ...peers.values import unpack
 from ..process.threads import computing_with
 from .ending import Killed, pool_stop
 from .job_metadata import JobMetadata, needs_of
@@ -146,33 +145,40 @@ class CurrentJob:
         parents = client_header(self._headers, AFTER) or ()
         return tuple(array_id(queue, [(first, count)]) for queue, first, count in parents)
 
-    def parent_results(self, timeout: Duration | None = 60) -> list[Any]:
+    def parent_results(self, timeout: Duration | None = 60, *, typed: bool = False) -> list[Any]:
         """Fetch the results of all parent jobs from the broker, and return them in the order of `parents`.
 
-        If the broker is unreachable, the method waits until it is back.
+        Decimals and enums keep their types. That needs the parent's task, so a warning is logged if this process has
+        not imported it. If the broker is unreachable, the method waits until it is back.
 
         Args:
             timeout: How long to wait for each entry of `parents` that has unfinished jobs. `None` waits forever.
+            typed: If true, also rebuild dataclasses, models, UUIDs and paths. By default, they are dictionaries and
+                strings.
 
         Raises:
+            InvalidArgument: With `typed`, a result cannot be rebuilt.
             JobFailed: A parent is dead, which is possible with `on_failure="release"`.
             JobCancelled: A parent was cancelled or has expired.
             NotFound: A result is no longer kept.
             Timeout: A parent did not finish in time.
         """
-        return [outcome.result() for outcome in self.parent_outcomes(timeout)]
+        return [outcome.result() for outcome in self.parent_outcomes(timeout, typed=typed)]
 
-    def parent_outcomes(self, timeout: Duration | None = 60) -> list[JobOutcome]:
+    def parent_outcomes(self, timeout: Duration | None = 60, *, typed: bool = False) -> list[JobOutcome]:
         """Fetch the outcomes of all parent jobs from the broker, and return them in the order of `parents`.
 
         Each outcome has a `status`, and a `value` or an `error`. Use this with `on_failure="release"`, where parents
         may have failed. Raises `Timeout` if a parent does not finish within `timeout`. If the broker is unreachable,
-        the method waits until it is back.
+        the method waits until it is back. `typed` has the same meaning as in `parent_results`.
         """
+        from ...client.jobs.decoders import Decoders  # Imported late to keep startup fast.
 
         def fetch(parent: str, client: Client) -> list[JobOutcome]:
             jobs = client.job_array(parent)
-            return jobs.outcomes(None if UNFINISHED.isdisjoint(jobs.statuses()) else timeout)
+            outcomes = jobs.outcomes(None if UNFINISHED.isdisjoint(jobs.statuses()) else timeout)
+            client._run(Decoders(jobs.queue, typed=typed).attach(outcomes))
+            return outcomes
 
         return [outcome for parent in self.parents for outcome in self._origin.read(partial(fetch, parent))]
 
@@ -202,7 +208,8 @@ class CurrentJob:
             **kwargs: The keyword arguments of the function.
 
         Returns:
-            The function's result, from this attempt or an earlier one.
+            The function's result, from this attempt or an earlier one. Decimals, enums, UUIDs, paths, dataclasses and
+            models keep their types. The list of these types counts as one of the job's 100 values.
 
         Raises:
             InvalidArgument: This attempt has already run a step with this name, or the result cannot be saved.
@@ -216,7 +223,7 @@ class CurrentJob:
             return self._awaited_step(name, call)
         with self._saved.step(name):
             data = self._saved.find(name)
-            return unpack(self._saved.save(name, call) if data is None else data)
+            return self._saved.value_of(self._saved.save(name, call) if data is None else data)
 
     async def _awaited_step(self, name: str, call: Callable[[], Awaitable[Any]]) -> Any:
         from asyncio import to_thread
@@ -226,7 +233,7 @@ class CurrentJob:
             if data is None:
                 value = await call()
                 data = await to_thread(self._saved.save, name, lambda: value)
-            return unpack(data)
+            return self._saved.value_of(data)
 
     def step_id(self, name: str) -> str:
         """Return an idempotency key for the step with this name, to pass to an external service.
@@ -262,7 +269,7 @@ class CurrentJob:
         In a collective job, all ranks must read this property together.
         """
         data = self._saved.find("")
-        return None if data is None else unpack(data)
+        return None if data is None else self._saved.value_of(data)
 
     # -- reports -----------------------------------------------------------------------------------------------------
 

@@ -83,6 +83,15 @@ def find_task(queue: str, name: str) -> AnyTask | None:
     return tasks.get(name) or next(every, None)
 
 
+def decoders_of(queue: str) -> dict[str, Any]:
+    """Return the decoders of a queue's tasks by each unambiguous name that their jobs may carry, or "" for no name."""
+    tasks = dict(known_tasks(queue))
+    found = {name: task._unpack for name, task in tasks.items() if job_name(task) == name}
+    if len(tasks) == len(found) == 1:
+        (found[""],) = found.values()
+    return {it: task._unpack for name in tasks for task in _alive(queue, name)[::-1] if (it := full_name(task))} | found
+
+
 def full_name(task: AnyTask) -> str | None:
     """Return the module and variable of a task, or None if it has `name=` or is local to a running function."""
     variable = None if task.named else _variable_of(task)

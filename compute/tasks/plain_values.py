@@ -8,17 +8,21 @@ from __future__ import annotations
 
 import dataclasses
 import sys
+from collections.abc import Callable
 from decimal import Decimal
 from enum import Enum
+from functools import partial
 from pathlib import PurePath
-from typing import Any, Final
+from typing import Any, Final, Literal
 from uuid import UUID
 
 from ...peers import values
 from ...peers.errors import InvalidArgument
 
 AS_STRINGS: Final = (UUID, Decimal, PurePath)
-_SCALARS: Final = frozenset({type(None), bool, int, float, str, bytes})
+SCALARS: Final = frozenset({type(None), bool, int, float, str, bytes})
+
+Fields = Literal["all", "needed", "set"]
 
 
 def is_model(cls: type) -> bool:
@@ -40,31 +44,82 @@ def can_travel(value: Any) -> bool:
     return True
 
 
-def to_plain(value: Any, only_set: bool = False) -> Any:
+def to_plain(value: Any, fields: Fields = "all") -> Any:
     """Convert dataclasses, models, enums and similar objects in `value` to types that msgpack can serialize.
 
-    With `only_set`, pydantic models omit their unset fields.
+    `fields` selects the fields of pydantic models. "needed" omits the unset fields whose defaults the receiver can
+    supply. The name of each unset field that remains is a `MarkedKey`.
     """
     cls = type(value)
-    if cls in _SCALARS:
+    if cls in SCALARS:
         return value
     if isinstance(value, Enum):
         return to_plain(value.value)
     if isinstance(value, AS_STRINGS):
         return str(value)
     if is_model(cls):
-        dumped = value.model_dump(by_alias=not knows_names(cls), exclude_unset=only_set, round_trip=True)
-        return _with_json_leaves(to_plain(dumped))
+        dumped = value.model_dump(by_alias=not knows_names(cls), exclude_unset=fields == "set", round_trip=True)
+        return merged(_with_json_leaves(to_plain(dumped)), value, partial(_mark_unset, fields == "needed"))
     if dataclasses.is_dataclass(cls):
-        return {name: to_plain(item, only_set) for name, item in _fields_of(value).items()}
+        return {name: to_plain(item, fields) for name, item in fields_of(value).items()}
     if isinstance(value, dict):
-        return {to_plain(key): to_plain(item, only_set) for key, item in value.items()}
+        return {to_plain(key): to_plain(item, fields) for key, item in value.items()}
     if not isinstance(value, list | tuple | set | frozenset):
         return value
-    items = [to_plain(item, only_set) for item in value]
-    if isinstance(value, set | frozenset) and _SCALARS.issuperset(map(type, items)):
+    items = [to_plain(item, fields) for item in value]
+    if isinstance(value, set | frozenset) and SCALARS.issuperset(map(type, items)):
         return set(items) if isinstance(value, set) else frozenset(items)
     return tuple(items) if isinstance(value, tuple) else items
+
+
+def merged(plain: Any, value: Any, choose: Callable[[Any, Any], Any]) -> Any:
+    """Replace each part of `plain`, from the inside out, with `choose(part, the matching part of value)`."""
+    cls = type(value)
+    if cls in SCALARS:
+        return plain
+    if getattr(cls, "__pydantic_root_model__", False):
+        return merged(plain, value.root, choose)
+    if isinstance(plain, dict) and (is_model(cls) or dataclasses.is_dataclass(cls)):
+        fields = fields_of(value)
+        plain = {key: merged(item, fields.get(_field_name(cls, key)), choose) for key, item in plain.items()}
+    elif isinstance(plain, dict) and isinstance(value, dict):
+        pairs = {to_plain(key): (key, item) for key, item in value.items()}
+        pairs = {str(key): pair for key, pair in pairs.items()} | pairs  # JSON has only strings as keys.
+        plain = dict(merged(pair, pairs.get(pair[0]), choose) for pair in plain.items())
+    elif isinstance(plain, list | tuple) and isinstance(value, list | tuple) and len(plain) <= len(value):
+        plain = type(plain)(merged(item, other, choose) for item, other in zip(plain, value, strict=False))
+    elif isinstance(plain, list | set | frozenset) and isinstance(value, set | frozenset):
+        items = {repr(to_plain(item)): item for item in value}
+        plain = type(plain)(merged(item, items.get(repr(item)), choose) for item in plain)
+    return choose(plain, value)
+
+
+def _field_name(cls: type, key: Any) -> Any:
+    fields = getattr(cls, "model_fields", {})
+    return key if key in fields else next((name for name, field in fields.items() if field.alias == key), key)
+
+
+def _mark_unset(omits_defaults: bool, plain: Any, value: Any) -> Any:
+    if not isinstance(plain, dict) or not is_model(cls := type(value)):
+        return plain
+    marked = {}
+    for key, item in plain.items():
+        field = cls.model_fields.get(name := _field_name(cls, key))
+        if field is None or name in value.model_fields_set:
+            marked[key] = item
+            continue
+        # Any other factory may give another value in the receiver, even if it gives the same value twice here.
+        default = field.default_factory() if field.default_factory in (list, dict, set) else field.default
+        if not omits_defaults or difference(getattr(value, name), default, name):
+            marked[values.MarkedKey(key)] = item
+    return marked
+
+
+def restore_unset(plain: Any, value: Any) -> Any:
+    """Remove the fields that `plain` marks as unset from the set fields of a model. Pass this function to `merged`."""
+    if isinstance(plain, dict) and is_model(cls := type(value)):
+        value.model_fields_set.difference_update(_field_name(cls, it) for it in plain if type(it) is values.MarkedKey)
+    return plain
 
 
 def knows_names(model: Any) -> bool:
@@ -78,12 +133,12 @@ def _with_json_leaves(plain: Any) -> Any:
         return {key: _with_json_leaves(item) for key, item in plain.items()}
     if isinstance(plain, list | tuple):
         return type(plain)(map(_with_json_leaves, plain))
-    if type(plain) in _SCALARS or can_travel(plain):
+    if type(plain) in SCALARS or can_travel(plain):
         return plain
     return sys.modules["pydantic_core"].to_jsonable_python(plain, fallback=repr)
 
 
-def _fields_of(value: Any) -> dict[str, Any]:
+def fields_of(value: Any) -> dict[str, Any]:
     if is_model(type(value)):
         return {name: getattr(value, name, None) for name in type(value).model_fields} | (value.model_extra or {})
     return {field.name: getattr(value, field.name) for field in dataclasses.fields(value) if hasattr(value, field.name)}
@@ -100,7 +155,7 @@ def difference(sent: Any, arrived: Any, where: str) -> str:
     if is_converted(cls) and cls is not type(arrived) and not isinstance(sent, str | int | float):
         return changed
     if is_model(cls) or dataclasses.is_dataclass(cls):
-        ours, theirs = _fields_of(sent), _fields_of(arrived)
+        ours, theirs = fields_of(sent), fields_of(arrived)
         parts = [(item, theirs.get(name), f"{where}.{name}") for name, item in ours.items()]
     elif isinstance(sent, dict) and isinstance(arrived, dict) and len(sent) == len(arrived):
         parts = [(key, other, f"a key of {where}") for key, other in zip(sent, arrived, strict=True)]

@@ -21,7 +21,7 @@ from uuid import UUID
 
 from ...peers.errors import InvalidArgument, shown
 from ...peers.units import duration_ms
-from .plain_values import difference, is_converted, is_model, knows_names, to_plain
+from .plain_values import Fields, difference, is_converted, is_model, knows_names, merged, restore_unset, to_plain
 from .type_checks import check_of, words_of
 
 _UNIONS: Final = (typing.Union, types.UnionType)
@@ -73,14 +73,19 @@ def checked_plain(value: Any, annotation: Any, where: str, only_set: bool = Fals
 
     Raises InvalidArgument if the receiver could not rebuild the same value from the result and `annotation`.
     """
+    # If a model does not accept the values of its own factories, it may still work without them.
+    for fields in ("needed", "set") if only_set else ():
+        with suppress(InvalidArgument):
+            return _checked_plain(value, annotation, where, fields)
+    return _checked_plain(value, annotation, where, "all")
+
+
+def _checked_plain(value: Any, annotation: Any, where: str, fields: Fields) -> Any:
     try:
-        plain = to_plain(value, only_set)
+        plain = to_plain(value, fields)
         found = difference(value, Rebuilder(False).rebuild(plain, annotation, where), where)
     except (RecursionError, TypeError, ValueError) as error:
         raise InvalidArgument(f"{where} cannot be sent: {error}") from error
-    # Try again with the model's unset fields included, because a default such as a new UUID differs each time.
-    if found and only_set:
-        return checked_plain(value, annotation, where)
     if found:
         hint = "annotate it with exactly its type, because values are rebuilt from annotations; or send a plain value"
         if is_model(type(value)) and type(value) is _unwrapped(annotation):
@@ -175,7 +180,9 @@ class Rebuilder:
 
     def _model(self, plain: Any, model: Any) -> Any:
         by_name = {"by_name": True, "by_alias": False} if knows_names(model) and not self._is_json else {}
-        return model.model_validate(plain, strict=False, **by_name)
+        made = model.model_validate(plain, strict=False, **by_name)
+        merged(plain, made, restore_unset)
+        return made
 
     def _record(self, plain: Any, annotation: Any, cls: Any, where: str) -> Any:
         """Rebuild a dataclass, a named tuple or a TypedDict."""

@@ -29,10 +29,11 @@ from ...peers.errors import (
 from ...peers.headers import FIRST_JOB, STUDY
 from ...peers.job_status import JobStatus
 from ...peers.limits import SAVED_BYTES, SAVED_NAME_MAX
-from ...peers.reuse import OTHER_CODE
+from ...peers.reuse import OTHER_CODE, SAVED_TYPES
 from ...peers.values import pack
 from .ending import NEVER, Ending, pool_stop
 from .job_metadata import JobMetadata
+from .saved_types import SavedTypes
 
 if TYPE_CHECKING:
     from ...client import Client
@@ -45,6 +46,7 @@ FULL_PAUSE_S = 1.0
 STARTED = "penstock.started"  # The name of the value that `keep_first_id` saves.
 
 T = TypeVar("T")
+Saved = tuple[bytes, Any]  # a packed value, and its entry in `SavedTypes`
 
 
 class JobOrigin:
@@ -99,7 +101,7 @@ class JobOrigin:
 
 
 class SavedValues:
-    """The packed values that one job has saved, by name.
+    """The values that one job has saved, by name.
 
     In a collective job, all ranks of `comm` make the same calls. The first rank does the work and broadcasts the value.
     """
@@ -118,6 +120,8 @@ class SavedValues:
         # The names of the `CurrentJob.step` calls that this attempt has run or is running, each with the value that
         # `ends_seen` had at its start.
         self._steps: dict[str, int] = {}
+        self._known_types: SavedTypes | None = None
+        self._lock = threading.RLock()  # Steps may run in several threads, and all their types are one saved value.
 
     @contextmanager
     def step(self, name: str) -> Iterator[None]:
@@ -139,8 +143,29 @@ class SavedValues:
             del self._steps[name]  # The step has failed, so free its name and let the task try it again.
             raise
 
-    def find(self, name: str) -> bytes | None:
+    def find(self, name: str) -> Saved | None:
         """Return the packed value with this name, or None if nothing was saved."""
+        if self._is_new and name not in self._names:
+            return None
+
+        def read() -> Saved | None:
+            with self._lock:
+                return None if (data := self._read(name)) is None else (data, self._types.entry(name, data))
+
+        found: Saved | None = self._on_first_rank(read)
+        return found
+
+    def value_of(self, saved: Saved) -> Any:
+        """Rebuild what `find` or `save` has returned. Raises InvalidArgument if its class is unknown or has changed."""
+        return (self._known_types or SavedTypes(None)).unpack(*saved)
+
+    @property
+    def _types(self) -> SavedTypes:
+        with self._lock:
+            self._known_types = self._known_types or SavedTypes(self._read(SAVED_TYPES))
+            return self._known_types
+
+    def _read(self, name: str) -> bytes | None:
         if self._is_new and name not in self._names:
             return None
         if (here := self._origin.saved_here) is not None and name in here:
@@ -150,14 +175,13 @@ class SavedValues:
         def ask(client: Client) -> bytes | None:
             return client._run(saved_value(self._job.queue, self._job.offset, name))
 
-        found: bytes | None = self._on_first_rank(lambda: self._origin.read(ask))
-        return found
+        return self._origin.read(ask)
 
-    def save(self, name: str, make: Callable[[], Any]) -> bytes:
+    def save(self, name: str, make: Callable[[], Any]) -> Saved:
         """Call `make`, save its result under `name`, and return the packed result."""
-        data: bytes = self._on_first_rank(lambda: self._save(name, make()))
+        saved: Saved = self._on_first_rank(lambda: self._save(name, make()))
         self._names.add(name)
-        return data
+        return saved
 
     def keep_first_id(self) -> None:
         """Make sure that the next run of a study continues this call, even if the call dies in its first step."""
@@ -193,7 +217,7 @@ class SavedValues:
                 self._store(OTHER_CODE, pack(True))
                 self._names.add(OTHER_CODE)
 
-    def _save(self, name: str, value: Any) -> bytes:
+    def _save(self, name: str, value: Any) -> Saved:
         """Pack and store a value. Raises InvalidArgument if it cannot be saved.
 
         That error makes the job dead at once, because a retry would repeat the side effects and fail again.
@@ -203,7 +227,7 @@ class SavedValues:
             self.check_return(f"the step {name!r}", self._steps[name])
         what = f"the step {name!r} did run, but its result" if name else "the state"
         try:
-            data = pack(value)
+            data, entry = self._types.pack(value)
         except InvalidArgument as error:
             raise InvalidArgument(f"{what} cannot be saved: {error.message}", error.hint) from error
         if len(data) > SAVED_BYTES:
@@ -214,10 +238,15 @@ class SavedValues:
         if self.is_of_study and name not in self._names:
             from .study_checks import warn_of_changed_types  # Imported late to keep startup fast.
 
-            warn_of_changed_types(value, data)
+            warn_of_changed_types(value, self.value_of((data, entry)))
         self.check_files()  # This comes first, because the process may be killed right after the value is stored.
-        self._store(name, data)
-        return data
+        if entry or name in self._types.shapes:  # The types come first, so that no value is ever stored without them.
+            with self._lock:
+                self._store(SAVED_TYPES, self._types.add(name, data, entry, self._read(name)))
+                self._store(name, data)
+        else:
+            self._store(name, data)
+        return data, entry
 
     def _store(self, name: str, data: bytes) -> None:
         if self._origin.saved_here is not None:

@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import Any
 
 from ...client.code.modules import stamp_of
-from ...peers.values import unpack
 
 log = logging.getLogger("penstock")
 
@@ -23,9 +22,9 @@ def has_changed_file(listing: str) -> bool:
     return any([*stamp_of(stamp[0])] != stamp for stamp in stamps)
 
 
-def warn_of_changed_types(value: Any, data: bytes) -> None:
+def warn_of_changed_types(value: Any, restored: Any) -> None:
     """Warn once for each type in `value` that its packed form does not keep. An executor's results keep all types."""
-    pairs = [(value, unpack(data))]
+    pairs = [(value, restored)]
     while pairs:
         before, after = pairs.pop()
         if type(before) is not type(after):

@@ -15,7 +15,7 @@ import typing
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
-from functools import cached_property, partial, update_wrapper
+from functools import cached_property, update_wrapper
 from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, Protocol, TypeAlias, TypeVar, Unpack, overload
 
 from ...client.code.surroundings import script
@@ -33,7 +33,7 @@ from .parameters import Parameters
 from .rebuilding import hints_of, needs_rebuilding
 from .signature import Signature
 from .task_mistakes import refuse_impossible, refuse_no_function, warn, warn_if_wrapped
-from .typed_results import unpack_result
+from .typed_results import Decoder
 from .wrapper_code import is_async
 
 if TYPE_CHECKING:
@@ -412,7 +412,9 @@ class Task(Generic[P, R]):
 
     @cached_property
     def _unpack(self) -> Callable[[bytes], Any] | None:
-        return None if self._returns is None else partial(unpack_result, self._returns, self.typed)
+        """The decoder of the task's jobs, or None if their arguments and results are plain values."""
+        has_types = self._returns is not None or (self._signature is not None and self._signature.converts)
+        return Decoder(self._returns, self.typed, self._signature) if has_types else None
 
     @cached_property
     def _features(self) -> list[str]:

@@ -1,21 +1,23 @@
 """Packing and rebuilding of results whose types come from the task's return annotation.
 
 A task that is annotated `-> Order` but returns a dictionary must deliver that dictionary. So the submitter has to know
-whether a result was converted, while all other readers must see only the plain value. msgpack has headers of several
-lengths for each type, and packers choose the shortest. A converted result is marked by using the longest header.
+whether a result was converted, while all other readers must see only the plain value. A converted result therefore
+has the mark that `peers/values.py` describes.
 """
 
 from __future__ import annotations
 
+from contextlib import suppress
+from decimal import Decimal
+from enum import Enum
 from typing import Any, Final
-
-import msgpack
 
 from ...peers import values
 from ...peers.errors import InvalidArgument
+from .plain_values import merged
 from .rebuilding import Rebuilder, checked_plain
+from .signature import Signature
 
-_LONGEST: Final = {dict: b"\xdf", list: b"\xdd", str: b"\xdb", int: b"\xd3"}
 # msgpack always uses its longest header for values of this length, so they cannot be marked as converted.
 _LONG: Final = 1 << 16
 
@@ -25,39 +27,71 @@ def pack_converted(result: Any, annotation: Any) -> bytes:
 
     Raises InvalidArgument if the result cannot be converted.
     """
-    plain = checked_plain(result, annotation, "the result")
-    data = values.pack(plain)
-    if type(plain) is int and _can_be_marked(plain):
-        return _LONGEST[int] + plain.to_bytes(8, "big", signed=True)
-    if type(plain) is str:
-        return _LONGEST[str] + len(body := plain.encode()).to_bytes(4, "big") + body
-    if type(plain) in (dict, list):
-        # This gives the header length for a dictionary too, which equals that of a list.
-        header = msgpack.Packer().pack_array_header(len(plain))
-        return _LONGEST[type(plain)] + len(plain).to_bytes(4, "big") + data[len(header) :]
-    return data
+    return values.pack_marked(checked_plain(result, annotation, "the result"))
 
 
-def unpack_result(annotation: Any, is_typed: bool, data: bytes) -> Any:
-    """Unpack a job's result, and rebuild the object that the task returned.
+class Decoder:
+    """Rebuilds the values of one task's jobs for all readers. `returns` is the return annotation, or None.
 
-    Raises InvalidArgument if a converted result does not fit the task's return annotation.
+    The methods raise InvalidArgument if a converted value does not fit its annotation.
     """
-    plain = values.unpack(data)
-    is_known = _can_be_marked(plain)
-    is_converted = is_known and data[:1] == _LONGEST[type(plain)]
-    if is_known and not is_converted and not is_typed:
-        return plain
-    try:
-        return Rebuilder(is_known and not is_converted).rebuild(plain, annotation, "the result")
-    except InvalidArgument as error:
-        if not is_converted:
+
+    def __init__(self, returns: Any, is_typed: bool, signature: Signature | None) -> None:
+        self.returns, self._is_typed, self._signature = returns, is_typed, signature
+
+    def __call__(self, data: bytes) -> Any:
+        """Unpack a job's result, and rebuild the object that the task returned."""
+        if self.returns is None:
+            return values.unpack(data)
+        plain, is_converted = values.unpack_marked(data), values.is_marked(data)
+        is_plain = not is_converted and _can_be_marked(plain)
+        if is_plain and not self._is_typed:
             return plain
-        error.hint = "the pool may have another version of the task: client.job(id).result() returns the plain value"
-        raise
+        try:
+            return Rebuilder(is_plain).rebuild(plain, self.returns, "the result")
+        except InvalidArgument as error:
+            if not is_converted:
+                return values.unpack(data)
+            error.hint = (
+                "the pool may have another version of the task: client.job(id).result() returns the plain value"
+            )
+            raise
+
+    def result(self, data: bytes, is_whole: bool) -> Any:
+        """Return a result with its decimals and enums, or with all its types if `is_whole` is true."""
+        value = self(data) if is_whole else merged(values.unpack(data), self(data), _decimal_or_enum)
+        if not self._is_typed and not values.is_marked(data):
+            # A `StrEnum` or `IntEnum` is sent without a mark. A result that does not fit was returned as it is.
+            with suppress(InvalidArgument):
+                return merged(value, Rebuilder(False).rebuild(value, self.returns, ""), _equal_enum)
+        return value
+
+    def argument(self, name: str, plain: Any) -> Any:
+        """Return an argument with its decimals and enums. It may come from Python or from JSON."""
+        if self._signature is None or plain is None:
+            return plain
+        try:
+            value = self._signature.from_plain({name: plain}, is_json=False)
+        except InvalidArgument:
+            value = self._signature.from_plain({name: plain}, is_json=True)
+        return merged(plain, value[name], _decimal_or_enum if self._is_typed else _unless_number)
+
+
+def _decimal_or_enum(plain: Any, value: Any) -> Any:
+    members = value if isinstance(value, set | frozenset) and value else [value]  # Some sets are sent as lists.
+    return value if all(isinstance(each, Decimal | Enum) for each in members) else plain
+
+
+def _unless_number(plain: Any, value: Any) -> Any:
+    """Keep a number that was given for a Decimal, because an untyped task has received that number."""
+    return plain if isinstance(value, Decimal) and type(plain) is not str else _decimal_or_enum(plain, value)
+
+
+def _equal_enum(plain: Any, value: Any) -> Any:
+    return value if isinstance(value, Enum) and value == plain else plain
 
 
 def _can_be_marked(plain: Any) -> bool:
     if type(plain) is int:
         return -(1 << 31) <= plain < 1 << 63
-    return type(plain) in _LONGEST and len(plain) < (_LONG // 4 if type(plain) is str else _LONG)
+    return type(plain) in (dict, list, str) and len(plain) < (_LONG // 4 if type(plain) is str else _LONG)

@@ -1,0 +1,120 @@
+"""Finds the decoders of jobs that are known only by their ids, among the tasks that this process has imported."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from importlib import import_module
+from typing import Any, Final
+
+from ...peers.errors import InvalidArgument, PermissionDenied
+from ...peers.headers import BUNDLED, CALL, PICKLED, TARGET, TYPED, pool_option
+from ...peers.limits import ITEMS_MAX
+from ...peers.values import is_marked, unpack
+from ..connection.operations import search_jobs
+from ..connection.steps import Steps
+from ..session.request import Request
+from ..types.job_search import JobRow
+from .outcomes import JobOutcome
+
+log = logging.getLogger("penstock")
+
+_LONG: Final = b"\xdd\xdf"  # Very long lists and dictionaries start like this, whether or not they were converted.
+_IMPORT: Final = "its task is unknown here: import the task's module, and submit jobs with the task's name"
+_PICKLE: Final = "an executor has pickled it: call pickle.loads if you trust the queue's workers"
+
+
+def of_tasks(module: str) -> Any:
+    """Import a module of `compute/tasks/`, on which the client must not depend while it is imported."""
+    return import_module(f"{__name__.partition('.')[0]}.compute.tasks.{module}")
+
+
+def rows_between(queue: str, first: int, end: int, arguments: bool) -> Steps[dict[int, JobRow]]:
+    """Return the JobRow of each job whose offset is in [first, end), keyed by offset."""
+    known: dict[int, JobRow] = {}
+    after: int | None = first - 1
+    while after is not None and after < end - 1:
+        page = yield from search_jobs(queue, False, min(ITEMS_MAX, end - 1 - after), after, arguments, {})
+        known |= {at: job for job in page.jobs if (at := int(job.id.rpartition("/")[2])) < end}
+        after = page.next
+    return known
+
+
+class Decoders:
+    """Gives the jobs of one queue their decimals and enums, and warns once if it cannot.
+
+    `own` is the decoder of all jobs, if it is known. With `typed`, results get all their types or raise an error.
+    """
+
+    def __init__(self, queue: str, own: Any = None, typed: bool = False) -> None:
+        self._queue, self._own, self._typed, self._has_warned = queue, own, typed, False
+        self._by_name = of_tasks("known").decoders_of(queue)
+        self._names: dict[int, str] = {}  # the names of the jobs' tasks, by offset
+        self._is_converted: dict[str, bool] = {}  # whether the first job of each unknown task had converted arguments
+
+    def learn(self, offsets: Sequence[int], rows: Mapping[int, JobRow]) -> Steps[None]:
+        """Find the tasks of these jobs. The broker is asked only about the jobs whose rows do not say enough."""
+        for offset in () if self._own else offsets:
+            name = (rows[offset].task or "") if offset in rows else BUNDLED
+            if name == BUNDLED or not (name in self._by_name or name in self._is_converted):
+                info = (yield Request("job_info", {"queue": self._queue, "offset": offset})).body
+                module, _, short = str(info["headers"].get(TARGET, "")).partition(":")
+                name = full if (full := f"{module}.{short}") in self._by_name else short or info["task"] or ""
+                self._is_converted[name] = TYPED in info["headers"]
+            self._names[offset] = name
+
+    def attach(self, outcomes: Sequence[JobOutcome]) -> Steps[None]:
+        """Make the outcomes of consecutive jobs decode their values. Plain results of plain tasks cost no request."""
+        has_types = any(each and each.returns is not None for each in self._by_name.values())
+        done = [it for it in outcomes if it.data and (has_types or _is_suspect(it.data))]
+        rows: dict[int, JobRow] = {}
+        with suppress(PermissionDenied):  # A worker may lack the right to search, and `learn` then asks for each job.
+            rows = (yield from rows_between(self._queue, done[0].offset, done[-1].offset + 1, False)) if done else {}
+        yield from self.learn([outcome.offset for outcome in done], rows)
+        for outcome in done:
+            outcome._unpack = partial(self.result, outcome.offset)
+
+    def result(self, offset: int, data: bytes) -> Any:
+        name = self._names.get(offset, "")
+        if (decoder := self._own or self._by_name.get(name)) and decoder.returns is not None:
+            try:
+                return decoder.result(data, self._typed)
+            except InvalidArgument as error:
+                self._complain(offset, f"it does not fit this version of its task: {error.message}")
+        elif is_marked(data) or (data[0] in _LONG and not (decoder or name in self._by_name or pool_option(name))):
+            self._complain(offset, _IMPORT)
+        elif name.startswith((CALL, PICKLED)) and _is_pickle(data):
+            self._complain(offset, _PICKLE)
+        return unpack(data)
+
+    def arguments(self, offset: int, plain: Any) -> Any:
+        name = self._names.get(offset, "")
+        if (decoder := self._own or self._by_name.get(name)) and isinstance(plain, dict):
+            plain = dict(plain)
+            for key, value in plain.items():
+                try:
+                    plain[key] = decoder.argument(key, value)
+                except InvalidArgument as error:
+                    self._complain(offset, f"it does not fit its annotation: {error.message}")
+        elif self._is_converted.get(name):
+            self._complain(offset, _IMPORT)
+        return plain
+
+    def _complain(self, offset: int, why: str) -> None:
+        text = f"a value of job {self._queue}/{offset} cannot get its type back, because {why}"
+        if self._typed:
+            raise InvalidArgument(text)
+        if not self._has_warned:
+            self._has_warned = True
+            log.warning("%s. You get plain values, such as a string for a Decimal.", text)
+
+
+def _is_suspect(data: bytes) -> bool:
+    return is_marked(data) or data[0] in _LONG or _is_pickle(data)
+
+
+def _is_pickle(data: bytes) -> bool:
+    """Return whether a result consists of bytes that start and end like a pickle."""
+    return data[0] in b"\xc4\xc5\xc6" and b"\x80" in data[2:6] and data.endswith(b".")

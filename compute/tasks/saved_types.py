@@ -1,0 +1,124 @@
+"""Describes the types in a saved value, which has no annotation from which it could be rebuilt.
+
+A *shape* is None for a plain value. Otherwise it is the name of the value's class and the shapes of its parts. If all
+parts have the same shape, it is listed once. A job saves its shapes as one more value, so that older readers find the
+plain values. Names are looked up only among the classes that the process has, because importing a module runs its code.
+"""
+
+from __future__ import annotations
+
+import logging
+import sys
+import zlib
+from dataclasses import is_dataclass
+from functools import partial
+from itertools import cycle
+from pathlib import PosixPath
+from typing import Any, Final
+
+from ...peers.errors import InvalidArgument
+from ...peers.values import pack, unpack, unpack_marked
+from .plain_values import SCALARS, difference, fields_of, is_converted, to_plain
+from .rebuilding import Rebuilder
+
+log = logging.getLogger("penstock")
+
+_CONTAINERS: Final = (dict, list, tuple, set, frozenset)
+
+
+class SavedTypes:
+    """The shapes of one job's values, by the value's name and the checksum of its bytes."""
+
+    def __init__(self, data: bytes | None) -> None:
+        self.shapes: dict[str, dict[int, Any]] = unpack(zlib.decompress(unpack(data))) if data else {}
+        self._classes: dict[str, Any] = {_name_of(cls): cls for cls in _CONTAINERS}
+
+    def pack(self, value: Any) -> tuple[bytes, Any]:
+        """Return a value's plain bytes and its entry for `add`, or None if it needs none. Raises InvalidArgument.
+
+        The entry says whether the plain value may stand in for the value, as a string may for a `StrEnum`.
+        """
+        try:
+            try:
+                return pack(value), (shape := self._shape_of(False, value)) and [shape, True]
+            except InvalidArgument:
+                data, shape = pack(plain := to_plain(value)), self._shape_of(True, value)
+            if found := difference(value, self._rebuilt(plain, shape), "the value"):
+                raise InvalidArgument(found, "save a plain value")
+        except (RecursionError, TypeError, ValueError) as error:
+            raise InvalidArgument(f"this value cannot be packed: {error}") from error
+        return data, [shape, False]
+
+    def add(self, name: str, data: bytes, entry: Any, stored: bytes | None) -> bytes:
+        """Record the entry for `data`, and return all shapes, packed.
+
+        The entry for the `stored` value stays, because the process may die before it has replaced that value.
+        """
+        old = zlib.crc32(stored or b"")
+        self.shapes[name] = {old: self.shapes.get(name, {}).get(old), zlib.crc32(data): entry}
+        return pack(zlib.compress(pack(self.shapes)))
+
+    def entry(self, name: str, data: bytes) -> Any:
+        return self.shapes[name].get(zlib.crc32(data)) if name in self.shapes else None
+
+    def unpack(self, data: bytes, entry: Any, is_needed: bool = True) -> Any:
+        """Rebuild a value. If that fails, raise InvalidArgument, or warn and return the plain value if it will do."""
+        try:
+            return self._rebuilt(unpack_marked(data), entry[0]) if entry else unpack(data)
+        except InvalidArgument as error:
+            if is_needed and not entry[1]:
+                raise
+            log.warning("a saved value is returned as a plain value, because %s", error)
+            return unpack(data)
+
+    def _shape_of(self, has_lists: bool, value: Any) -> Any:
+        """Return a value's shape. `has_lists` means that `to_plain` is used, which turns some sets into lists."""
+        if (cls := type(value)) in SCALARS:
+            return None
+        shape_of = partial(self._shape_of, has_lists)
+        if cls not in _CONTAINERS and is_converted(cls):
+            self._classes[_name_of(cls)] = cls
+            return [_name_of(cls), [*map(shape_of, fields_of(value).items())] if is_dataclass(cls) else []]
+        base = next((each for each in _CONTAINERS if isinstance(value, each)), None)
+        if base is None or SCALARS.issuperset(map(type, value.items() if base is dict else value)):
+            return None
+        shapes = [*map(shape_of, _parts_of(value, base))]
+        if not any(shapes) and not (has_lists and base in (set, frozenset)):
+            return None
+        return [_name_of(base), shapes[:1] if shapes.count(shapes[0]) == len(shapes) else shapes]
+
+    def _rebuilt(self, plain: Any, shape: Any) -> Any:
+        if shape is None:
+            return plain
+        name, shapes = shape
+        cls = self._classes[name] = self._classes.get(name) or _class_called(name)
+        parts = [*map(self._rebuilt, _parts_of(plain, cls), cycle(shapes))] if shapes else []
+        if cls in _CONTAINERS:
+            return cls(parts)
+        return Rebuilder(False).rebuild(dict(parts) if shapes else plain, cls, "the saved value")
+
+
+def _parts_of(value: Any, cls: type) -> Any:
+    """Return the parts of a container in an order that is the same for its plain form, and in every process."""
+    if cls in (set, frozenset):
+        return sorted(value, key=lambda item: repr(to_plain(item)))
+    return value.items() if isinstance(value, dict) else value
+
+
+def _name_of(cls: type) -> str:
+    # The module that defines PosixPath depends on the version of Python.
+    return "pathlib:Path" if cls is PosixPath else f"{cls.__module__}:{cls.__qualname__}"
+
+
+def _class_called(name: str) -> type:
+    """Find a class in its module, or else take the newest class of that name, which may be local or unpickled."""
+    module, _, path = name.partition(":")
+    cls: Any = getattr(sys.modules.get(module), "__dict__", {}).get(path)
+    if isinstance(cls, type) and is_converted(cls):
+        return cls
+    classes: list[type] = [object]
+    while classes:
+        classes += type.__subclasses__(each := classes.pop())
+        if each.__qualname__ == path and each.__module__ == module and is_converted(each):
+            return each
+    raise InvalidArgument(f"the saved value has the unknown class {name}", f"import {module} before you read the value")

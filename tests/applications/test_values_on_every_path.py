@@ -1,0 +1,149 @@
+"""Random values of all supported types keep their value and type on every path, as in the direct call.
+
+To add a path, add a row to PATHS. Its function takes a `Trip` and a value, and returns the result that it has read.
+"""
+
+import asyncio
+import os
+from datetime import date
+from random import Random
+
+import pytest
+from kit.value_samples import LEAVES, Box, described, random_type
+
+import penstock
+from penstock.compute.tasks.plain_values import can_travel
+from penstock.compute.tasks.task import Task
+
+SEEDS = int(os.environ.get("VALUE_SEEDS", 12))
+
+
+def samples():
+    """Yield each type by itself, and then nested types, as (annotation, value, whether the task is typed)."""
+    found = [(leaf, values[-1]) for leaf, values in LEAVES.items()]
+    found.append((Box[set[date]], Box({date(2026, 1, 31)})))
+    for seed in range(SEEDS):
+        annotation, make = random_type(Random(seed), 1 + seed % 3)
+        found.append((annotation, make()))
+    for number, (annotation, value) in enumerate(found):
+        # An untyped task gets the plain value of a StrEnum or IntEnum, unless something else has to be converted.
+        needs_typed = can_travel(value) and ("Color" in repr(value) or "Level" in repr(value))
+        yield annotation, value, needs_typed or number % 2 == 1
+
+
+def echo(annotation, typed, received):
+    def run(value):
+        received.append(value)
+        return value
+
+    run.__annotations__ = {"value": annotation, "return": annotation}
+    return Task(run, queue="paths", name="echo", max_failures=1, typed=typed)
+
+
+class Trip:
+    """A task that returns its argument, and a broker of `penstock.testing` that runs it."""
+
+    def __init__(self, broker, client, annotation, typed):
+        self.broker, self.client, self.received = broker, client, []
+        self.task = echo(annotation, typed, self.received)
+
+    def run(self, handle=None):
+        self.broker.run_tasks("paths", self.task)
+        return handle
+
+    def array(self, value):
+        return self.run(self.task.submit_many(self.client, [{"value": value}]))
+
+    def inside(self, read, attempts=1, **options):
+        """Call `read` with the current job in each attempt of another job, and return what it has returned last."""
+        found = []
+
+        def reader():
+            found.append(read(penstock.current_job()))
+            if len(found) < attempts:
+                raise OSError("the next attempt reads the value again")
+
+        task = Task(reader, queue="readers")
+        job = task.options(**options).submit(self.client)
+        self.broker.run_tasks("readers", task)
+        job.result(0)
+        assert [described(each) for each in found] == [described(found[0])] * attempts
+        return found[-1]
+
+    def gathered(self, parent, typed=True):
+        return self.inside(lambda job: job.parent_results(typed=typed)[0], after=parent)
+
+
+def through_executor(trip, value):
+    with penstock.Executor(trip.client) as executor:
+        future = executor.submit(trip.task, value)
+        assert future.job_id
+        return trip.run(future).result(20)
+
+
+def through_schedule(trip, value):
+    trip.client.schedules.add("daily", trip.task, {"value": value}, every="1d", replace=True)
+    return trip.gathered(trip.run(trip.client.schedules.run("daily")))
+
+
+def through_async_client(trip, value):
+    async def main():
+        async with await penstock.connect_async(trip.broker.endpoints) as client:
+            return await trip.run(await trip.task.submit(client, value)).result(20)
+
+    return asyncio.run(main())
+
+
+def through_state(trip, value):
+    def read(job):
+        if job.attempt == 1:
+            job.save(trip.task(value))
+        return job.saved
+
+    return trip.inside(read, attempts=2)
+
+
+PATHS = {
+    "submit": lambda trip, value: trip.run(trip.task.submit(trip.client, value)).result(0),
+    "client.submit": lambda trip, value: trip.run(trip.client.submit(trip.task, {"value": value})).result(0),
+    "submit_many": lambda trip, value: trip.array(value).results(0)[0],
+    "enqueue": lambda trip, value: trip.run(trip.task.enqueue(value)).result(0),
+    "parent_results": lambda trip, value: trip.gathered(trip.array(value)),
+    "step": lambda trip, value: trip.inside(lambda job: job.step("step", lambda: trip.task(value)), attempts=2),
+    "state": through_state,
+    "executor": through_executor,
+    "schedule": through_schedule,
+    "AsyncClient": through_async_client,
+}
+
+
+QUICK = ("submit", "parent_results", "step")
+
+
+@pytest.mark.parametrize("path", [it if it in QUICK else pytest.param(it, marks=pytest.mark.slow) for it in PATHS])
+def test_arguments_and_results_are_those_of_the_direct_call(broker, client, path):
+    for annotation, value, typed in samples():
+        trip = Trip(broker, client, annotation, typed)
+        result = PATHS[path](trip, value)
+        assert [*map(described, [*trip.received, result])] == [described(trip.task(value))] * 2, (annotation, typed)
+
+
+@pytest.mark.slow
+def test_parents_and_tables_have_decimals_and_enums_inside_plain_values(broker, client, caplog):
+    for annotation, value, typed in samples():
+        trip = Trip(broker, client, list[annotation], typed)  # pandas leaves the items of a list alone.
+        jobs = trip.array([value])
+        expected = described(trip.received[0], is_whole=can_travel(value))
+        assert described(trip.gathered(jobs, typed=False)) == expected, annotation
+        frame = (jobs if typed else client.job_array(jobs.id)).to_pandas()
+        assert described(frame["result"][0]) == expected, annotation
+        if "Change" not in str(annotation):  # Arguments omit the defaults of models.
+            assert described(frame["value"][0]) == described([value], is_whole=can_travel(value)), annotation
+    assert not caplog.messages
+
+
+@pytest.mark.slow
+def test_a_local_executor_returns_what_the_direct_call_returns():
+    with penstock.Executor.local(max_workers=1) as executor:
+        for annotation, value, typed in samples():
+            assert described(executor.submit(echo(annotation, typed, []), value).result(60)) == described(value)
