@@ -120,7 +120,7 @@ class PoolSettings:
         return Path(self.folder, f"stack-{pid}")
 
     def to_text(self) -> str:
-        return json.dumps(asdict(self))
+        return json.dumps(asdict(self)).replace("=", r"\u003d")  # See `LinkSettings.to_text`.
 
     @classmethod
     def from_environment(cls) -> PoolSettings:

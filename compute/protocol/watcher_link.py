@@ -44,7 +44,8 @@ class LinkSettings:
     silence_s: float
 
     def to_text(self) -> str:
-        return json.dumps(asdict(self))
+        # Open MPI 4 does not forward a variable whose value has an equals sign, and more than a third of all keys do.
+        return json.dumps(asdict(self)).replace("=", r"\u003d")
 
     @classmethod
     def from_environment(cls) -> Self | None:

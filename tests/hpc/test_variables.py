@@ -11,6 +11,7 @@ from penstock.compute.pool.hosts import check_hosts, launcher_names, placement
 from penstock.compute.process.lone_mpi import ON_THIS_HOST
 from penstock.compute.process.places import Place
 from penstock.compute.process.resources import gpus_of_mpi_process, memory_of
+from penstock.compute.protocol import watcher_link
 from penstock.compute.tasks.commands import NOT_INHERITED
 from penstock.peers.errors import InvalidArgument
 
@@ -102,3 +103,9 @@ def test_open_mpi_gets_the_same_hosts_as_mpich(tmp_path: Path) -> None:
 def test_smaller_worlds_name_their_hosts_as_the_launcher_does(hosts, names):
     places = [Place("a.example", "node1", (), ()), Place("b.example", "node2", (), ())] * 2
     assert launcher_names(hosts, places, {}) == {"a.example": names[0], "b.example": names[1]}
+
+
+def test_a_key_with_an_equals_sign_is_written_so_that_open_mpi_forwards_it(monkeypatch):
+    settings = watcher_link.LinkSettings("tcp://head:1", "a=b", "secret", 6.0)
+    monkeypatch.setenv(watcher_link.VARIABLE, settings.to_text())
+    assert ("=" in settings.to_text(), watcher_link.LinkSettings.from_environment()) == (False, settings)
