@@ -29,7 +29,7 @@ from ...peers.system import system
 from ..process import mpi_files
 from ..process.child_end import ChildEnd
 from ..process.places import Place
-from ..process.process_table import freeze, started_ticks
+from ..process.process_table import family, freeze, started_ticks
 from ..protocol.frames import Frame, Kind, unpack
 from ..protocol.job_errors import Stacks, how_it_ended
 
@@ -188,5 +188,5 @@ class MpiWorld:
             self.places[frame.rank] = Place.unpack(place)
             if len(self.places) == self._size:
                 self.ready_s = time.monotonic()
-                self._files = mpi_files.files_of(self.pids)
+                self._files = mpi_files.files_of({*self.pids, *family(self.pid)})
         self._handle(frame)

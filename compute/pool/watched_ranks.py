@@ -97,6 +97,7 @@ class WatchedRanks:
         self._send_all(Frame(Kind.CLOSE))
 
     def end(self, status: int | None) -> Cause:
+        self._secret = secrets.token_urlsafe()  # Refuse late watchers, which would be killed before they can clean up.
         self._send_all(Frame(Kind.KILL))
         silent, deadline_s = self._silent_hosts(), time.monotonic() + REPORT_S
         while self._mute_hosts() - silent and (left_s := deadline_s - time.monotonic()) > 0:

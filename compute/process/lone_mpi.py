@@ -33,6 +33,10 @@ OF_A_RANK = re.compile(
 ON_THIS_HOST = {"HYDRA_RMK": "user", "PRTE_MCA_ras": "^slurm", "OMPI_MCA_ras": "^slurm"}
 # Without this variable, srun waits for the CPUs that the pool's own step or another MPI world holds.
 OVERLAP = {"SLURM_OVERLAP": "1"}
+# Without a launcher, Open MPI 4 starts a helper daemon, and ends the process when that daemon gets SIGTERM. Batch
+# systems send SIGTERM to all processes, so the pool would die without its grace period. Only MPI_Comm_spawn needs the
+# daemon. Without it, all processes would share one session directory and remove it under each other, so they get none.
+NO_DAEMON = {"OMPI_MCA_ess_singleton_isolated": "1", "OMPI_MCA_orte_create_session_dirs": "0"}
 # The step id of an `salloc` shell. A lower id means that srun itself has started this process.
 INTERACTIVE_STEP = 0xFFFFFFFA
 TRIAL_S = 60.0
@@ -90,11 +94,15 @@ class LoneMpi:
             yield
             return
         hidden = {name: os.environ.pop(name) for name in [*os.environ] if OF_A_RANK.match(name)}
+        is_batch_job = "SLURM_JOB_ID" in os.environ or "PBS_JOBID" in os.environ
+        os.environ.update(added := NO_DAEMON if is_batch_job and NO_DAEMON.keys().isdisjoint(os.environ) else {})
         sys.meta_path.insert(0, self)
         try:
             yield
         finally:
             sys.meta_path.remove(self)
+            for name in added:
+                os.environ.pop(name, None)
             if _MODULE in sys.modules:
                 _unset_variables_of_mpi()
                 unlink_lone_segment()

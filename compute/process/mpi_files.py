@@ -26,9 +26,10 @@ from .process_table import GONE
 
 _MPICH = r"/dev/shm/mpich_shm_[^/ ]+|/tmp/hydra_hwloc_xmlfile_[^/ ]+"
 _OF_MPICH = re.compile(_MPICH)
-# Open MPI's launcher also has a directory, named after its pid. All ranks map the file hwloc.sm in it, which shows that
-# the directory is in use.
-_OF_MPI = re.compile(rf"({_MPICH}|/dev/shm/(?:mpich_shar_tmp|sm_segment\.)[^/ ]+|/.*/ompi\.\d+)(?:/hwloc\.sm)?")
+# Open MPI's launcher also has a directory on each host, in which it maps the file hwloc.sm. Open MPI 5 uses the
+# first form of the name, and Open MPI 4 the second.
+_SESSION = r"/.*/ompi\.(?:\d+|[^/]+/(?:pid|jf)\.\d+)"
+_OF_MPI = re.compile(rf"({_MPICH}|/dev/shm/(?:mpich_shar_tmp|(?:sm|vader)_segment\.)[^/ ]+|{_SESSION})(?:/hwloc\.sm)?")
 
 
 def unlink_names(mpi: Any, launcher: int) -> None:

@@ -15,7 +15,8 @@ SIGTERM is forwarded to the command, which is killed after TERM_S. The signal KI
 signal ASK sends it SIGTERM without a deadline.
 
 The supervisor uses this script to start the MPI launcher on several hosts. With PATIENT, the script ignores SIGTERM,
-which Slurm sends to all processes, because the supervisor decides when MPI stops.
+which Slurm sends to all processes, because the supervisor decides when MPI stops. The launcher's descendants also get
+TERM_S to exit after the launcher, because the watchers among them have to report and to remove their files.
 
 The script is started by its path and imports only a few standard modules, so that it starts quickly and stays small.
 It therefore has its own branches for macOS. There it cannot adopt orphans, and kills only the command's process group.
@@ -208,13 +209,26 @@ def _wait(program: int, events: _Events, ended: Ended, patient: bool) -> None:
     while deadline_s is None or monotonic() < deadline_s:
         numbers = events.signals(None if deadline_s is None else max(0.0, deadline_s - monotonic()))
         if KILL in numbers:
-            return
+            if not patient:
+                return
+            _kill_group(program, signal.SIGKILL)
         if not patient and (signal.SIGTERM in numbers or ASK in numbers):
             if signal.SIGTERM in numbers:
                 deadline_s = deadline_s or monotonic() + TERM_S
             _kill_group(program, signal.SIGTERM)
-        if not _collect(ended) or (program in ended and deadline_s is None):
+        if not _collect(ended) or (program in ended and deadline_s is None and not patient and not _has_mpi_daemon()):
             return
+        if program in ended or KILL in numbers:
+            deadline_s = deadline_s or monotonic() + TERM_S
+
+
+def _has_mpi_daemon() -> bool:
+    """Return whether the command has left Open MPI's helper daemon, which is about to remove its files and exit."""
+    for pid in _children() if _HAS_PRCTL else ():
+        with suppress(OSError), open(f"/proc/{pid}/comm", "rb") as file:
+            if file.read() == b"orted\n":
+                return True
+    return False
 
 
 def _kill_group(program: int, number: int) -> None:

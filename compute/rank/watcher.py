@@ -18,6 +18,7 @@ from __future__ import annotations
 import json
 import math
 import os
+import shutil
 import signal
 import socket
 import sys
@@ -93,7 +94,6 @@ class Watcher:
         self._started = started
         self._rank = rank
         self._pipe = pipe
-        self._folder = tempfile.TemporaryDirectory(prefix=FOLDER_PREFIX)
         # The pool's settings, with `folder` pointing to this watcher's own temporary directory.
         self._pool: PoolSettings | None = None
         self._cancel_flags: CancelFlags | None = None
@@ -135,8 +135,10 @@ class Watcher:
                     give_notice(self._rank)
                     self._kill_s += CLEANUP_S
         stack = "" if self._pool is None else take_stacks({0: self._pool.stack_file(self._rank)}).get(0, "")
-        mpi_files.remove(self._files)
-        self._folder.cleanup()
+        if self._status:  # After a clean exit, the other ranks still need their files, and MPI removes them.
+            mpi_files.remove(self._files)
+        if self._pool is not None:
+            shutil.rmtree(self._pool.folder, ignore_errors=True)
         end = RankEnd(self._status, not self._killed or self._status != -signal.SIGKILL, stack)
         self._link.send(Frame(Kind.RANK_ENDED, payload=pack(end)).encode())
         if self._status and not self._killed:
@@ -177,7 +179,7 @@ class Watcher:
 
     def _start(self, start: RankStart) -> None:
         """Create the rank's local files, and send it the environment variables that it is waiting for."""
-        folder, pool = Path(self._folder.name), PoolSettings.from_environment()
+        folder, pool = Path(tempfile.mkdtemp(prefix=FOLDER_PREFIX)), PoolSettings.from_environment()
         # Each host has its own monotonic clock, so convert the deadlines.
         later_s = time.monotonic() - start.monotonic_s
         ending = Ending(*(each_s + later_s for each_s in pool.ending))
@@ -213,6 +215,8 @@ class Watcher:
         if self._status is not None:
             return  # The rank has been reaped, so its pid may already belong to another process.
         self._killed, self._kill_s = True, math.inf
+        os.kill(self._rank, signal.SIGSTOP)  # A rank that is starting must create no file after the last scan.
+        self._files |= mpi_files.files_of([self._rank])
         os.kill(self._rank, signal.SIGKILL)
 
     def _launcher_ended(self) -> None:

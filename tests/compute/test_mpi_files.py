@@ -90,9 +90,10 @@ def test_what_tasks_keep_in_shared_memory_is_theirs(tmp_path: Path) -> None:
         assert mpi_files.files_of([process.pid]) == set()
 
 
-def test_the_folder_of_a_launcher_of_open_mpi_goes_as_a_whole(tmp_path: Path) -> None:
-    mapped = tmp_path / "ompi.123" / "hwloc.sm"
-    mapped.parent.mkdir()
+@pytest.mark.parametrize("directory", ["ompi.123", "ompi.n1.1000/pid.123", "ompi.n2.1000/jf.6486"])
+def test_the_folder_of_a_launcher_of_open_mpi_goes_as_a_whole(tmp_path: Path, directory: str) -> None:
+    mapped = tmp_path / directory / "hwloc.sm"
+    mapped.parent.mkdir(parents=True)
     mapped.write_bytes(bytes(4096))
     with holder(HOLD, mapped) as process:
         found = mpi_files.files_of([process.pid])
