@@ -6,6 +6,7 @@ import signal
 import subprocess
 import sys
 import time
+from contextlib import suppress
 
 import pytest
 import told_tasks
@@ -14,10 +15,10 @@ from kit.waiting import wait_until
 
 import penstock
 from penstock.compute.pool.config import PoolConfig, ending_of
+from penstock.compute.process.process_table import family
 from penstock.compute.protocol.frames import Fault
 from penstock.compute.tasks.ending import NEVER, Ending
 from penstock.peers.headers import COMMAND
-from penstock.peers.system import system
 
 slow, mpi = pytest.mark.slow, pytest.mark.mpi
 TOLD = {"tasks": "told_tasks"}
@@ -66,7 +67,7 @@ def test_the_neighbour_of_a_stuck_thread_cleans_up_and_runs_again(start, tmp_pat
 
 @slow
 def test_a_job_that_has_just_returned_keeps_its_result_and_the_next_job_is_left_alone(start):
-    run = start([("just_in_time", {}, 0.3), ("gets_a_late_signal", {})], ranks=1, **TOLD).finish()
+    run = start([("just_in_time", {}, 1.5), ("gets_a_late_signal", {})], ranks=1, **TOLD).finish()
     assert run.outcomes[0][0] == "done"
     assert (run.outcomes[1], run.state.restarts) == (run.outcomes[0], 0)
 
@@ -184,15 +185,8 @@ with penstock.Executor.local("study", max_workers=1) as executor:
 """
 
 
-def with_descendants(pid):
-    return [
-        pid,
-        *(each for child in system.pids() if system.parent_of(child) == pid for each in with_descendants(child)),
-    ]
-
-
 @slow
-@pytest.mark.parametrize("whom", [with_descendants, lambda pid: [pid]], ids=["all processes", "the program"])
+@pytest.mark.parametrize("whom", [family, lambda pid: [pid]], ids=["all processes", "the program"])
 def test_the_call_of_a_study_saves_and_cleans_up_after_sigterm(tmp_path, whom):
     (tmp_path / "script.py").write_text(STUDY)
     command = [sys.executable, "script.py"]
@@ -201,7 +195,8 @@ def test_the_call_of_a_study_saves_and_cleans_up_after_sigterm(tmp_path, whom):
             wait_until((tmp_path / "began0").exists, "the call to start")
         finally:
             for pid in whom(program.pid):
-                os.kill(pid, signal.SIGTERM)
+                with suppress(ProcessLookupError):
+                    os.kill(pid, signal.SIGTERM)
     assert subprocess.check_output(command, cwd=tmp_path, text=True, timeout=60) == "saved at the end\n"
     assert notes(tmp_path) >= CLEANED
 

@@ -49,6 +49,13 @@ def client(home):
         yield client
 
 
+@pytest.fixture
+def fresh(home):
+    """Start a pool for a test that counts processes. A shared pool has worlds that earlier tests have partly spent."""
+    with pool_in(home, "--tasks=program_tasks", "--ranks=2") as client:
+        yield client
+
+
 def call(client, task, ranks=None, **arguments):
     return client.submit("programs", arguments, task=task, **({"ranks": ranks} if ranks else {})).result(120)
 
@@ -57,8 +64,8 @@ def test_concurrent_jobs_of_mixed_sizes_give_the_answers_of_mpiexec(client, shel
     assert mpi.in_pool(client) == mpi.under_mpiexec(shell, MPIEXEC)
 
 
-def test_programs_that_leave_nothing_behind_run_in_the_same_processes(client):
-    assert len({call(client, "run", name=name, x=1)[1] for name in [*mpi.CLEAN] * 2}) == 1
+def test_programs_that_leave_nothing_behind_run_in_the_same_processes(fresh):
+    assert len({call(fresh, "run", name=name, x=1)[1] for name in [*mpi.CLEAN] * 2}) == 1
 
 
 @pytest.mark.parametrize("name", mpi.UNTIDY)
@@ -131,9 +138,9 @@ def test_a_thread_that_never_ends_gets_a_warning_and_does_not_fail_its_job(clien
     assert "its threads are still running (beat)" in str(job.describe().lines)
 
 
-def test_windows_do_not_pile_up(client, tmp_path):
+def test_windows_do_not_pile_up(fresh, tmp_path):
     def pids(line):
-        return {call(client, "script", directory=with_script(tmp_path, line)) for _ in range(3)}
+        return {call(fresh, "script", directory=with_script(tmp_path, line)) for _ in range(3)}
 
     assert len(pids("MPI.Win.Allocate_shared(8, comm=MPI.COMM_WORLD).Free()")) == 1
     assert len(pids("MPI.Win.Allocate_shared(8, comm=MPI.COMM_WORLD)")) == 2

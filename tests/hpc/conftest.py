@@ -1,4 +1,4 @@
-"""One site for all tests of a process."""
+"""A new site for each test, so that no test sees the files, processes or Slurm jobs of another. It takes a second."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import pytest
 from hpc.site import Site, why_not
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture
 def site() -> Iterator[Site]:
     if reason := why_not():
         pytest.skip(reason)

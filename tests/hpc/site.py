@@ -101,6 +101,25 @@ class Site:
             process.kill()
             process.wait()
 
+    def wait_until_clean(self, *hosts: str, launchers: bool = True) -> None:
+        """Wait until these hosts have no processes or temporary files of MPI and of pools.
+
+        Set `launchers` to false if a launcher may have been killed during its start, when nobody knew its files yet.
+        """
+        line = "pgrep -af '[c]ompute.rank|[h]ydra|[o]rted'; "
+        line += (
+            "ls -d /dev/shm/* /tmp/penstock-rank-* /tmp/penstock-pool-*" + " /tmp/[h]ydra* /tmp/ompi.*/*" * launchers
+        )
+
+        def left() -> dict[str, str]:
+            return {host: found for host in hosts if (found := self.run(host, line).stdout)}
+
+        try:
+            wait_until(lambda: not left(), "nothing to be left")
+        except AssertionError as error:
+            error.add_note(f"left: {left()}")
+            raise
+
     def plug(self, node: str, state: str) -> None:
         """Set the network of a compute node "up" or "down"."""
         self._ip(f"link set {node} {state}")

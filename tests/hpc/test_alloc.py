@@ -23,7 +23,7 @@ HOUR_MS = 3_600_000
 KILL_AGENT = "kill -9 $(cut -d' ' -f4 /proc/$PPID/stat)"  # the parent of the script is `timeout`
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def desk(site: Site) -> Iterator[Desk]:
     with ExitStack() as stack:
         yield Desk(site, stack, "alloc")

@@ -1,5 +1,6 @@
 """Existing MPI programs in pools on a real Slurm, with MPICH and with Debian's Open MPI."""
 
+import json
 import shutil
 import sys
 from contextlib import ExitStack, contextmanager
@@ -7,7 +8,7 @@ from contextlib import ExitStack, contextmanager
 import pytest
 from hpc.alloc_desk import Desk
 from kit import mpi
-from kit.waiting import wait_until
+from kit.waiting import wait_for_log, wait_until
 
 import penstock
 
@@ -25,7 +26,6 @@ class User(Desk):
 
     def __init__(self, site, stack, library):
         super().__init__(site, stack, f"programs-{library}")
-        stack.callback(shutil.rmtree, self.home, ignore_errors=True)
         self.is_open_mpi = library == "openmpi"
         self.mpiexec, self.variables = ("mpiexec.openmpi", OPEN_MPI) if self.is_open_mpi else ("mpiexec", "")
         self.srun = "srun --mpi=pmix" if self.is_open_mpi else "srun"
@@ -34,16 +34,17 @@ class User(Desk):
 
     @contextmanager
     def pool(self, script, options, launcher=None):
-        """Submit one of the manual's batch scripts."""
+        """Submit one of the manual's batch scripts. Then cancel it, and check that the pool leaves nothing behind."""
         options += f" --tasks program_tasks --launcher '{launcher or self.mpiexec} -n {{ranks}}'"
         self.type(f"{self.variables} sbatch --output=pool.log {script} {options}")
         try:
             wait_until(lambda: "ready" in [pool.phase for pool in self.client.pools()], "the pool", 120)
             yield
         finally:
-            sys.stdout.write((self.home / "pool.log").read_text())
             self.type("scancel --user=root")
             wait_until(lambda: not self.type("squeue -h"), "the end of the allocation", 60)
+            sys.stdout.write((self.home / "pool.log").read_text())
+        self.site.wait_until_clean("n1", "n2", launchers=False)
 
     def hosts_of_two_jobs(self):
         arguments = {"directory": self.type("mktemp -d -p ."), "processes": 4}
@@ -86,3 +87,36 @@ def test_mpi_works_in_every_kind_of_job_of_a_pool_that_srun_has_started(user):
         if user.is_open_mpi:
             with pytest.raises(penstock.PenstockError, match="write `mpiexec -n 2 program`"):
                 command("srun -n 2 ./solver")
+
+
+@pytest.mark.parametrize("user", ["openmpi"], indirect=True)
+def test_a_plain_job_whose_module_imports_mpi_gets_its_grace_period_after_scancel(user):
+    with user.pool("--nodes=1 --cpus-per-task=1 pools.sh", "--grace 25s"):
+        job = user.client.submit("programs", {}, task="finish_late")
+        wait_until((user.home / "began").exists, "the job to start")
+    assert job.status() == "done"
+
+
+@pytest.mark.parametrize("victim", ["launcher", "supervisor"])
+@pytest.mark.long_except("openmpi")
+def test_watchers_on_the_host_of_the_pool_clean_up_after_a_kill(user, victim):
+    options = f"--tasks program_tasks --hosts head:2 --launcher '{user.mpiexec} -n {{ranks}}'"
+    with user.running(f"{user.variables} penstock pool start {options}") as log:
+        wait_for_log(log, " ranks are ready ")
+        directories = user.type("echo /tmp/penstock-rank-*")
+        assert len(directories.split()) == 2
+        if victim == "launcher":
+            runner = json.loads(user.type("penstock --json pool status"))["processes"]["launcher"]
+            user.type(f"kill -9 $(pgrep -P {runner})")
+            assert "nothing was heard" not in wait_for_log(log, "the MPI ranks have ended")
+            user.type("penstock pool stop programs")  # The next world is usually just starting.
+            user.site.wait_until_clean("head", launchers=False)
+    wait_until(lambda: not user.site.run("head", f"ls -d {directories} /dev/shm/*").stdout, "nothing to be left")
+
+
+@pytest.mark.parametrize("user", ["openmpi"], indirect=True)
+def test_the_helper_daemon_of_a_command_may_remove_its_files(user):
+    with user.running(f"{user.variables} penstock pool start --queue programs --allow-commands --ranks 1") as log:
+        wait_for_log(log, " ready for ")
+        user.client.submit_commands([["./solver"]] * 3, queue="programs", cwd=str(user.home)).results(60)
+        assert user.type("find /tmp -maxdepth 2 -path '/tmp/ompi.*/*'") == ""

@@ -21,7 +21,7 @@ VARIABLES = (
 )
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def desk(site: Site) -> Iterator[Desk]:
     with ExitStack() as stack:
         desk = Desk(site, stack, "habits")

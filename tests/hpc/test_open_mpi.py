@@ -24,7 +24,7 @@ LIBRARY = MPI4PY / f"MPI{sysconfig.get_config_var('EXT_SUFFIX')}"
 AS_ROOT = "OMPI_ALLOW_RUN_AS_ROOT=1 OMPI_ALLOW_RUN_AS_ROOT_CONFIRM=1"
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def desk(site: Site) -> Iterator[Desk]:
     if not LIBRARY.exists() or shutil.which("mpiexec.openmpi") is None:
         pytest.skip("needs the Debian packages openmpi-bin and python3-mpi4py, and the Python of Debian")
@@ -49,8 +49,15 @@ def test_collective_jobs_run_with_open_mpi_on_one_host_and_on_several(desk: Desk
                 with pytest.raises(JobFailed, match="MPI rank 1 on n2 was killed by SIGSEGV"):
                     fails.submit(desk.client, how="crash").result(60)
                 assert hosts.submit(desk.client).result(60) == expected, "new ranks are started"
+            assert log.read_text().count("the MPI ranks have ended") == ("--hosts" in where), "no start has failed"
+            # The state file follows a new world with a delay.
+            directory = desk.type("echo /tmp/ompi.head.*/pid.*")
+            wait_until(lambda: directory in desk.type("penstock --json pool status"), f"the pool to note {directory}")
         except BaseException:
             print(log.read_text())  # noqa: T201 (why)
             raise
-    left = "pgrep -af '[c]ompute.rank|[o]rted'"
-    wait_until(lambda: not any(desk.site.run(node, left).stdout for node in ("n1", "n2")), "nothing to be left")
+    desk.site.wait_until_clean("n1", "n2")
+    # The next command removes the files that a killed pool has on its own host.
+    status = "penstock pool status >&2; find /tmp -maxdepth 1 -name 'penstock-pool-*'"
+    wait_until(lambda: not desk.type(status), "the removal of the pool's directory")
+    desk.site.wait_until_clean("head")

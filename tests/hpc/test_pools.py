@@ -43,13 +43,8 @@ class Desk:
         for step in steps[:first]:
             self.follow(step)
         self.rest = steps[first:]
-        self._token = site.ok("head", "penstock token add tests")
-        self.client = connect(self._socket, token=self._token)
+        self.client = connect(self._socket, token=site.ok("head", "penstock token add tests"))
         self.gate = site.home / "gate"
-
-    def reopen(self) -> None:
-        self.serve()
-        self.client = connect(self._socket, token=self._token)
 
     def follow(self, example):
         return as_shown(example, lambda line: self.site.ok("head", line))
@@ -78,23 +73,15 @@ class Desk:
             raise
         finally:
             self.cancel()
-            self.client.purge("waves")  # what a failed test has left
 
     def cancel(self) -> None:
         self.site.ok("head", "scancel --user=root")
         wait_until(lambda: not self.site.ok("head", "squeue -h"), "the end of the allocation")
 
 
-DESKS: dict[object, Desk] = {}
-
-
-@pytest.fixture(scope="module")
+@pytest.fixture
 def desk(site: Site) -> Iterator[Desk]:
-    # A worker of pytest can return to this module, but the first steps of the guide work only once on a site.
-    if desk := DESKS.get(site.home):
-        desk.reopen()
-    else:
-        desk = DESKS[site.home] = Desk(site)
+    desk = Desk(site)
     yield desk
     desk.client.close()
     desk.kill_daemon()
@@ -210,15 +197,7 @@ def world(desk: Desk, host_timeout: str = "6s") -> Iterator[Path]:
         except BaseException:
             print(log.read_text())  # noqa: T201 (why)
             raise
-        finally:
-            desk.client.purge("waves")
-    wait_until(lambda: not left(desk), f"nothing to be left of the killed pool, but there is {left(desk)}")
-
-
-def left(desk: Desk) -> str:
-    """The processes and files of a pool on the two nodes."""
-    line = "pgrep -af '[c]ompute.rank|[h]ydra'; ls -d /dev/shm/* /tmp/penstock-rank-* /tmp/[h]ydra*"
-    return "".join(desk.site.run(node, line).stdout for node in ("n1", "n2"))
+    desk.site.wait_until_clean("n1", "n2")
 
 
 def error_of(job: Job) -> JobFailed:

@@ -8,7 +8,6 @@ import signal
 import subprocess
 import sys
 from contextlib import suppress
-from pathlib import Path
 from random import Random
 
 import pytest
@@ -16,6 +15,7 @@ from kit.small_programs import SmallProgram
 from kit.waiting import wait_until
 
 from penstock.cli.local.private_pool import _open_study
+from penstock.compute.process.process_table import freeze
 from penstock.testing import Broker
 
 pytestmark = pytest.mark.slow
@@ -71,11 +71,6 @@ def test_only_what_changed_is_computed(desk):
     assert "study is not a study directory" in desk.penstock("study", "show", "study", code=3).stderr
 
 
-def descendants(pid):
-    children = [int(it) for path in Path(f"/proc/{pid}/task").glob("*/children") for it in path.read_text().split()]
-    return [*children, *(each for child in children for each in descendants(child))]
-
-
 def test_a_study_is_used_by_one_program_and_survives_its_death(desk):
     desk.write("study.py", STUDY), desk.write("helper.py", "def scale(x): return 2 * x")
     hold, environment = desk.write("hold", ""), {**desk.environment, "TMPDIR": str(desk.daemon.folder)}
@@ -84,7 +79,7 @@ def test_a_study_is_used_by_one_program_and_survives_its_death(desk):
             wait_until((desk.directory / "half").exists, "half of the results")
             second = desk.run(sys.executable, "study.py", code=1)
         finally:
-            for pid in [*descendants(first.pid), first.pid]:
+            for pid in freeze(first.pid):  # Otherwise a process could react to the death of another.
                 with suppress(ProcessLookupError):
                     os.kill(pid, signal.SIGKILL)
     assert f"is in use by process {first.pid}" in second.stderr
@@ -243,7 +238,7 @@ def train(desk, run, program=TRAINING):
         try:
             if run.startswith("SIG"):
                 wait_until(lambda: len([*desk.directory.glob(f"saved-*-{run}")]) == 2, "the checkpoints")
-                for pid in [*(descendants(process.pid) if run == "SIGKILL" else ()), process.pid]:
+                for pid in freeze(process.pid) if run == "SIGKILL" else [process.pid]:
                     with suppress(ProcessLookupError):
                         os.kill(pid, signal.Signals[run])
             return process.communicate(timeout=50)[0].strip()

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import programs
 
-from penstock import task
+from penstock import current_job, task
 
 
 @task(queue="programs", name="run", ranks=2, max_failures=1, time_limit=120)
@@ -26,6 +26,14 @@ def run_batch(comm, jobs):
 @task(queue="programs", name="plain", max_failures=1)
 def plain(name, x):
     return getattr(programs, name)(x)
+
+
+@task(queue="programs", name="finish_late", max_failures=1, time_limit=120)
+def finish_late():
+    Path("began").touch()
+    while not current_job().ending:
+        time.sleep(0.01)
+    time.sleep(3)  # Open MPI ends a process within two seconds after its helper daemon has got SIGTERM.
 
 
 @task(queue="programs", name="launch", max_failures=1)
