@@ -25,7 +25,7 @@ from .jobs.functions import function_job
 from .jobs.job import BaseJob
 from .jobs.job_array import BaseJobArray
 from .jobs.schedules import BaseSchedules
-from .jobs.spec import JobSpec, is_task, job_for, spec_for
+from .jobs.spec import JobSpec, is_task, job_for, spec_for, warn_of_partial
 from .jobs.submit import SEVERAL_STEPS, Gather, PackedJobs, submit_many, submit_one, with_queue, with_starting_pool
 from .jobs.support import ARRAY, CALL, JOB
 from .messages.base_consumer import BaseConsumer
@@ -322,6 +322,7 @@ class BaseClient(Generic[P, C, M, J, A, S, W, U]):
         if is_task(function):
             spec, bodies = spec_for(ARRAY, function, None, options).for_calls([(each, {}) for each in calls])
         else:
+            warn_of_partial(function)
             made = [function_job(function, each, {}, pickled, "max_failures" not in options) for each in calls]
             spec, bodies = spec_for(ARRAY, queue, made[0][0] if made else None, options), [body for _, body in made]
             if made:

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent import futures
 from contextlib import contextmanager, suppress
 from functools import partial
-from itertools import islice
+from itertools import islice, starmap
 from operator import index
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack
@@ -35,10 +35,10 @@ from .connection.steps import Deadline
 from .factory import connect
 from .jobs.functions import FUNCTIONS_QUEUE
 from .jobs.futures import Begun, FutureReader, JobFuture, StoredResult, as_future, broken_pool, withdraw
-from .jobs.spec import Arguments, JobSpec, Reuse, is_task, spec_for
+from .jobs.spec import Arguments, JobSpec, Reuse, is_task, spec_for, warn_of_partial
 from .jobs.submit import with_queue
 from .jobs.support import EXECUTOR, LOCAL, warn_once
-from .reuse.options import check_version, keeping, reuse_ms_of
+from .reuse.options import NO_REUSE, check_version, keeping, reuse_ms_of
 
 # The reading thread would otherwise import these on first use, perhaps while the program exits after Ctrl-C. Defining a
 # named tuple then makes CPython forget the interrupt, and exit with 1 instead of by the signal.
@@ -137,7 +137,7 @@ class Executor(futures.Executor):
         env: Iterable[str] = (),
         files: Iterable[str | os.PathLike[str]] = (),
         bundle: bool | None = None,
-        reuse: bool | Duration = False,
+        reuse: bool | Duration = NO_REUSE,
         version: str | None = None,
         **options: Unpack[JobOptions],
     ) -> None:
@@ -150,6 +150,7 @@ class Executor(futures.Executor):
         wishes = _wishes(bundle, initializer is not None, env, patterns, self._broker)
         age_ms = reuse_ms_of(reuse)
         check_version(version, age_ms is not None)
+        self._is_forced = reuse is False
         self._files = patterns, os.getcwd()
         self._reuser: Reuser | None = None
         self._tallies: dict[str, Tally] = {}  # the counts of reused calls to report at shutdown, by the function's name
@@ -330,7 +331,7 @@ class Executor(futures.Executor):
         if spec.reuse is not None and not isinstance(reuse, bool):
             raise InvalidArgument(f"reuse is {shown(reuse)}", "give True or False")
         if buffersize is None and (spec.source is None or self._broker is not None):
-            prepared = self._call_maker().prepare(fn if spec.source is None else spec.source.function)
+            prepared = self._call_maker().prepare(fn if spec.source is None else spec.source._local_call(fn)[0])
         calls: Iterator[object] = (self._submit(spec, fn, prepared, begun, tuple(each), {}) for each in iterable)
         try:
             with _withdrawn(begun):
@@ -406,12 +407,17 @@ class Executor(futures.Executor):
     def _spec_of(self, function: Any) -> JobSpec:
         """Describe the jobs for the calls of a function or a task."""
         own, wishes = self._spec, self._calls.wishes
-        if not is_task(function):
+        task = function.func if type(function) is partial and self._broker else function
+        if not is_task(task):
+            warn_of_partial(task)
             return own
-        if self._latest[0] is function:
-            return self._latest[1]
-        age_ms, is_forced, version = own.reuse or (None, False, None)
-        spec = spec_for(LOCAL if self._broker else EXECUTOR, function, None, self._options, age_ms)
+        if (latest := self._latest)[0] is function:
+            return latest[1]
+        age_ms, is_forced, version = own.reuse or (None, self._is_forced, None)
+        spec = spec_for(LOCAL if self._broker else EXECUTOR, task, None, self._options, age_ms)
+        if spec.reuse and age_ms:
+            spec = spec._replace(reuse=spec.reuse._replace(age_ms=min(age_ms, spec.reuse.age_ms)))
+        spec = _forced(spec, is_forced)
         if self._broker is None:
             if version or (wishes and wishes.is_isolated):
                 warn_once(f"the executor's version, bundle, initializer, env and files do not apply to the task {spec}")
@@ -419,7 +425,7 @@ class Executor(futures.Executor):
         # The private pool knows no tasks, so it gets the task's function as a pickle.
         spec, reuse = spec.source._as_function(spec)._replace(queue=own.queue, unpack=None), spec.reuse
         reuse = reuse and reuse._replace(version=" ".join(filter(None, (version, reuse.version))) or None)
-        self._latest = function, (spec := self._broker.fitted(_forced(spec._replace(reuse=reuse), is_forced)))
+        self._latest = function, (spec := self._broker.fitted(spec._replace(reuse=reuse)))
         return spec
 
     def _submit(
@@ -432,7 +438,8 @@ class Executor(futures.Executor):
                 spec = reader._run(self._client._with_code(spec)) if "bundle" in spec.features else spec
                 return reader.submit(spec.pack(values.pack(body)), False, begun, spec.unpack)
         if spec.source is not None:
-            function, (args, kwargs) = spec.source.function, spec.source._for_function(args, kwargs)
+            function, prepare = spec.source._local_call(function)
+            args, kwargs = prepare(args, kwargs)
         with self._lock:
             job, when_done = self._call_maker().make(spec, function, prepared, args, kwargs)
             future = self._readers[spec.queue].submit(job, self._calls.pickled_results, begun)
@@ -451,7 +458,7 @@ class Executor(futures.Executor):
         from .reuse.reports import Tally
 
         task, stored = spec.source, self._client._stored_results(spec.queue)
-        name = name_of(function := function if task is None else task.function)
+        name = name_of(function if task is None else task.function)
         tally = Tally(name) if reports else self._tallies.setdefault(name, Tally(name))
         if task is not None and self._broker is None:
             target = Target(self._reader(spec), stored, self._client._run(self._client._with_code(spec)))
@@ -460,7 +467,9 @@ class Executor(futures.Executor):
             self._call_maker(reuses=True)
             assert self._reuser is not None
             target = Target(self._readers[spec.queue], stored, spec, self._calls.pickled_results)
-            calls = calls if task is None else (task._for_function(*each) for each in calls)
+            if task is not None:
+                function, prepare = task._local_call(function)
+                calls = starmap(prepare, calls)
             planned = self._reuser.plan(target, function, prepared, calls, is_lazy, tally)
         submit_planned(target, planned, tally, begun)
         if reports:

@@ -72,7 +72,7 @@ def find_reusable(
 
 
 def _terms_of(state: State, queue: Queue, offset: int, now_ms: int, payloads: PayloadReader | None) -> list[Any]:
-    """Return an unfinished job's offset, needs, time limit and priority, and the milliseconds until it may start.
+    """Return an unfinished job's offset, needs and limits, priority, and the milliseconds until it may start.
 
     The index of kinds has rounded values. The exact ones are in the log, which is read only with `payloads`.
     """
@@ -83,7 +83,9 @@ def _terms_of(state: State, queue: Queue, offset: int, now_ms: int, payloads: Pa
         needs, limit_ms = client_header(header, NEEDS) or needs, client_header(header, TIME_LIMIT) or 0
     item = group.pending.at(offset)
     wait_ms = state.clock.stamp_ms(item.due_ms) - now_ms if item and item.due_ms > 0 and not item.attempt else 0
-    return [offset, [*needs], limit_ms, (extent.properties or {}).get("priority", 0), wait_ms]
+    own = extent.properties or {}
+    ttl_ms = own.get("expires_ms", extent.stamp_ms) - extent.stamp_ms
+    return [offset, [*needs, limit_ms, ttl_ms, own.get("max_failures", 0)], own.get("priority", 0), wait_ms]
 
 
 def _state_of(outcome: Outcome | None, since_ms: int) -> Stored:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any, Final, NamedTuple, Protocol, TypeGuard
 
 from ...peers import values
@@ -13,7 +13,7 @@ from ...peers.job_needs import NEED_OPTIONS, pack_needs
 from ..types.checks import is_frame, several
 from ..types.headers import Header, one_header, with_own
 from ..types.message_options import pack_batch
-from .support import JOB, check_support
+from .support import JOB, check_support, warn_once
 
 OF_POOL: Final = ("time_limit", *NEED_OPTIONS)  # the options that say what a job needs from its pool
 OF_ARRAYS: Final = ("afters", "needs", "labels")  # options with a value for each job, which the client distributes
@@ -129,6 +129,12 @@ class JobSpec(NamedTuple):
 
 def is_task(target: object) -> TypeGuard[TaskLike]:
     return hasattr(target.__class__, "_job_spec")
+
+
+def warn_of_partial(function: Any) -> None:
+    """Warn if `function` is a `partial` of a task, which shared pools run like any plain function."""
+    if type(function) is partial and is_task(function.func):
+        warn_once(f"a partial of {function.func!r} runs without the task's queue and options: pass the task itself")
 
 
 def spec_for(

@@ -18,7 +18,12 @@ _LATER, _FUTURES = (TRANSACTION, SCHEDULE, OUTBOX), (EXECUTOR, LOCAL)
 # Each row has some options, the destinations that warn and continue without them, the destinations that refuse them,
 # and a hint. All other combinations work. Calls that a release has accepted get a warning instead of a refusal.
 _TABLE: Final = (
-    ("reuse", (CALL, *_LATER), (), "the job runs even if a result is stored; use submit or an executor to reuse it"),
+    (
+        "reuse",
+        (CALL, *_LATER),
+        (),
+        "the job runs even if a result is stored, because only submit and executors look for one",
+    ),
     ("bundle", (), _LATER, "leave out bundle=True, or submit the job directly (in Django: transaction.on_commit)"),
     ("ranks backend", (), (LOCAL,), "start a pool with `penstock up --tasks MODULE`, and use Executor() or submit"),
     (

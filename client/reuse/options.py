@@ -14,9 +14,19 @@ ANY_AGE_MS: Final = DELAY_MAX_MS  # `reuse=True` takes any result that the queue
 _DEFAULT_MS: Final = Options().result_ttl_ms
 
 
+class _NoReuse(int):
+    """The default of `reuse`. It equals False, but only an explicit False overrides another `reuse`."""
+
+    def __repr__(self) -> str:
+        return "False"
+
+
+NO_REUSE: Any = _NoReuse()
+
+
 def reuse_ms_of(reuse: bool | Duration | None) -> int | None:
     """Return the greatest age of a result that the option `reuse` allows, or None for no reuse."""
-    if reuse is None or isinstance(reuse, bool):
+    if reuse is None or isinstance(reuse, bool | _NoReuse):
         return ANY_AGE_MS if reuse else None
     if not (age_ms := duration_ms(reuse, "reuse")):
         raise InvalidArgument(f"reuse is {shown(reuse)}", 'give True, or a duration such as "30d"')

@@ -18,7 +18,7 @@ if log.level == logging.NOTSET:
 EXPLAIN: Final = "PENSTOCK_EXPLAIN_REUSE"
 NAMED_MAX: Final = 3  # the most changed parts that the summary names
 FORCED: Final = "forced"
-UNFIT: Final = "the unfinished job of an equal call has other needs, a lower priority or a later start"
+UNFIT: Final = "the unfinished job of an equal call has other needs or limits, a lower priority or a later start"
 _WHY: Final = {
     Stored.NOTHING: "no result is stored for these arguments and this code",
     Stored.FAILED: "the earlier job did not succeed",

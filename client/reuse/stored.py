@@ -36,6 +36,9 @@ _NO_TABLE: Final = (NotFound, PermissionDenied, LimitReached, TooLarge, InvalidA
 CACHED_MAX: Final = 1_000
 SKEW_MS: Final = 1_000  # the tolerance for due times, because the broker has another clock
 
+# A job's needs and limits, its priority, and the milliseconds until it is due.
+Terms = tuple[Sequence[int | None], int, float]
+
 
 @dataclass(slots=True)
 class Wanted:
@@ -52,17 +55,17 @@ class Wanted:
     has_saved: bool = False  # true if an earlier job has left saved values, with which a study can continue
     first: Wanted | None = None  # an equal call in the same request, whose job this call joins
 
-    def terms(self) -> tuple[Any, int, int, float]:
-        """Return the needs, the time limit, the priority, and the milliseconds until the call is due."""
+    def terms(self) -> Terms:
         _, headers, args = part_of(self.batch, [self.index])
         header, due = (headers and headers[0]) or {}, args.get("due_ms", args.get("delay_ms", 0))
         wait_ms = (due[0] if isinstance(due, list) else due) - ("due_ms" in args) * 1000 * time.time()
-        return header.get(NEEDS) or [*NOTHING], header.get(TIME_LIMIT, 0), args.get("priority", 0), max(0, wait_ms)
+        limits = header.get(TIME_LIMIT, 0), args.get("ttl_ms", 0), args.get("max_failures", 0)
+        return (*(header.get(NEEDS) or NOTHING), *limits), args.get("priority", 0), max(0, wait_ms)
 
-    def may_join(self, needs: Any, limit_ms: int, priority: int, wait_ms: float) -> bool:
+    def may_join(self, terms: Terms) -> bool:
         """Return whether a job with these terms serves the call as well as a job of its own would."""
-        own = self.terms()
-        return ([*needs], limit_ms) == own[:2] and priority >= own[2] and wait_ms <= own[3] + SKEW_MS
+        limits, priority, wait_ms = self.terms()
+        return (*terms[0],) == limits and terms[1] >= priority and terms[2] <= wait_ms + SKEW_MS
 
 
 def missing(calls: Sequence[Wanted]) -> list[int]:
@@ -70,7 +73,7 @@ def missing(calls: Sequence[Wanted]) -> list[int]:
     firsts: dict[str, Wanted] = {}
     for call in calls:
         if call.offset is None and (first := firsts.setdefault(call.id, call)) is not call:
-            if call.state != FORCED and call.may_join(*first.terms()):
+            if call.state != FORCED and call.may_join(first.terms()):
                 call.state, call.first = Stored.UNFINISHED, first
             else:
                 call.id = job_id(b"", os.urandom(16))
@@ -127,7 +130,7 @@ class StoredResults:
             body = (yield Request("job_find", asked)).body
             saved, terms = {*body.get("saved", ())}, {row[0]: row[1:] for row in body.get("terms", ())}
             for call, offset, state in zip(some, body["offsets"], body["stored"], strict=True):
-                call.state = UNFIT if offset in terms and not call.may_join(*terms[offset]) else state
+                call.state = UNFIT if offset in terms and not call.may_join(terms[offset]) else state
                 call.offset = offset if call.state in (Stored.DONE, Stored.UNFINISHED) else None
                 call.has_saved = offset in saved
             accept_reused(self.queue, (call.offset for call in some if call.state == Stored.DONE))

@@ -3,15 +3,58 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from contextvars import copy_context
+from functools import partial
 from typing import Any
 
 from .current_job import cancellable
 from .hooks import Hooks
+from .parameters import signature_of
 from .result_error import check_batch
 
 _hooks = Hooks()  # has the event loop that all coroutines of this worker process share
+
+
+def local_call(task: Any, called: Any) -> tuple[Any, Callable[..., Any]]:
+    """Return the function to send for a task or a `partial` of it, and a function that prepares each call's arguments.
+
+    Annotations do not restrict these arguments, because any object can be pickled.
+    """
+    rewrites = task.batch or task.typed or task._positional is not None
+    bound = called if type(called) is partial else partial(task)
+
+    def prepare(args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
+        if rewrites or task.validate:
+            checked = _checked(task, (*bound.args, *args), {**bound.keywords, **kwargs})
+        return checked if rewrites else (args, kwargs)
+
+    return called if bound is called and not rewrites else task.function, prepare
+
+
+def _checked(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple[Sequence[Any], dict[str, Any]]:
+    signature, parameters = task._signature, task._parameters
+    if task.batch and _is_direct(task, args, kwargs):
+        return (*args, *kwargs.values()), {}
+    named = task.by_name(args, kwargs)
+    named = signature.from_plain(named, is_json=True) if signature and task.typed else named
+    if task.validate is not None:
+        task._validate(named)
+    count = 0 if task.batch else len(args)
+    if parameters is not None and (parameters.rest in named or task._positional is not None):
+        args, named, _ = parameters.split(named, count or None)
+        return (*args,), named
+    return (*named.values(),)[:count], dict([*named.items()][count:])
+
+
+def _is_direct(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bool:
+    """Return whether a batch task gets a list of jobs, as in a direct call, instead of the arguments of one job."""
+    signature = task._signature
+    if len(args) + len(kwargs) != 1 or (kwargs and [*kwargs] != [*signature_of(task.function).parameters][:1]):
+        return False
+    (jobs,), needed = (*args, *kwargs.values()), signature.needed if signature else set()
+    are_jobs = isinstance(jobs, list | tuple) and all(isinstance(it, dict) and needed <= it.keys() for it in jobs)
+    return bool(args or are_jobs) if signature is None else are_jobs and bool(jobs)
 
 
 def as_task(function: Callable[..., Any], is_batch: bool) -> Callable[..., Any]:

@@ -19,8 +19,8 @@ from functools import cached_property, update_wrapper
 from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, Protocol, TypeAlias, TypeVar, Unpack, overload
 
 from ...client.code.surroundings import script
-from ...client.jobs.spec import Arguments, JobSpec, Reuse
-from ...client.reuse.options import check_version, keeping, reuse_ms_of
+from ...client.jobs.spec import JobSpec, Reuse
+from ...client.reuse.options import NO_REUSE, check_version, keeping, reuse_ms_of
 from ...client.types.message_options import ArrayOptions, Backoff, JobOptions, OwnRetryOptions
 from ...peers.errors import InvalidArgument, shown
 from ...peers.headers import AS_TASK, BUNDLED, CHECKED, ONLY_TASK, POSITIONAL, TYPED, pool_option
@@ -29,6 +29,7 @@ from ...peers.queue_options import Options
 from ...peers.units import Duration, duration_ms
 from .hooks import registered
 from .known import current_home, job_name, known_tasks, register
+from .local_tasks import local_call
 from .parameters import Parameters
 from .rebuilding import hints_of, needs_rebuilding
 from .signature import Signature
@@ -60,15 +61,7 @@ class _Unset:
         return "<unset>"
 
 
-class _NoReuse(int):
-    """The default of `reuse`. It equals False, but only an explicit False also overrides the reuse of an executor."""
-
-    def __repr__(self) -> str:
-        return "False"
-
-
 _UNSET: Any = _Unset()
-_NO_REUSE: Any = _NoReuse()
 
 
 class Policy(OwnRetryOptions, total=False):
@@ -116,7 +109,7 @@ class Task(Generic[P, R]):
         bundle: bool = False,
         typed: bool = False,
         rate: str | None = None,
-        reuse: bool | Duration = _NO_REUSE,
+        reuse: bool | Duration = NO_REUSE,
         version: str | None = None,
         positional: bool | None = None,
         **policy: Unpack[Policy],
@@ -142,7 +135,7 @@ class Task(Generic[P, R]):
         self.bundle = bundle
         self.typed = typed
         self.rate = rate
-        self._reuse = None if reuse is _NO_REUSE else reuse
+        self._reuse = None if reuse is NO_REUSE else reuse
         self._reuse_ms = reuse_ms_of(self._reuse)
         # The options that only a submitter that has this task can apply.
         self._of_submitter = " and ".join(["reuse"] * bool(self._reuse_ms) + ["bundle"] * bool(bundle))
@@ -436,24 +429,7 @@ class Task(Generic[P, R]):
         retries = {"max_failures": Options().max_failures} if has_retries else {}
         return self._with_limit(spec, None, {AS_TASK: self.batch}, **retries)
 
-    def _for_function(self, values: Sequence[Any], arguments: Mapping[str, Any]) -> Arguments:
-        """Validate and convert a call for `Executor.local`. Annotations do not restrict values that are pickled."""
-        if not (self.batch or self.typed or self.validate or self._positional is not None):
-            return values, arguments
-        signature, jobs = self._signature, values[0] if self.batch and len(values) == 1 and not arguments else None
-        if type(jobs) is list and (
-            signature is None or (jobs and all(type(it) is dict and signature.needed <= it.keys() for it in jobs))
-        ):
-            return values, arguments  # This is the direct call of a batch task, with a list of jobs.
-        named = self.by_name(values, arguments)
-        named = signature.from_plain(named, is_json=True) if signature and self.typed else named
-        if self.validate is not None:
-            self._validate(named)
-        count = 0 if self.batch else len(values)
-        if self._parameters is not None and (self._parameters.rest in named or self._positional is not None):
-            values, named, _ = self._parameters.split(named, count or None)
-            return (*values,), named
-        return (*named.values(),)[:count], dict([*named.items()][count:])
+    _local_call = local_call
 
 
 class Submits(Protocol[J, A]):
@@ -642,7 +618,7 @@ def task(
     bundle: bool = False,
     typed: bool = False,
     rate: str | None = None,
-    reuse: bool | Duration = _NO_REUSE,
+    reuse: bool | Duration = NO_REUSE,
     version: str | None = None,
     positional: bool | None = None,
     priority: int = _UNSET,

@@ -5,11 +5,13 @@ To add a path, add a row to PATHS. Its function takes a `Trip` and a value, and 
 
 import asyncio
 import os
+from concurrent.futures import ThreadPoolExecutor
 from datetime import date
 from random import Random
 
 import pytest
 from kit.value_samples import LEAVES, Box, described, random_type
+from kit.waiting import wait_until
 
 import penstock
 from penstock.compute.tasks.plain_values import can_travel
@@ -103,7 +105,23 @@ def through_state(trip, value):
     return trip.inside(read, attempts=2)
 
 
+def through_call(trip, value):
+    trip.client.create_queue("paths", exist_ok=True)
+    with ThreadPoolExecutor(1) as threads:
+        future = threads.submit(trip.client.call, trip.task, {"value": value}, timeout=60)
+        wait_until(lambda: trip.run(future).done(), "the call to return")
+    return future.result()
+
+
+def through_transaction(trip, value):
+    with trip.client.transaction() as transaction:
+        transaction.send(trip.task, {"value": value})
+    return trip.gathered(trip.run(transaction.sent[0]))
+
+
 PATHS = {
+    "client.call": through_call,
+    "transaction": through_transaction,
     "submit": lambda trip, value: trip.run(trip.task.submit(trip.client, value)).result(0),
     "client.submit": lambda trip, value: trip.run(trip.client.submit(trip.task, {"value": value})).result(0),
     "submit_many": lambda trip, value: trip.array(value).results(0)[0],

@@ -83,7 +83,7 @@ def test_variable_arguments_are_converted_validated_and_reused(client, results, 
     jobs = [task.submit(client, *call, scale=2) for call in calls]
     assert jobs[0].describe().arguments == {"first": 1, "prices": ["2", "3"], "scale": 2}
     assert (results(task, *jobs), jobs[2].id) == ([total(*call, scale=2) for call in calls], jobs[0].id)
-    assert task._for_function(calls[0], {"scale": 2}) == (calls[0], {"scale": 2})
+    assert task._local_call(task)[1](calls[0], {"scale": 2}) == (calls[0], {"scale": 2})
     with pytest.raises(InvalidArgument, match="negative price"):
         task.submit(client, 1, Decimal(-1))
 

@@ -2,6 +2,7 @@
 
 import pytest
 
+from penstock import task
 from penstock.compute.tasks.local_tasks import as_task
 from penstock.compute.tasks.result_error import ResultError
 
@@ -103,3 +104,11 @@ def test_a_task_of_a_module_sees_locks_caches_and_what_the_script_or_the_initial
         lab.load()
         assert found == [each(2) for each in tasks], found
     """)
+
+
+def test_a_batch_task_takes_a_list_of_jobs_in_every_form_of_the_direct_call():
+    sizes = task(batch=True, name="sizes")(lambda jobs: [*map(len, jobs)])
+    function, prepare = sizes._local_call(sizes)
+    jobs = [{"a": 1, "b": 2}, {}]
+    for args, kwargs in (prepare([jobs], {}), prepare([(*jobs,)], {}), prepare([], {"jobs": jobs})):
+        assert as_task(function, True)(*args, **kwargs) == sizes(jobs)

@@ -22,7 +22,7 @@ ENTRIES = {
     "array": ["task.submit_many", "client.map", "job submit"],
     "call": ["client.call", "job call"],
     "executor": ["executor.submit"],
-    "local": ["local.submit", "local.map"],
+    "local": ["local.submit", "local.map", "local partial"],
     "transaction": ["transaction.send"],
     "schedule": ["schedules.add", "schedule add"],
     "outbox": ["django"],

@@ -164,6 +164,9 @@ def test_another_user_can_neither_plant_a_result_nor_have_code_run_unasked(with_
     [
         ({"memory": "100TiB"}, {"memory": "100MiB"}, False),
         ({"gpus": 1}, {}, False),
+        ({"ttl": "1m"}, {}, False),
+        ({"ttl": "1m"}, {"ttl": "1m"}, True),
+        ({}, {"max_failures": 9}, False),
         ({"time_limit": 1}, {"time_limit": 30}, False),
         ({"delay": "1d"}, {}, False),
         ({"due": "2035-01-01 00:00"}, {"delay": "1h"}, False),
@@ -211,3 +214,16 @@ def test_labelled_calls_are_reused_and_never_show_the_labels_of_another_call(bro
         return jobs.id
 
     assert [submit(*"abc"), submit(*"abc"), submit(*"abd")] == ["reused/0-2", "reused/0-2", "reused/0-1,3"]
+
+
+@pytest.mark.parametrize(
+    ("options", "id"), [({}, "reused/0"), ({"reuse": False}, "reused/1"), ({"reuse": "1m"}, "reused/1")]
+)
+def test_the_stricter_reuse_of_an_executor_applies_to_a_task(broker, client, options, id):
+    price.submit(client, 1)
+    broker.run_tasks("reused", [price])
+    broker.advance("2m")
+    with penstock.Executor(client, **options) as executor:
+        found = executor.submit(price, 1).job_id
+        broker.run_tasks("reused", [price])
+    assert found == id

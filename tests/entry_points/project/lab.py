@@ -19,8 +19,12 @@ def record(tag, value=None):
         file.write(json.dumps(value) + "\n")
 
 
+def own_client():
+    return running_call().origin.client
+
+
 def observe(tag):
-    job, client = penstock.current_job(), running_call().origin.client
+    job, client = penstock.current_job(), own_client()
     info, rate = client.job(job.id).describe(), client.describe(job.queue).rate
     record(tag, {**job.needs.named(), "queue": job.queue, "name": info.task, "priority": info.priority, "rate": rate})
 
@@ -42,7 +46,7 @@ capped = task(name="capped", max_failures=None, retry_delay="1ms", retry_backoff
 @task(retry_delay="1000d", retry_jitter=50)
 def jittered(tag):
     """Fail, and let a thread record the days until the retry and cancel the job."""
-    job = running_call().origin.client.job(penstock.current_job().id)
+    job = own_client().job(penstock.current_job().id)
 
     def watch():
         for _ in range(6_000):

@@ -101,6 +101,7 @@ ENTRIES = {
     "job call": lambda task, args: cli("job", "call", task.queue, json.dumps(args), *known(task)),
     "executor.submit": lambda task, args: executor(False).submit(task, **args).result(),
     "local.submit": lambda task, args: executor(True).submit(task, **args).result(),
+    "local partial": lambda task, args: executor(True).submit(functools.partial(task, **args)).result(),
     "local.map": lambda task, args: [*executor(True).map(task, *zip(args.values()))],
     "transaction.send": transact,
     "schedules.add": schedule,
