@@ -129,7 +129,8 @@ def _variable_of(task: AnyTask) -> str | None:
     for name, value in [*namespace.items()]:
         if type(value) is type(task) and value.function is task.function and name.strip("_0123456789"):
             return str(name)
-    is_imported = namespace.get("__name__", "__main__") != "__main__"
+    # Code that `exec` runs, such as a worker of pytest-xdist, has a name but no spec.
+    is_imported = namespace.get("__spec__") is not None and namespace.get("__name__") != "__main__"
     return qualified if is_plain or (is_imported and task._home.run is namespace.get("__spec__")) else None
 
 

@@ -121,3 +121,14 @@ def test_a_schedule_never_runs_the_task_that_is_left(desk, caplog):
     waiting.append(schedules.run(by_queue))
     assert schedules.run(unknown).result(60) == "left"
     assert [job.status() for job in waiting] == ["queued"] * 2
+
+
+def test_a_test_under_pytest_xdist_may_define_its_task_again():
+    def define():
+        def again(x):
+            return x
+
+        return penstock.task(again)
+
+    exec("tasks = [define(), define()]", namespace := {"__name__": "__channelexec__", "define": define})
+    assert [*map(job_name, namespace["tasks"])] == ["again"] * 2
