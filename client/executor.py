@@ -477,6 +477,8 @@ class Executor(futures.Executor):
         return begun
 
     def _call_maker(self, reuses: bool = False) -> CallMaker:
+        if (maker := self._maker) is not None and not (reuses or self._closed):
+            return maker
         with self._lock:
             reader, reuse = self._reader(self._spec), self._spec.reuse
             if self._maker is None:

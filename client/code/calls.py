@@ -113,7 +113,8 @@ class CallMaker:
         self, spec: JobSpec, function: Any, prepared: Prepared | None, args: Sequence[Any], kwargs: Mapping[str, Any]
     ) -> Made:
         """Return the job for a call. Raises InvalidArgument if the call cannot be sent."""
-        options, final, used = self._options, "max_failures" not in spec.options, list[str]()
+        options, final = self._options, "max_failures" not in spec.options
+        used: list[str] = []
         with self._lock:
             if options.wishes is not None:
                 self._look_around()

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import lru_cache, partial
 from typing import Any, Final, NamedTuple, Protocol, TypeGuard
 
@@ -78,7 +80,9 @@ class JobSpec(NamedTuple):
 
         With `is_table`, the arguments are cells, which get the annotated types. Raises InvalidArgument.
         """
-        task, bodies, headers = self.source, list[Any](), dict[str, Any]()
+        task = self.source
+        bodies: list[Any] = []
+        headers: dict[str, Any] = {}
         for args, kwargs in calls:
             try:
                 if type(kwargs) is not dict and not isinstance(kwargs, Mapping):
@@ -101,6 +105,11 @@ class JobSpec(NamedTuple):
             blanks = {name: None for name in (signature.blanks if signature else ()) if name in rows.columns}
             rows = [blanks | row for row in rows_of(rows, self.options.get("labels"))]
         rows = several(rows, "arguments", "dictionaries, one for each job")
+        check = None if signature else getattr(self.source, "_plain_check", None)
+        if check and {*map(type, rows)} == {dict}:
+            with suppress(InvalidArgument):  # The slower way below names the job that is wrong.
+                deque(map(check, rows[1:]), maxlen=0)
+                return self.for_calls([((), rows[0])])[0], [*rows]
         return self.for_calls([((), row) for row in rows], signature is not None)
 
     def header(self) -> Header:

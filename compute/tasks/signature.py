@@ -169,11 +169,11 @@ class Signature:
     def check(self, arguments: Mapping[str, Any]) -> None:
         """Raise InvalidArgument if an argument is unknown, missing or of the wrong type."""
         given = arguments.keys()
-        if not self.takes_any and not given <= self.known:
+        if not self.takes_any and not self.known.issuperset(arguments):
             unknown = ", ".join(sorted(map(repr, given - self.known)))
             more = ARRAY_INDEX if "index" in given - self.known else ""
             raise InvalidArgument(f"{self.name} has no argument {unknown}", f"it is {self.text}{more}")
-        if not self.needed <= given:
+        if not given >= self.needed:
             missing = ", ".join(sorted(map(repr, self.needed - given)))
             raise InvalidArgument(f"{self.name} needs the argument {missing}", f"it is {self.text}")
         for name, value in arguments.items():

@@ -157,14 +157,15 @@ class Task(Generic[P, R]):
         return f"<task {self.name!r} of queue {self.queue!r}>"
 
     if not TYPE_CHECKING:
+        # Users of Celery get a hint. Unlike these descriptors, `__getattr__` would slow down every job.
+        delay = cached_property(lambda self: self._not_celery("delay", "enqueue(...)"))
+        apply_async = cached_property(lambda self: self._not_celery("apply_async", "options(delay=...).enqueue(...)"))
 
-        def __getattr__(self, name):
-            hint = ""
-            if name in ("delay", "apply_async"):
-                call = "enqueue(...)" if name == "delay" else "options(delay=...).enqueue(...)"
-                own = vars(self).get("__name__", "task")
-                hint = f": write {own}.{call}, or {own}.submit(client, ...)"
-            raise AttributeError(f"a Penstock task has no attribute {name!r}{hint}")
+    def _not_celery(self, name: str, call: str) -> None:
+        own = vars(self).get("__name__", "task")
+        raise AttributeError(
+            f"a Penstock task has no attribute {name!r}: write {own}.{call}, or {own}.submit(client, ...)"
+        )
 
     @property
     def collective(self) -> bool:
@@ -408,6 +409,14 @@ class Task(Generic[P, R]):
         """The decoder of the task's jobs, or None if their arguments and results are plain values."""
         has_types = self._returns is not None or (self._signature is not None and self._signature.converts)
         return Decoder(self._returns, self.typed, self._signature) if has_types else None
+
+    @cached_property
+    def _plain_check(self) -> Callable[[Mapping[str, Any]], None] | None:
+        """The function that checks named arguments, if they need nothing else before they are sent."""
+        signature = self._signature
+        if signature and (signature.converts or signature.watched or self._parameters):
+            return None
+        return self.check if self.validate or signature is None else signature.check
 
     @cached_property
     def _features(self) -> list[str]:
