@@ -5,11 +5,13 @@ from __future__ import annotations
 import logging
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from ...peers.errors import NotFound, PenstockError
+from ...peers.log_lines import NOTE
 from ..common import output
 from ..common.exit_codes import FAILED, OK
 from ..common.options import Options
@@ -27,6 +29,10 @@ def print_results(client: Client, jobs: JobArray, options: Options) -> int:
     """Wait for the submitted jobs and print their results in order. Return FAILED if any job did not succeed."""
     wait_for_submitted(client, jobs, options)
     note_mixed_code(jobs, options)
+    with suppress(PenstockError):  # The results matter more than the pool's warnings about the first job.
+        for line in dict.fromkeys(line for job in jobs[:1] for line in job.describe().lines):
+            if line.startswith(NOTE) or f" WARNING job {jobs[0].id} {NOTE}" in line:
+                output.warn(line.partition(NOTE)[2], options.json)
     code, lost = OK, None
     for outcome in outcomes_of(jobs):
         try:

@@ -282,8 +282,10 @@ class FutureReader:
     def _declare(self, jobs: list[Receipt | _Known]) -> None:
         offsets = []
         for job in jobs:
-            with suppress(PenstockError):  # The job's future reports the refusal.
+            try:
                 offsets.append(job.wait())
+            except PenstockError:  # The job's future reports the refusal.
+                continue
         self._run(keep_together(self._producer._connection, self.queue, spans_of(offsets)))
 
     def withdraw(self, futures: Iterable[JobFuture], running: bool = False) -> int:

@@ -216,7 +216,8 @@ def _pickled_error(error: Exception, dumps: Callable[[Any], bytes]) -> bytes:
 def _call(function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any], final: bool) -> Any:
     try:
         result = function(*args, **kwargs)
-        if (running := running_call()) is not None and STUDY in running.headers:
+        study = None if (running := running_call()) is None else running.headers.get(STUDY)
+        if running is not None and study is not None:
             running.first_job()._saved.check_return(getattr(function, "__name__", "a call"))
     except Killed:
         raise
@@ -225,7 +226,7 @@ def _call(function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str
             raise FinalError from error
         raise
     mark_returned()
-    if running is not None and running.headers.get(STUDY):
+    if running is not None and study:
         running.first_job()._saved.check_files()
     return result
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import inspect
+import logging
 import os
 import sys
 import types
@@ -16,6 +17,7 @@ from decimal import Decimal
 from enum import Enum
 from functools import lru_cache
 from pathlib import Path, PurePath
+from time import monotonic
 from typing import Any, Final
 from uuid import UUID
 
@@ -23,6 +25,8 @@ from ...peers.errors import InvalidArgument, shown
 from ...peers.units import duration_ms
 from .plain_values import Fields, difference, is_converted, is_model, knows_names, merged, restore_unset, to_plain
 from .type_checks import check_of, words_of
+
+log = logging.getLogger("penstock")
 
 _UNIONS: Final = (typing.Union, types.UnionType)
 _WRAPPERS: Final = (typing.Annotated, typing.Final, typing.Required, typing.NotRequired)
@@ -213,9 +217,17 @@ class Rebuilder:
         return made
 
 
+@lru_cache
+def _warn_of_float(where: str, second: int) -> None:
+    """Log the warning at most once a second, because a whole array may have such numbers."""
+    log.warning('%s was read as a float, which may have lost digits: give it as a string, such as "1.10"', where)
+
+
 def _scalar(plain: Any, cls: type, where: str) -> Any:
     """Convert a string or number to an instance of `cls`, or return None if there is no such conversion."""
     if issubclass(cls, Decimal) and type(plain) in (str, int, float):
+        if type(plain) is float and (abs(plain) >= 1e15 or len(Decimal(str(plain)).as_tuple().digits) > 15):
+            _warn_of_float(where.partition("[")[0], int(monotonic()))
         return cls(str(plain))
     if cls is timedelta and type(plain) in (str, int, float):
         return timedelta(milliseconds=duration_ms(plain, where))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import types
 import typing
 from collections.abc import Callable, Collection, Mapping, Sequence
+from functools import reduce
 from numbers import Integral, Real
 from typing import Any
 
@@ -50,7 +51,7 @@ def _is_float(value: Any) -> bool:
 
 
 def _is_list(value: Any) -> bool:
-    return isinstance(value, list | tuple)
+    return isinstance(value, (list, tuple))
 
 
 def _is_set(value: Any) -> bool:
@@ -116,4 +117,4 @@ def _any_of(checks: list[Check | None]) -> Check | None:
     known = [check for check in checks if check is not None]
     if len(known) < len(checks):
         return None
-    return lambda value: any(check(value) for check in known)
+    return reduce(lambda first, second: lambda value: first(value) or second(value), known)

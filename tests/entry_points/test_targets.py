@@ -65,3 +65,28 @@ def test_a_paused_schedule_of_an_earlier_release_stays_paused_when_it_is_added_a
     client.schedules.add("daily", "halves", {"amount": "3"}, task="half", every="1d", priority=4, headers=headers)
     before = client.schedules.pause("daily")
     assert client.schedules.add("daily", half, {"amount": Decimal(3)}, every="1d", replace=True) == before
+
+
+@pytest.mark.slow
+def test_a_waiting_command_shows_what_the_pool_says_about_its_decimals(desk):
+    desk.write(
+        "shop.py",
+        """
+        from decimal import Decimal
+        from penstock import task
+
+        @task(queue=QUEUE)
+        def loose(x: Decimal): return repr(x)
+
+        @task(queue=QUEUE, typed=True)
+        def typed(x: Decimal): return repr(x)
+    """,
+    )
+    desk.pool("--tasks=shop", "--no-mpi")
+
+    def told(name, x):
+        return desk.penstock("job", "submit", desk.queue, f'{{"x": {x}}}', "--task", name, "--wait").stderr
+
+    assert "warning: task loose: x arrives as a plain value" in told("loose", '"1.10"')
+    assert "warning" not in told("typed", "1.10")
+    assert "may have lost digits" in told("typed", "12345678901234567.89")
