@@ -214,4 +214,10 @@ def _inferred_task(queue: str, former: ScheduleInfo | None) -> Steps[str | None]
         task = former.headers.get(TASK)
         if task and tasks and task not in tasks:
             log.warning("the schedule %s still names the task %r: give a task to change that", former.name, task)
+    if task is None and len(tasks) > 1:
+        log.warning(
+            "the pools of queue %s have several tasks (%s), so the schedule needs one: give --task, or task= in Python",
+            queue,
+            ", ".join(sorted(tasks)),
+        )
     return task

@@ -2,15 +2,22 @@
 
 from __future__ import annotations
 
+import ast
 import re
 import sys
-from typing import Final
+from collections import defaultdict
+from collections.abc import Iterator
+from functools import cache, lru_cache, partial
+from pathlib import Path
+from typing import Final, NamedTuple
 
 from ...client.code import modules
 
 _NEVER_SERVED: Final = re.compile(r"\.(__main__|conftest|tests?|test_\w*)(\.|$)")
-# Any decorator at the top level may be the project's own wrapper around `task`.
 _SIGN_OF_TASKS: Final = re.compile(rb"(?m)^@(?!dataclass)|^[ \t]*@.*task|[Tt]ask\(")
+_PENSTOCK: Final = __name__.partition(".")[0]
+_SUBMITTING: Final = ("enqueue", "aenqueue", "submit", "submit_many", "options")  # These use a task and define none.
+_PARTS_MAX: Final = 16  # An import such as `from .jobs import jobs` would make a dotted name grow forever.
 
 
 def task_submodules(package: str) -> list[str]:
@@ -18,7 +25,7 @@ def task_submodules(package: str) -> list[str]:
 
     A pool's processes look at the code that the pool read at its start, so a later file does not change their tasks.
     """
-    if package.partition(".")[0] == __name__.partition(".")[0]:
+    if package.partition(".")[0] == _PENSTOCK:
         return []
     prefix, directories = f"{package}.", getattr(sys.modules[package], "__path__", ())
     files = {name: source.path for name, source in modules.frozen.items() if f"{name}.".startswith(prefix)}
@@ -29,4 +36,88 @@ def task_submodules(package: str) -> list[str]:
 def may_define_tasks(name: str, path: str, package: str) -> bool:
     """Return whether a submodule of `package` is worth importing. Importing a script or a test could do harm."""
     source = None if _NEVER_SERVED.search(name, len(package)) else modules.read_source(name, path)
-    return source is not None and _SIGN_OF_TASKS.search(source.text) is not None
+    if source is None:
+        return False
+    outline = _outline(name, source)
+    if outline is None:  # The import runs none of its code, and reports the syntax error.
+        return _SIGN_OF_TASKS.search(source.text) is not None
+    root = Path(source.path).parents[name.count(".") + source.is_package]
+    waiting, seen = [f"{name}.{each}" for each in outline.called], set[tuple[str, ...]]()
+    find = cache(partial(_find, top=name.partition(".")[0], root=root))
+    while waiting:
+        parts = (*waiting.pop().split("."),)
+        if parts[0] == _PENSTOCK and parts[-1] in ("task", "Task"):
+            return True
+        if parts in seen or len(parts) > _PARTS_MAX or parts[-1] in _SUBMITTING:
+            continue
+        seen.add(parts)
+        for at in range(1, len(parts)):
+            if found := find(module := ".".join(parts[:at])):
+                waiting += [".".join([each, *parts[at + 1 :]]) for each in found.imports.get(parts[at], ())]
+                waiting += [f"{module}.{each}" for each in found.uses.get(parts[at], ())]
+                if not find(f"{module}.{parts[at]}"):
+                    waiting += [".".join([each[:-2], *parts[at:]]) for each in found.imports.get("*", ())]
+    return False
+
+
+class _Outline(NamedTuple):
+    """The dotted names in the source of a module."""
+
+    called: list[str]  # The names in its decorators, and the functions that its import calls.
+    imports: dict[str, list[str]]  # The full names for which each imported name may stand.
+    uses: dict[str, list[str]]  # The names in the definition of each function, class and variable.
+
+
+def _find(name: str, top: str, root: Path) -> _Outline | None:
+    """Return the outline of one of the user's modules. The package `top` is in `root`, and may be installed."""
+    base, first = root.joinpath(*name.split(".")), name.partition(".")[0]
+    paths = [path for path in (str(base / modules.PACKAGE_FILE), f"{base}.py") if modules.is_own(name, path, top)]
+    paths += [path for each, path in modules.files_of(first, top) if each == name] if first != top else []
+    return next((_outline(name, source) for path in paths if (source := modules.read_source(name, path))), None)
+
+
+@lru_cache(maxsize=1_000)
+def _outline(name: str, source: modules.Source) -> _Outline | None:
+    try:
+        tree = ast.parse(source.text, source.path)
+    except (SyntaxError, ValueError):
+        return None
+    found = _Outline([], defaultdict(list), defaultdict(list))
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Import):
+            for each in node.names:
+                imported = each.name if each.asname else each.name.partition(".")[0]
+                found.imports[each.asname or imported].append(imported)
+        elif isinstance(node, ast.ImportFrom):
+            parents = [*name.split("."), *[""] * source.is_package][: -node.level]
+            for each in node.names:
+                imported = ".".join(filter(None, [*parents, node.module, each.name]))
+                found.imports[each.asname or each.name].append(imported)
+    waiting: list[ast.AST] = [tree]
+    while waiting:
+        match node := waiting.pop():
+            case ast.FunctionDef() | ast.AsyncFunctionDef() | ast.ClassDef():
+                found.called.extend(_names(*node.decorator_list))
+                found.uses[node.name] += _names(*node.body, *getattr(node, "bases", ()))
+            case ast.If(ast.Compare(ast.Name("__name__"), [ast.Eq()])):
+                waiting += node.orelse
+            case ast.Assign(value=value) | ast.AnnAssign(value=value) if value is not None:
+                for target in _names(*node.targets) if isinstance(node, ast.Assign) else _names(node.target):
+                    found.uses[target] += _names(value)
+                waiting.append(value)
+            case _:
+                found.called.extend(_names(node.func) if isinstance(node, ast.Call) else ())
+                waiting += ast.iter_child_nodes(node)
+    return found
+
+
+def _names(*nodes: ast.AST) -> Iterator[str]:
+    """Yield the dotted names in pieces of code."""
+    waiting = [*nodes]
+    while waiting:
+        node, attributes = waiting.pop(), ""
+        while isinstance(node, ast.Attribute):
+            attributes, node = f".{node.attr}{attributes}", node.value
+        if isinstance(node, ast.Name):
+            yield node.id + attributes
+        waiting += ast.iter_child_nodes(node)

@@ -119,3 +119,33 @@ def test_a_task_under_another_decorator_is_reported(package, caplog):
     package({"__init__": source("shown") + source("hidden") + "import functools\nhidden = functools.cache(hidden)\n"})
     assert [*load_tasks("bazaar")] == ["shown"]
     assert "task hidden: pools do not find it under another decorator" in caplog.text
+
+
+def test_only_decorators_that_lead_to_a_task_cause_an_import(package):
+    tools = "from penstock import task as t\nalias = t(queue='q')\ndef job(f): return alias(f)\ndef timed(f): return f"
+    package({"__init__": "from .tools import *", "tools": tools})
+    served = {
+        "own": "from .tools import job\n@job",
+        "aliased": "import bazaar.tools\n@bazaar.tools.alias",
+        "exported": "from . import job as j\n@j",
+    }
+    scripts = {
+        "standard": "import functools\n@functools.cache",
+        "installed": "from celery import shared_task as task\n@task()",
+        "unrelated": "from . import timed\n@timed",
+        "submits": "from .made import made\njob = made.enqueue()",
+    }
+    package(
+        {name: f"{text}\ndef {name}(): pass" + BROKEN * (name in scripts) for name, text in (served | scripts).items()}
+    )
+    package({"made": "from . import tools\ndef made(): pass\nmade = tools.job(made)"})
+    assert load_tasks("bazaar").keys() == {*served, "made"}
+
+
+@pytest.mark.slow
+def test_a_schedule_for_a_queue_with_several_tasks_asks_for_one(desk):
+    desk.write("two.py", source("one", "QUEUE") + source("other", "QUEUE"))
+    desk.pool("--tasks=two", "--no-mpi")
+    add = ("schedule", "add", desk.queue, "--queue", desk.queue, "--every=1d", "--replace")
+    assert "several tasks (one, other)" in desk.penstock(*add).stderr
+    assert "several tasks" not in desk.penstock(*add, "--task=one").stderr
