@@ -75,10 +75,13 @@ class JobSpec(NamedTuple):
     def with_headers(self, more: Mapping[str, Any]) -> JobSpec:
         return self._replace(headers={**self.headers, **more}) if more else self
 
-    def for_calls(self, calls: Sequence[Arguments], is_table: bool = False) -> tuple[JobSpec, list[Any]]:
+    def for_calls(
+        self, calls: Sequence[Arguments], is_table: bool = False, is_written: bool = True
+    ) -> tuple[JobSpec, list[Any]]:
         """Check the arguments of calls of the task, and return the spec and the bodies of their jobs.
 
-        With `is_table`, the arguments are cells, which get the annotated types. Raises InvalidArgument.
+        With `is_table`, the arguments are cells, which get the annotated types. `is_written` is false if the
+        submitter gave dictionaries instead of calls. Raises InvalidArgument.
         """
         task = self.source
         bodies: list[Any] = []
@@ -87,7 +90,7 @@ class JobSpec(NamedTuple):
             try:
                 if type(kwargs) is not dict and not isinstance(kwargs, Mapping):
                     raise InvalidArgument(f"the arguments of {self} are {shown(kwargs)}", "give a dictionary")
-                body, own = task._prepare(args, task._signature.from_table(kwargs) if is_table else kwargs)
+                body, own = task._prepare(args, task._signature.from_table(kwargs) if is_table else kwargs, is_written)
             except InvalidArgument as error:
                 if len(calls) == 1:
                     raise
@@ -109,8 +112,8 @@ class JobSpec(NamedTuple):
         if check and {*map(type, rows)} == {dict}:
             with suppress(InvalidArgument):  # The slower way below names the job that is wrong.
                 deque(map(check, rows[1:]), maxlen=0)
-                return self.for_calls([((), rows[0])])[0], [*rows]
-        return self.for_calls([((), row) for row in rows], signature is not None)
+                return self.for_calls([((), rows[0])], is_written=False)[0], [*rows]
+        return self.for_calls([((), row) for row in rows], signature is not None, is_written=False)
 
     def header(self) -> Header:
         """Return the headers of the jobs. Raises InvalidArgument."""
@@ -178,7 +181,7 @@ def job_for(destination: str, queue: Any, args: Any, task: Any, options: Mapping
     """Return the spec and the packed body of one job, given the arguments of `Client.submit`."""
     spec = spec_for(destination, queue, task, options)
     if spec.source is not None and type(task) is not JobSpec:
-        spec, (args,) = spec.for_calls([((), {} if args is None else args)])
+        spec, (args,) = spec.for_calls([((), {} if args is None else args)], is_written=False)
     return spec, values.pack(args)
 
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from ...peers import values
-from ...peers.headers import LABELS, REUSE, TYPED
+from ...peers.headers import LABELS, POSITIONAL, REUSE, TYPED
 from ..connection.steps import Steps
 from ..jobs.keeping import keep_together
 from ..jobs.spec import JobSpec
@@ -51,7 +51,7 @@ def identify(
         if any(each and each.get("ranks") for each in options.get("needs") or ()):
             raise Doubt("its jobs have different numbers of ranks")
         fingerprint = fingerprint_of(spec.source)
-        digests = [fingerprint.of_arguments(_conversion(spec, body), values.unpack(body))[0] for body in bodies]
+        digests = [_digest(fingerprint, spec, body) for body in bodies]
     except Doubt as doubt:
         stored.warn(name, doubt)
         return spec, [], str(doubt)
@@ -86,6 +86,15 @@ def submit_reusing(
     if not is_single:
         tally.report()
     return submitted
+
+
+def _digest(fingerprint: Fingerprint, spec: JobSpec, body: bytes) -> bytes:
+    """Return the digest of a call. It includes the number of positional arguments if a wrapper may depend on it."""
+    arguments, form, parameters = values.unpack(body), _conversion(spec, body), spec.source._parameters
+    if parameters is not None and parameters.sees_form:
+        count = len(parameters.split(arguments, spec.headers.get(POSITIONAL))[0])
+        form += (count,) if count else ()
+    return fingerprint.of_arguments(form, arguments)[0]
 
 
 def _conversion(spec: JobSpec, body: bytes) -> tuple[Any, ...]:

@@ -12,6 +12,7 @@ from types import MethodType
 from typing import Any, Final
 
 from .wrapper_code import WrapperCode, body_of, inner_of
+from .wrapper_flow import library_of
 
 _BY_POSITION: Final = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
 _STARRED: Final = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
@@ -19,6 +20,10 @@ _SUPPLIED: Final = ...  # The default of a parameter for which a wrapper may sup
 UNCLEAR: Final = (
     "cannot tell whether its decorators need the arguments by position or by name, so its result may be wrong: "
     "choose with @task(positional=True) or @task(positional=False)"
+)
+KEYWORDS: Final = (
+    "its decorator reads positional arguments, but this call has only named ones, so its result may be wrong: "
+    "pass them by position with @task(positional=True), or confirm the names with @task(positional=False)"
 )
 UNNAMED: Final = (
     "its decorator reads positional arguments, but this job has named ones, so its result may be wrong: "
@@ -35,6 +40,7 @@ class Parameters:
     def __init__(self, function: Callable[..., Any], skip: int = 0, positional: bool | None = None) -> None:
         self._wrappers: list[WrapperCode] = []
         self.is_wrapped = False
+        self.converted: set[str] = set()  # The arguments that a wrapper may turn into the annotated type.
         self.all = _without_first(self._of(function), skip)
         if positional is not None and self.is_wrapped:
             self.all = [_optional(each) if each.default is each.empty else each for each in self.all]
@@ -46,7 +52,8 @@ class Parameters:
         wrappers = self._wrappers if positional is None else []
         self._needs_positions = positional or any(each.needs_positions for each in wrappers)
         self._is_unclear = any(each.needs_positions and each.needs_names for each in wrappers)
-        self._is_decided = positional is not None
+        self.sees_form = any(each.sees_form or (each.keys and positional) for each in self._wrappers)
+        self.guesses_positions = self._needs_positions and positional is None
         by_name = positional is False or any(each.needs_names and not each.needs_positions for each in wrappers)
         keys = {key for each in wrappers for key in each.keys}
         # The arguments from this place on are passed by name, because a wrapper looks for one of them in `kwargs`.
@@ -60,7 +67,7 @@ class Parameters:
         named, values = dict(arguments), []
         rest = named.pop(self.rest, ()) if self.rest else ()
         given = [at for at, each in enumerate(self.places, 1) if each.name in named]
-        if type(count) is not int:
+        if type(count) is not int or not (count or self.guesses_positions):
             count = len(self.places) if self._needs_positions and not self._is_unclear else 0
         wanted = max((at for at in given if at <= count), default=0)
         least = max((at for at in given if self.places[at - 1].kind is Parameter.POSITIONAL_ONLY), default=0)
@@ -69,10 +76,12 @@ class Parameters:
                 break
             values.append(named.pop(each.name, each.default))
         warning = ""
-        if self._needs_positions and not self._is_decided:
+        if self.guesses_positions:
             if len(values) < wanted or (self._is_unclear and given):
                 warning = UNCLEAR
-            elif self.rest and named and not (self.places or rest or self._is_unclear):
+            elif given and not values:
+                warning = KEYWORDS
+            elif self.rest and named and not (self.places or rest):
                 warning = UNNAMED
         return [*values, *rest], named, warning
 
@@ -82,7 +91,9 @@ class Parameters:
         if inner is None:
             found = [*signature_of(function).parameters.values()]
             if body is not None and (body.__closure__ or body is not function) and _starred(found)[0]:
-                code = WrapperCode(body, *_starred(found), None, {})  # It may be a wrapper without `functools.wraps`.
+                # It may be a wrapper without `functools.wraps`.
+                itself = {} if body is function else {body.__code__.co_varnames[0]: function}
+                code = WrapperCode(body, *_starred(found), None, itself)
                 self._wrappers += [code] if code.forwards else []
             return found
         try:
@@ -111,7 +122,7 @@ class Parameters:
         own, attributes = [*signature_of(bare).parameters.values()], getattr(wrapper, "__dict__", {})
         args, kwargs = _starred(own)
         if body is type(wrapper).__call__:
-            own = _without_first(own, 1)
+            attributes, own = {**attributes, own[0].name: wrapper}, _without_first(own, 1)
         elif body is not wrapper:  # `wrapt` calls wrapper(wrapped, instance, args, kwargs).
             if len(own) < 4:
                 return found
@@ -120,11 +131,18 @@ class Parameters:
         if body.__globals__.get("__name__") in ("unittest.mock", "mock.mock"):  # `patch` appends its mocks to `args`.
             patches = getattr(wrapper, "patchings", ())
             code.needs_positions = any(p.new is body.__globals__["DEFAULT"] and not p.attribute_name for p in patches)
+        if library_of(body) == "decorator" and not inspect.getclosurevars(body).nonlocals.get("kwsyntax"):
+            self._wrappers = []  # This library gives every call the same form.
+            code.needs_positions = code.needs_names = code.sees_form = False
         if args is None:  # The wrappers further in get the same call, however this wrapper gets its arguments.
             self._wrappers, code.needs_positions, code.needs_names = [], False, True
         self._wrappers.append(code)
         annotations = {each.name: each.annotation for each in found}
         mine = {p.name: p.replace(annotation=annotations.get(p.name, p.empty)) for p in own if p.kind not in _STARRED}
+        if library_of(body) == "pydantic":
+            self.converted.update(annotations)
+        elif code.passed is not None:
+            self.converted |= mine.keys() - code.passed
         first = [each for each in mine.values() if each.kind in _BY_POSITION]
         passed = {each.name for each in _without_first(found, code.leading)} if args or kwargs else set()
         extra = sorted({*filter(None, code.consumed), *(code.keys & annotations.keys())} - passed - mine.keys())

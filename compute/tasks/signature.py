@@ -178,7 +178,7 @@ class Signature:
             raise InvalidArgument(f"{self.name} needs the argument {missing}", f"it is {self.text}")
         for name, value in arguments.items():
             check = self.checks.get(name)
-            if check is not None and not check(value):
+            if check is not None and not check(value) and name not in self.parameters.converted:
                 hint = f"give {words_of(self.hints[name])}"
                 raise InvalidArgument(f"{self.name}: {name} is {_shortened(value)}", hint)
 

@@ -206,8 +206,13 @@ class Task(Generic[P, R]):
         except (ValueError, TypeError) as error:
             raise InvalidArgument(f"{self.name}: {error}") from error
 
-    def _prepare(self, values: Sequence[Any], arguments: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
-        """Check one call, and return the body of its job and the headers that depend on the call."""
+    def _prepare(
+        self, values: Sequence[Any], arguments: Mapping[str, Any], is_written: bool = False
+    ) -> tuple[dict[str, Any], dict[str, Any]]:
+        """Check one call, and return the body of its job and the headers that depend on the call.
+
+        `is_written` means that the submitter wrote a call, and not a dictionary, which can only have names.
+        """
         if module := _importing.get():
             raise InvalidArgument(
                 f"{module} submits jobs while a pool imports it, so each job would submit them again",
@@ -219,7 +224,7 @@ class Task(Generic[P, R]):
         if self._signature is not None and self._signature.watched:
             warn(self, self._signature.plain_warning(named, plain is not None))
         if (parameters := self._parameters) is not None:
-            if values and parameters.is_wrapped:
+            if parameters.is_wrapped and (values or (is_written and arguments and parameters.guesses_positions)):
                 headers[POSITIONAL] = min(len(values), len(parameters.places))
             warn(self, parameters.split(named, headers.get(POSITIONAL))[2])
         return plain or named, headers

@@ -16,6 +16,7 @@ from ...peers.job_needs import NEED_OPTIONS, pack_needs
 from ...peers.kinds import Name
 from ...peers.queue_options import pack_options
 from .parameters import signature_of
+from .wrapper_code import is_generator
 
 QUEUE: Final = Name()
 # The highest `concurrency` that a task may have. A pool holds at most four times this many jobs.
@@ -60,7 +61,7 @@ def _refuse_wrong_function(task: Any) -> None:
     if task.validate is not None and not callable(task.validate):
         raise _wrong(task, "validate", task.validate, "give a function")
     function = inspect.unwrap(task.function)
-    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+    if is_generator(task.function):
         raise InvalidArgument(
             f"task {task.name!r} is a generator, and a pool calls it once for its result", "return a list"
         )

@@ -12,22 +12,16 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from types import CodeType, FunctionType, MethodType
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
-_IGNORED: Final = ("EXTENDED_ARG", "TO_BOOL", "NOP", "NOT_TAKEN")
+from .wrapper_flow import ARGS, BOTH, KWARGS, STAR_CALL, Flow, Step, Value, merged
+
+_IGNORED: Final = ("EXTENDED_ARG", "TO_BOOL", "NOP", "NOT_TAKEN", "PRECALL", "MAKE_CELL", "COPY_FREE_VARS")
 _LOADS: Final = ("LOAD_FAST", "LOAD_DEREF", "LOAD_GLOBAL")
 _SEQUENCES: Final = ("BUILD_LIST", "BUILD_TUPLE")
-_STAR_CALL: Final = "CALL_FUNCTION_EX"
+_DEPTH_MAX: Final = 4  # How many calls deep the helpers of a wrapper are followed.
+_COLLECTING: Final = frozenset({"list", "tuple", "set", "dict", "sorted", "sum", "join"})
 _RUN_A_LOOP: Final = frozenset({"run", "run_until_complete", "run_until_future", "async_to_sync"})
-
-
-class _Step(NamedTuple):
-    """An instruction in a form that is the same for all versions of Python."""
-
-    op: str
-    value: Any = None  # The argument of the instruction, or the object that it loads if that is known.
-    effect: int = 0  # The change in the depth of the stack.
-    line: int | None = None
 
 
 def inner_of(function: Any) -> Any:
@@ -53,35 +47,52 @@ def is_async(function: Any) -> bool:
     return inner is not None and not (body and _RUN_A_LOOP & {*body.__code__.co_names}) and is_async(inner)
 
 
+def is_generator(function: Any) -> bool:
+    """Return whether a call returns a generator, which it does not if a wrapper collects the items."""
+    body, inner = body_of(function), inner_of(function)
+    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+        return True
+    return inner is not None and not (body and _COLLECTING & {*body.__code__.co_names}) and is_generator(inner)
+
+
 class WrapperCode:
     """What the function `body` does with its variables `args` and `kwargs`, apart from passing them to `inner`.
 
-    `attributes` has the values of further names, such as the attributes of a wrapper that is an object.
+    `attributes` has the values of its parameters and of its own attributes. `depth` is 0 unless it is a helper.
     """
 
     def __init__(
-        self, body: FunctionType, args: str | None, kwargs: str | None, inner: Any, attributes: Mapping[str, Any]
+        self,
+        body: FunctionType,
+        args: str | None,
+        kwargs: str | None,
+        inner: Any,
+        attributes: Mapping[str, Any],
+        depth: int = 0,
     ) -> None:
         self.leading = 0  # The number of arguments that it puts before `*args`.
         self.keys: set[str] = set()  # The keys of `kwargs` that it uses.
         self.consumed: set[str | None] = set()  # The keys that it removes. None stands for a computed key.
         self.supplied: set[str] = set()  # The strings that may name an argument that it adds.
         self.adds_unknown = False  # Whether it may add other arguments too.
-        self._spread = {"ARGS": 0, "KWARGS": 0}  # How many calls get each variable with its stars.
+        self._inner, self._depth = inner, depth
+        self._flow = flow = Flow(body, inner, self._follow)
         known = {**body.__globals__, **attributes}
         for name, cell in zip(body.__code__.co_freevars, body.__closure__ or (), strict=True):
             with suppress(ValueError):  # The variable has no value yet.
                 known[name] = cell.cell_contents
-        steps = [*_steps(body.__code__, {args: "ARGS", kwargs: "KWARGS"}, known, attributes), *[_Step("")] * 4]
-        reads: dict[str, list[int]] = {"ARGS": [], "KWARGS": []}
-        tests_args = False
+        steps = [*_steps(body.__code__, {args: "ARGS", kwargs: "KWARGS"}, known, attributes), *[Step("")] * 4]
+        tested, flowing = set(), [*steps]
         for at, step in enumerate(steps):
             before, after = steps[at - 1], steps[at + 1 :]
-            if step.op in reads and "JUMP" in after[0].op and "_IF_" in after[0].op:
-                tests_args |= step.op == "ARGS"
-            elif step.op in reads:
-                if (self._reads_args if step.op == "ARGS" else self._reads_kwargs)(before, after):
-                    reads[step.op].append(at)
+            if step.op in BOTH and "JUMP" in after[0].op and "_IF_" in after[0].op and "OR_POP" not in after[0].op:
+                tested.add(step.op)
+                flowing[at] = Step("VALUE", effect=1)
+            elif step.op == "ARGS":
+                self._note_additions(before, after)
+            elif step.op == "KWARGS":
+                if not self._reads_kwargs(before, after):
+                    flowing[at] = Step("VALUE", effect=1)
             elif inner is not None and step.value is inner:
                 self.leading = max(self.leading, _leading(after))
             elif step.op == "VALUE" and before.op != "KWARGS":
@@ -90,49 +101,52 @@ class WrapperCode:
             elif step.op == "REBIND" or (step.op == "DICT_MERGE" and before.op != "KWARGS"):
                 self.adds_unknown = True
 
-        def is_alone(one: str, other: str) -> bool:
-            """Return whether one variable is read without the other, unlike in `key = args, kwargs`."""
-            return any(all(abs(a - b) > 2 and steps[a].line != steps[b].line for b in reads[other]) for a in reads[one])
+        flow.run(flowing)
+        self._result = merged(flow.returned)
+        flow.use(*(each for each in flow.returned if not depth or each.holds != self._result.holds), as_key=True)
+        ops = {step.op for step in steps}
+        if not depth and len(ops & BOTH) == 1:
+            flow.needs |= ops & BOTH
+        if "ARGS" in tested and not (depth or flow.makes_key or "ARGS" in flow.needs):  # as in `assert not args`
+            flow.needs |= KWARGS
+        elif "ARGS" in tested and depth and "RAISE_VARARGS" in ops:
+            flow.needs |= BOTH
+        flow.makes_key |= bool(tested)
+        self.forwards = STAR_CALL in ops
+        self.needs_positions, self.needs_names = "ARGS" in flow.needs, "KWARGS" in flow.needs
+        self.sees_form = bool(flow.needs) or flow.makes_key  # Whether `f(1)` and `f(x=1)` may have different results.
+        self.passed = flow.passed
 
-        lines = {op: {step.line for step in steps if step.op == op} for op in (*reads, _STAR_CALL)}
-        self.forwards = bool(lines[_STAR_CALL])
-        self.needs_positions = is_alone("ARGS", "KWARGS") or bool(lines["ARGS"] and not lines["KWARGS"])
-        self.needs_names = is_alone("KWARGS", "ARGS") or bool(lines["KWARGS"] and not lines["ARGS"])
-        self.needs_names |= tests_args and not reads["ARGS"]  # as in `assert not args`
-        # `"{user}".format(**kwargs)` is a call that gets only one of the variables.
-        self.needs_names |= self._spread["KWARGS"] > self._spread["ARGS"] and not reads["ARGS"]
-        self.needs_positions |= self._spread["ARGS"] > self._spread["KWARGS"] and not reads["KWARGS"]
-        # A function that gets both variables, such as the key function of a cache, may read only one of them.
-        for step in steps if inner is not None else ():
-            is_helper = type(step.value) is FunctionType and step.value is not inner
-            if is_helper and step.line in lines["ARGS"] & lines["KWARGS"]:
-                own = inspect.getargs(step.value.__code__)
-                helper = WrapperCode(step.value, own.varargs or args, own.varkw or kwargs, None, {})
-                self.keys |= helper.keys
-                self.needs_positions |= helper.needs_positions and not helper.needs_names
-                self.needs_names |= helper.needs_names and not helper.needs_positions
+    def _follow(self, helper: FunctionType, given: Sequence[Value], is_spread: bool) -> Value | None:
+        """Record what a function that gets both variables does. Return its result, or None if that is unknown."""
+        own, count = inspect.getargs(helper.__code__), helper.__code__.co_argcount
+        bound = dict(zip(own.args[:count], given, strict=False))
+        names = {each.holds: name for name, each in bound.items() if each.holds}
+        if self._depth == _DEPTH_MAX or not (is_spread or len(names) == sum(bool(each.holds) for each in given) == 2):
+            return None
+        args, kwargs = (own.varargs, own.varkw) if is_spread else (names[ARGS], names[KWARGS])
+        if is_spread:
+            self.keys.update(own.args[count:])
+            if len(given) >= count and not (args and kwargs):
+                self._flow.needs |= ARGS if args else KWARGS
+        known = {name: each.known for name, each in bound.items()}
+        code = WrapperCode(helper, args, kwargs, self._inner, known, self._depth + 1)
+        self.keys |= code.keys
+        self._flow.needs |= code._flow.needs
+        self._flow.makes_key |= code._flow.makes_key
+        return code._result
 
-    def _reads_args(self, before: _Step, after: Sequence[_Step]) -> bool:
-        """Record one use of `args`, and return whether it depends on which arguments are positional."""
+    def _note_additions(self, before: Step, after: Sequence[Step]) -> None:
+        """Record the arguments that one use of `args` adds."""
         if any(step.op == "REBIND" for step in after[:3]) and (count := _length(before)):  # args = (session, *args)
             self.leading = count
-            return False
-        depth, is_spread = 0, after[0].op == "LIST_EXTEND"
-        for step in after[is_spread:]:
-            depth += step.effect
-            if step.op == _STAR_CALL and depth < 0:
-                self._spread["ARGS"] += 1
-                return False
-            if depth <= 0 and not (is_spread and step.op in ("LIST_TO_TUPLE", "CALL_INTRINSIC_1")):
-                self.adds_unknown |= is_spread  # function(*args, session)
-                break
-        return True
+        elif after[0].op == "LIST_EXTEND" and after[1].op not in ("LIST_TO_TUPLE", "CALL_INTRINSIC_1"):
+            self.adds_unknown = True  # function(*args, session)
 
-    def _reads_kwargs(self, before: _Step, after: Sequence[_Step]) -> bool:
+    def _reads_kwargs(self, before: Step, after: Sequence[Step]) -> bool:
         """Record one use of `kwargs`, and return whether it may read any key."""
         if after[0].op == "DICT_MERGE":
-            self._spread["KWARGS"] += 1
-            return False
+            return True
         if after[0].op == "ATTRIBUTE":
             key, action = after[1], after[0].value
         elif after[0].op == "CONTAINS_OP":
@@ -143,8 +157,10 @@ class WrapperCode:
         name = key.value if key.op == "VALUE" and type(key.value) is str else None
         if removes:
             self.consumed.add(name)
-        if name is None or not (adds or removes or action in ("get", "BINARY_SUBSCR", "BINARY_OP")):
+        if name is None or not (adds or removes or action in ("get", "BINARY_SUBSCR")):
             self.adds_unknown |= adds or action == "update"
+            if adds or removes or action == "update":
+                self._flow.needs |= KWARGS
             return True
         self.keys.add(name)
         if adds:
@@ -152,14 +168,14 @@ class WrapperCode:
         return False
 
 
-def _length(step: _Step) -> int:
+def _length(step: Step) -> int:
     """Return the length of the tuple or list that a step creates, or 0."""
     if step.op in _SEQUENCES:
         return int(step.value)
     return len(step.value) if step.op == "VALUE" and type(step.value) is tuple else 0
 
 
-def _leading(steps: Sequence[_Step]) -> int:
+def _leading(steps: Sequence[Step]) -> int:
     """Count the values between the wrapped function and `*args`, as in `f(db, *args)` or `to_thread(f, db, *args)`."""
     depth = count = 0
     for at, step in enumerate(steps[steps[0].op == "PUSH_NULL" :], steps[0].op == "PUSH_NULL"):
@@ -167,7 +183,7 @@ def _leading(steps: Sequence[_Step]) -> int:
             return min(depth, _length(step))
         depth += step.effect - (step.op == "JUMP_FORWARD")  # Only one branch of `a if b else c` leaves a value.
         if depth <= 0 and "JUMP" not in step.op and step.op != "POP_TOP":
-            return count if step.op == _STAR_CALL else 0
+            return count if step.op == STAR_CALL else 0
         if depth == 1 and steps[at + 1].op != "ARGS" and step.op != "BINARY_OP":
             count = _length(step)  # f(db, **kwargs)
         elif depth == 1:
@@ -177,25 +193,26 @@ def _leading(steps: Sequence[_Step]) -> int:
 
 def _steps(
     code: CodeType, roles: Mapping[str | None, str], known: Mapping[str, Any], attributes: Mapping[str, Any]
-) -> Iterator[_Step]:
+) -> Iterator[Step]:
     """Yield the steps of a function, and then the steps of the functions that are defined inside it."""
     for each in dis.get_instructions(code):
-        op, value, line = each.opname, each.argval, each.positions and each.positions.lineno
-        effect = dis.stack_effect(each.opcode, each.arg, jump=False)
+        op, value = "BINARY_SUBSCR" if each.argrepr == "[]" else each.opname, each.argval
+        effect = -1 - value if op == "CALL" else dis.stack_effect(each.opcode, each.arg, jump=False)
+        effect = -1 if op == "RETURN_VALUE" else effect  # Python 3.14 reports 0.
         if op.startswith((*_LOADS, "STORE_FAST", "STORE_DEREF")):
             # Since Python 3.13, an instruction can name two variables, and LOAD_FAST also loads the cells of closures.
             for place, name in enumerate(value if type(value) is tuple else [value]):
                 if op.startswith("STORE") and not (place and "LOAD" in op):
-                    yield _Step("REBIND" if name in roles else "STORE", None, -1, line)
-                elif "FAST" in op and name in (*code.co_cellvars, *code.co_freevars):
-                    yield _Step("CELL", None, 1, line)
+                    yield Step("REBIND" if name in roles else "STORE", None, -1, name)
+                elif "CLEAR" in op or ("FAST" in op and name in (*code.co_cellvars, *code.co_freevars)):
+                    yield Step("CELL", None, 1, name)
                 else:
                     found = (attributes if "FAST" in op else known).get(name)
-                    yield _Step(roles.get(name, "VALUE"), found, effect if "GLOBAL" in op else 1, line)
+                    yield Step(roles.get(name, "VALUE"), found, effect if "GLOBAL" in op else 1, name)
         elif op in ("LOAD_ATTR", "LOAD_METHOD"):
-            yield _Step("ATTRIBUTE", attributes.get(value, value), effect, line)
+            yield Step("ATTRIBUTE", attributes.get(value, value), effect, value)
         elif op not in _IGNORED:
-            yield _Step("VALUE" if op == "LOAD_CONST" else op, value, effect, line)
+            yield Step("VALUE" if op == "LOAD_CONST" else op, value, effect)
     for nested in code.co_consts:
         if isinstance(nested, CodeType):
             shared: dict[Any, str] = {name: role for name, role in roles.items() if name in nested.co_freevars}

@@ -16,6 +16,8 @@ from wrapped_functions import (
     shows,
     supplies,
     total,
+    traces,
+    unclear,
     wrap,
 )
 
@@ -108,6 +110,48 @@ def test_an_unclear_wrapper_causes_a_warning_until_the_task_decides(client, resu
     assert results(task, *jobs) == [seen] * 3
     warned = [text.count("positional=True") for text in (caplog.text, *(str(job.describe().lines) for job in jobs))]
     assert warned == [positional is None] * 4
+
+
+@pytest.mark.parametrize("name", unclear())
+@pytest.mark.parametrize("call", [([1], {}), ([], {"customer": 1})])
+def test_arguments_that_escape_cause_a_warning(caplog, name, call):
+    task_of(wrap(unclear()[name]))._prepare(*call)
+    assert "cannot tell" in caplog.text
+
+
+@pytest.mark.parametrize(("positional", "seen"), [(None, [0, 1]), (False, [0, 0]), (True, [1, 1])])
+def test_written_keywords_stay_keywords_unlike_a_dictionary(client, results, caplog, positional, seen):
+    task = task_of(wrap(lambda f: lambda *a, **k: f(*a, **k) and len(a)), positional=positional)
+    jobs = task.submit(client, customer=1), client.submit(task, {"customer": 1})
+    assert results(task, *jobs) == seen
+    warned = ["only named ones" in text for text in (caplog.text, *(str(job.describe().lines) for job in jobs))]
+    assert warned == [positional is None, positional is None, False]
+
+
+@pytest.mark.parametrize(("make", "offsets"), [(shows, [1, 2, 0, 1]), (cache_by_args, [1, 2, 0, 1]), (traces, [0] * 4)])
+def test_reuse_tells_calls_apart_only_if_a_wrapper_does(client, make, offsets):
+    task_of(report, reuse=True, version="1").submit(client, 1, 2)
+    submit = functools.partial(task_of(wrap(make), reuse=True, version="1").submit, client)
+    jobs = submit(1, 2), submit(1, month=2), submit(customer=1, month=2), submit(1, 2)
+    assert [job.offset for job in jobs] == offsets
+
+
+def test_a_wrapper_may_convert_an_argument_and_collect_a_generator(client, results):
+    def rows(user: dict, count: int):
+        yield from [user] * count
+
+    task = task_of(wrap(lambda f: lambda user, count: list(f({"id": user}, count)), rows))
+    assert results(task, task.submit(client, 7, 1)) == [[{"id": 7}]]
+    with pytest.raises(InvalidArgument, match="give int"):
+        task.submit(client, 7, "1")
+    with pytest.raises(InvalidArgument, match="is a generator"):
+        task_of(wrap(supplies, rows))
+
+
+@pytest.mark.slow
+def test_pydantic_may_convert_an_argument(client, results, caplog):
+    task = task_of(pytest.importorskip("pydantic").validate_call(report))
+    assert (results(task, task.submit(client, "1")), caplog.text) == ([report(1)], "")
 
 
 def test_the_annotations_behind_a_partial_function_apply(client, results):

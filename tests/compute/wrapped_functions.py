@@ -62,6 +62,47 @@ def cache_by(key):
     return lambda f: lambda *args, **kwargs: cache.setdefault(key(*args, **kwargs), f(*args, **kwargs))
 
 
+class Keys:
+    def __init__(self, args=(), kwargs=None):
+        self.args, self.kwargs = args, kwargs
+
+    def first(self, values, names):
+        return values
+
+    def named(self, *values, **names):
+        return self.customer(names, values)
+
+    @staticmethod
+    def customer(names, values):
+        return names.get("customer")
+
+
+KEYS = Keys()
+
+
+def traces(f):
+    def wrapper(*args, **kwargs):
+        values = [repr(each) for each in args]
+        names = [f"{name}={value!r}" for name, value in kwargs.items()]
+        logging.getLogger(__name__).debug(", ".join(values + names))
+        return f(*args, **kwargs)
+
+    return wrapper
+
+
+def unclear():
+    """Return wrappers whose arguments go where the analysis cannot follow."""
+    return {
+        "object": lambda f: lambda *a, **k: [Keys(a, k).args, f(*a, **k)],
+        "format": lambda f: lambda *a, **k: ["{customer}".format(*a, **k), f(*a, **k)],
+        "unknown method": lambda f: lambda *a, **k: [Keys().first(a, k), f(*a, **k)],
+        "pair": lambda f: lambda *a, **k: [Keys((a, k)), f(*a, **k)],
+        "half of a pair": lambda f: lambda *a, **k: [(a, k)[0], f(*a, **k)],
+        "gets the function": lambda f: lambda *a, **k: Keys().named(f, *a, **k),
+        "partial": cache_by(functools.partial(KEYS.named)),
+    }
+
+
 def rebinds(f):
     def wrapper(*args, **kwargs):
         args = ("db", *args)
@@ -153,6 +194,9 @@ def called_by_position():
     return {
         "cache by args": wrap(cache_by_args),
         "key function": wrap(cache_by(lambda *args, **kwargs: args[0])),
+        "key method": wrap(cache_by(lambda *a, **k: KEYS.first(a, k))),
+        "key of both": wrap(cache_by(lambda *a, **k: (a, tuple(sorted(k.items()))))),
+        "traces": wrap(traces),
         "only args": wrap(lambda f: lambda *args: f(*args)),
         "first": wrap(supplies, bill),
         "first of two": wrap(lambda f: lambda *a, **k: f("db" if f else "", *a, **k), bill),
@@ -187,6 +231,7 @@ def called_by_name():
     return {
         "cache by kwargs": wrap(cache_by_kwargs),
         "key function of names": wrap(cache_by(lambda *args, **kwargs: kwargs["customer"])),
+        "key method of names": wrap(cache_by(KEYS.named)),
         "only kwargs": wrap(lambda f: lambda **k: f(**k)),
         "only kwargs and first": wrap(lambda f: lambda **k: f("db", **k), bill),
         "drops args": wrap(lambda f: lambda *a, **k: f(**k)),

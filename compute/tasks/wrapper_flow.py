@@ -1,0 +1,222 @@
+"""Follows a wrapper's `args` and `kwargs` through its instructions, to the places that use them.
+
+A use is harmless only if this module recognizes it. Any other use counts as a need for the variables that it involves.
+"""
+
+from __future__ import annotations
+
+import inspect
+import re
+import sys
+from collections.abc import Callable, Sequence
+from functools import partial
+from types import FunctionType, MemberDescriptorType, MethodType
+from typing import Any, Final, NamedTuple
+
+ARGS: Final = frozenset({"ARGS"})
+KWARGS: Final = frozenset({"KWARGS"})
+BOTH: Final = ARGS | KWARGS
+STAR_CALL: Final = "CALL_FUNCTION_EX"
+
+# These libraries treat positional and named arguments alike. A key function that a user gives them is still followed.
+_LIBRARIES: Final = frozenset({
+    "asgiref", "backoff", "cachetools", "contextlib", "decorator", "django", "functools", "joblib", "numba", "numpy",
+    "opentelemetry", "pydantic", "sentry_sdk", "tenacity", "unittest", "wrapt",
+})  # fmt: skip
+_LOGGING: Final = ("print", "pprint", "debug", "info", "warning", "warn", "error", "exception", "critical", "log")
+_BINDING: Final = ("bind", "bind_partial", "getcallargs")
+_SERIALIZING: Final = ("repr", "str", "hash", "dumps", "join")
+_COPYING: Final = ("tuple", "list", "dict", "frozenset", "sorted", "map", "items", "values", "copy", "deepcopy")
+_TAKING_KEYS: Final = ("get", "set", "setdefault", "pop", "add")
+_RUNNING: Final = ("submit", "run", "run_in_executor")
+_WITHOUT_RESULT: Final = ("STORE", "POP", "JUMP", "DELETE", "RAISE", "RERAISE", "END", "RESUME", "KW_NAMES", "REBIND")
+
+
+class Step(NamedTuple):
+    """An instruction in a form that is the same for all versions of Python."""
+
+    op: str
+    value: Any = None  # The argument of the instruction, or the object that it loads if that is known.
+    effect: int = 0  # The change in the depth of the stack.
+    name: str = ""  # The variable or attribute that it names.
+
+
+class Value(NamedTuple):
+    """What is known about a value on the stack."""
+
+    known: Any = None
+    name: str = ""
+    holds: frozenset[str] = frozenset()  # The variables from which it was computed.
+    is_whole: bool = False  # Whether it is one of the variables, apart from arguments that the wrapper has added.
+    is_text: bool = False  # Whether it is a string or a digest, from which nothing takes the arguments out again.
+    items: tuple[Value, ...] = ()  # The items of a new collection, up to `*args`.
+
+
+_UNKNOWN: Final = Value()
+Follow = Callable[[FunctionType, Sequence[Value], bool], Value | None]
+
+
+class Flow:
+    """The uses of `args` and `kwargs` in the steps of `body`. `follow` returns the result of a helper, if it can."""
+
+    def __init__(self, body: FunctionType, inner: Any, follow: Follow) -> None:
+        self.needs: set[str] = set()
+        self.makes_key = False  # Whether it uses a value that consists of both variables.
+        self.returned: list[Value] = []
+        self.passed: set[str] | None = None  # The variables that `inner` gets unchanged, if a call of it was found.
+        self._inner, self._follow, self._is_library = inner, follow, library_of(body) in _LIBRARIES
+        self._stack: list[Value] = []
+        self._variables: dict[str, Value] = {}
+
+    def use(self, *values: Value, as_key: bool = False) -> None:
+        for each in values:
+            if each.holds != BOTH or not (as_key or each.is_text or self._is_library):
+                self.needs |= each.holds
+            else:
+                self.makes_key |= not self._is_library
+
+    def run(self, steps: Sequence[Step]) -> None:
+        for at, step in enumerate(steps):
+            if step.op in ("CALL", "CALL_KW", STAR_CALL):
+                taken = self._pop(1 - step.effect)
+                has_names = step.op == "CALL_KW" or steps[at - 1].op == "KW_NAMES"
+                if steps[at - 1].op == "GET_ITER":  # a comprehension
+                    self._stack.append(merged(taken))
+                else:
+                    callee = taken[1] if taken[0] is _UNKNOWN else taken[0]
+                    self._stack.append(self._call(callee, taken[2:], step.op == STAR_CALL, has_names))
+            else:
+                results = self._results(step)
+                self._stack += results
+
+    def _pop(self, count: int) -> list[Value]:
+        """Take values from the stack. It can be too short between statements, because jumps are not followed."""
+        return [self._stack.pop() if self._stack else _UNKNOWN for _ in range(count)][::-1]
+
+    def _results(self, step: Step) -> list[Value]:
+        """Take the operands of a step from the stack, and return the values that replace them."""
+        op, value, effect, name = step
+        if op in BOTH:
+            return [Value(holds=frozenset({op}), is_whole=True)]
+        if op == "VALUE":
+            return [*[_UNKNOWN] * (effect - 1), self._variables.get(name, Value(value, name))]
+        if op == "ATTRIBUTE":
+            (owner,) = self._pop(1)
+            # A template with named or numbered fields may leave out some of its arguments.
+            is_text = owner.is_text or (type(owner.known) is str and not re.search(r"\{\w", owner.known))
+            found = Value(_attribute(owner.known, name), name, owner.holds, is_text=is_text)
+            return [*[_UNKNOWN] * effect, found]
+        if op in ("COPY", "SWAP"):
+            taken = self._pop(value)
+            return [*taken, taken[0]] if op == "COPY" else [taken[-1], *taken[1:-1], taken[0]]
+        if op in ("FOR_ITER", "UNPACK_SEQUENCE", "UNPACK_EX"):
+            whole = merged(self._pop(1))
+            self.use(*[whole] * (whole.holds == BOTH))
+            return [whole] * (1 + effect)
+        if op in ("LIST_APPEND", "SET_ADD", "MAP_ADD"):
+            taken = self._pop(value - effect)
+            return [merged([taken[0], *taken[value:]])._replace(items=taken[0].items), *taken[1:value]]
+        if effect > 0 or op in ("LIST_TO_TUPLE", "CALL_INTRINSIC_1"):
+            return [_UNKNOWN] * effect
+        if op.startswith((*_WITHOUT_RESULT, "RETURN")):
+            # Only one branch of `a if b else c` leaves a value, and the last round of a loop leaves none.
+            self._consume(step, self._pop((op == "JUMP_FORWARD") - (op == "END_FOR") - effect))
+            return []
+        return [self._computed(step, self._pop(1 - effect))]
+
+    def _consume(self, step: Step, taken: Sequence[Value]) -> None:
+        if step.op == "STORE":
+            (new,), old = taken, self._variables.get(step.name)
+            if old is not None and old.holds - new.holds:  # Either assignment may be the one that counts.
+                self.use(*[old, new] * bool(new.holds), as_key=True)
+                new = merged([old, new])
+            is_open = old is not None and old.known is not new.known
+            self._variables[step.name] = new._replace(name="", known=None if is_open else new.known)
+        elif step.op == "RETURN_VALUE":
+            self.returned += taken
+        elif step.op in ("STORE_SUBSCR", "DELETE_SUBSCR"):
+            self.use(*taken[:-1])
+            self.use(taken[-1], as_key=True)
+        elif step.op not in ("POP_TOP", "POP_ITER", "END_FOR") and not (step.op == "REBIND" and taken[0].is_whole):
+            self.use(*taken)
+
+    def _computed(self, step: Step, taken: Sequence[Value]) -> Value:
+        op, result, first = step.op, merged(taken), taken[0]
+        if op in ("BUILD_LIST", "BUILD_TUPLE", "BUILD_MAP", "BUILD_CONST_KEY_MAP"):
+            return result._replace(items=(*taken,))
+        if op in ("LIST_EXTEND", "DICT_MERGE"):
+            return result._replace(is_whole=[it.is_whole for it in taken if it.holds] == [True], items=first.items)
+        if op.startswith("FORMAT") or (op == "BINARY_OP" and type(first.known) is str):
+            return result._replace(is_text=True)
+        if op == "BINARY_OP" and not first.holds and (first.items or type(first.known) is tuple):  # (db,) + args
+            return taken[1]._replace(known=None, items=first.items or (*map(Value, first.known),))
+        if op.startswith(("BUILD", "CONVERT")) or op in ("BINARY_OP", "GET_ITER", "DICT_UPDATE"):
+            return result
+        self.use(first, as_key=op == "CONTAINS_OP")
+        self.use(*taken[1:], as_key=op == "BINARY_SUBSCR")
+        return _UNKNOWN
+
+    def _call(self, callee: Value, given: Sequence[Value], is_spread: bool, has_names: bool) -> Value:
+        function, name, library = callee.known, callee.name, library_of(callee.known)
+        result, carriers = merged([callee, *given]), [each for each in given if each.holds]
+        places = given[0].items if is_spread else given
+        is_whole = result.holds == BOTH and all(each.is_whole for each in carriers)
+        is_standard = library in sys.stdlib_module_names
+        is_inner = function is not None and function is self._inner
+        gets_inner = self._inner is not None and any(each.known is self._inner for each in places)
+        if is_inner:
+            self.passed = {
+                *(self.passed or ()),
+                *(it.name for each in given for it in (each.items if is_spread else [each])),
+            }
+        if is_inner or (gets_inner and (is_standard or (function is None and name in _RUNNING))):
+            self.use(*(each for each in carriers if not (each.is_whole and result.holds == BOTH)))
+            return _UNKNOWN
+        if not result.holds:
+            return _UNKNOWN
+        if is_whole and not (has_names or is_standard or library in _LIBRARIES):
+            if not issubclass(type(function), (FunctionType, MethodType, type)):
+                function = _attribute(function, "__call__")
+            if type(function) is MethodType:
+                places, function = [Value(function.__self__), *places], function.__func__
+            if type(function) is FunctionType and (found := self._follow(function, places, is_spread)) is not None:
+                return found
+        if name in _LOGGING or (name in _BINDING and is_whole):
+            return _UNKNOWN
+        if (is_standard or callee.known is None) and not is_spread:
+            if name in _SERIALIZING or callee.is_text or library == "_hashlib":
+                return result._replace(is_text=True)
+            if name in _COPYING:
+                return result
+        is_trusted = library in _LIBRARIES or (self._is_library and callee.known is None)
+        if result.holds == BOTH and is_trusted and function is not partial:
+            return _UNKNOWN
+        self.use(callee, *given, as_key=name in _TAKING_KEYS and not callee.holds)
+        return _UNKNOWN
+
+
+def merged(values: Sequence[Value]) -> Value:
+    """Return a value that was computed from `values`."""
+    carriers = [each for each in values if each.holds]
+    holds = frozenset(name for each in carriers for name in each.holds)
+    return Value(holds=holds, is_text=bool(carriers) and all(each.is_text for each in carriers))
+
+
+def library_of(function: Any) -> str:
+    """Return the top-level package that has the code of a callable, whatever `functools.wraps` claims."""
+    function = function.__func__ if type(function) is MethodType else function
+    if type(function) is FunctionType:
+        module = function.__globals__.get("__name__")
+    elif function is None or type(function) is partial:
+        module = ""
+    else:
+        module = (function if issubclass(type(function), (type, type(len))) else type(function)).__module__
+    return str(module).partition(".")[0]
+
+
+def _attribute(owner: Any, name: str) -> Any:
+    """Return an attribute, or None if it is unknown. This runs no property or other code of the user."""
+    found = None if owner is None else inspect.getattr_static(owner, name, None)
+    if type(found) in (FunctionType, staticmethod, classmethod, MemberDescriptorType):
+        return getattr(owner, name, None)
+    return None if type(found) is property else found
