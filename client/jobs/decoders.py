@@ -6,7 +6,6 @@ import logging
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from importlib import import_module
 from typing import Any, Final
 
 from ...peers.errors import InvalidArgument, PermissionDenied
@@ -18,17 +17,13 @@ from ..connection.steps import Steps
 from ..session.request import Request
 from ..types.job_search import JobRow
 from .outcomes import JobOutcome
+from .spec import decoders
 
 log = logging.getLogger("penstock")
 
 _LONG: Final = b"\xdd\xdf"  # Very long lists and dictionaries start like this, whether or not they were converted.
 _IMPORT: Final = "its task is unknown here: import the task's module, and submit jobs with the task's name"
 _PICKLE: Final = "an executor has pickled it: call pickle.loads if you trust the queue's workers"
-
-
-def of_tasks(module: str) -> Any:
-    """Import a module of `compute/tasks/`, on which the client must not depend while it is imported."""
-    return import_module(f"{__name__.partition('.')[0]}.compute.tasks.{module}")
 
 
 def rows_between(queue: str, first: int, end: int, arguments: bool) -> Steps[dict[int, JobRow]]:
@@ -50,7 +45,7 @@ class Decoders:
 
     def __init__(self, queue: str, own: Any = None, typed: bool = False) -> None:
         self._queue, self._own, self._typed, self._has_warned = queue, own, typed, False
-        self._by_name = of_tasks("known").decoders_of(queue)
+        self._by_name = decoders.get(queue, dict)()
         self._names: dict[int, str] = {}  # the names of the jobs' tasks, by offset
         self._is_converted: dict[str, bool] = {}  # whether the first job of each unknown task had converted arguments
 

@@ -29,7 +29,6 @@ from ..connection.sync_methods import SyncMethods
 from ..session.request import OneWayRequest, Request
 from ..types.info import JobInfo, Reason
 from . import other_code
-from .decoders import of_tasks
 from .idle import explained, with_idle_warning
 from .outcomes import PARK_MS, JobOutcome, Unpacker
 from .read_ahead import read_ahead_of
@@ -115,11 +114,13 @@ class BaseJob:
         return retried
 
     def _saved(self, name: str) -> Steps[Any]:
+        from ..values.saved_types import SavedTypes  # imported here because few programs need it
+
         data = yield from operations.saved_value(self.queue, self.offset, name)
         if data is None:
             return None
         shapes = yield from operations.saved_value(self.queue, self.offset, SAVED_TYPES)
-        types = of_tasks("saved_types").SavedTypes(shapes)
+        types = SavedTypes(shapes)
         is_missing = name in types.shapes and not types.entry(name, data)
         if is_missing and data != (yield from operations.saved_value(self.queue, self.offset, name)):
             return (yield from self._saved(name))  # The job has replaced the value and its types in the meantime.

@@ -24,6 +24,9 @@ _OF_CLIENT: Final = frozenset({"key", "headers", *OF_POOL, *OF_ARRAYS, "id", "if
 
 Arguments = tuple[Sequence[Any], Any]  # the positional and keyword arguments of a call
 
+# For each queue that has tasks in this process, a function that returns their `JobSpec.unpack` by the names in jobs.
+decoders: dict[str, Callable[[], dict[str, Any]]] = {}
+
 
 class TaskLike(Protocol):
     """A task, a task with options, or a task of Django's framework. The client must not import their classes."""

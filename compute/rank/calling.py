@@ -11,6 +11,7 @@ from itertools import count
 from typing import Any, Final
 
 from ...client.types.job_errors import reason_of
+from ...client.values.plain_values import is_converted
 from ...peers.errors import CommandFailed, Interrupted, InvalidArgument, JobCancelled, ProtocolError
 from ...peers.headers import CHECKED, ONLY_TASK, POSITIONAL, REUSE, TARGET, TYPED, pool_option
 from ...peers.log_lines import NOTE
@@ -24,7 +25,6 @@ from ..tasks.forks import OnlyParent
 from ..tasks.functions import FinalError
 from ..tasks.hooks import Hooks
 from ..tasks.job_metadata import Headers, JobMetadata
-from ..tasks.plain_values import is_converted
 from ..tasks.result_error import DID_RUN, ResultError, check_batch, result_error_in, unsendable
 from ..tasks.retry_later import OtherVersion, RetryLater
 from ..tasks.saved_values import JobOrigin

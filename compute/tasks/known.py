@@ -21,6 +21,7 @@ from weakref import ref
 
 from ...client.code import comparing
 from ...client.jobs import other_code
+from ...client.jobs.spec import decoders
 
 AnyTask: TypeAlias = Any  # A `Task`, whose module imports this module.
 
@@ -55,6 +56,7 @@ def register(task: AnyTask) -> None:
         key = task.queue, task.name
         _unnamed[key] = [*(each for each in _unnamed.get(key, ()) if each()), ref(task)]
     comparing.remember_sources(_globals_of(task))
+    decoders[task.queue] = partial(decoders_of, task.queue)
     other_code.watch(task.queue, partial(_compare, task.queue))
 
 

@@ -12,9 +12,9 @@ from enum import Enum
 from itertools import cycle, islice
 from typing import Any, Final
 
-from .plain_values import is_converted
-from .rebuilding import _UNIONS, _hints_of_class, _is_time, _unwrapped, needs_rebuilding
-from .type_checks import check_of
+from ...client.values.plain_values import is_converted
+from ...client.values.rebuilding import _UNIONS, _hints_of_class, _is_time, _unwrapped, needs_rebuilding
+from ...client.values.type_checks import check_of
 
 ITEMS_MAX: Final = 20  # Only the first items of a collection are tested, so that long lists stay cheap.
 

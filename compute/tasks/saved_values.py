@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from ...client.values.saved_types import SavedTypes
 from ...peers.errors import (
     Interrupted,
     InvalidArgument,
@@ -33,7 +34,6 @@ from ...peers.reuse import OTHER_CODE, SAVED_TYPES
 from ...peers.values import pack
 from .ending import NEVER, Ending, pool_stop
 from .job_metadata import JobMetadata
-from .saved_types import SavedTypes
 
 if TYPE_CHECKING:
     from ...client import Client

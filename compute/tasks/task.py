@@ -22,6 +22,7 @@ from ...client.code.surroundings import script
 from ...client.jobs.spec import JobSpec, Reuse
 from ...client.reuse.options import NO_REUSE, check_version, keeping, reuse_ms_of
 from ...client.types.message_options import ArrayOptions, Backoff, JobOptions, OwnRetryOptions
+from ...client.values.rebuilding import hints_of, needs_rebuilding
 from ...peers.errors import InvalidArgument, shown
 from ...peers.headers import AS_TASK, BUNDLED, CHECKED, ONLY_TASK, POSITIONAL, TYPED, pool_option
 from ...peers.job_needs import Needs, pack_needs
@@ -31,7 +32,6 @@ from .hooks import registered
 from .known import current_home, job_name, known_tasks, register
 from .local_tasks import local_call
 from .parameters import Parameters
-from .rebuilding import hints_of, needs_rebuilding
 from .signature import Signature
 from .task_mistakes import refuse_impossible, refuse_no_function, warn, warn_if_wrapped
 from .typed_results import Decoder
@@ -157,15 +157,14 @@ class Task(Generic[P, R]):
         return f"<task {self.name!r} of queue {self.queue!r}>"
 
     if not TYPE_CHECKING:
-        # Users of Celery get a hint. Unlike these descriptors, `__getattr__` would slow down every job.
-        delay = cached_property(lambda self: self._not_celery("delay", "enqueue(...)"))
-        apply_async = cached_property(lambda self: self._not_celery("apply_async", "options(delay=...).enqueue(...)"))
 
-    def _not_celery(self, name: str, call: str) -> None:
-        own = vars(self).get("__name__", "task")
-        raise AttributeError(
-            f"a Penstock task has no attribute {name!r}: write {own}.{call}, or {own}.submit(client, ...)"
-        )
+        def __getattr__(self, name):
+            hint = ""
+            if name in ("delay", "apply_async"):
+                call = "enqueue(...)" if name == "delay" else "options(delay=...).enqueue(...)"
+                own = vars(self).get("__name__", "task")
+                hint = f": write {own}.{call}, or {own}.submit(client, ...)"
+            raise AttributeError(f"a Penstock task has no attribute {name!r}{hint}")
 
     @property
     def collective(self) -> bool:

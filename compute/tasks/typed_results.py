@@ -12,10 +12,10 @@ from decimal import Decimal
 from enum import Enum
 from typing import Any, Final
 
+from ...client.values.plain_values import merged
+from ...client.values.rebuilding import Rebuilder, checked_plain
 from ...peers import values
 from ...peers.errors import InvalidArgument
-from .plain_values import merged
-from .rebuilding import Rebuilder, checked_plain
 from .signature import Signature
 
 # msgpack always uses its longest header for values of this length, so they cannot be marked as converted.

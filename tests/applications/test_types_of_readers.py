@@ -12,7 +12,7 @@ from kit.value_samples import Change, Color, Level, Line, Size, described
 
 import penstock
 from penstock.client.connection.operations import saved_value
-from penstock.compute.tasks import saved_types
+from penstock.client.values import saved_types
 from penstock.compute.tasks.known import _known
 from penstock.compute.tasks.saved_values import SavedValues
 from penstock.compute.tasks.task import Task
@@ -75,6 +75,7 @@ def test_a_parent_without_a_task_name_belongs_to_the_only_task(broker, client):
 @pytest.mark.parametrize(
     ("annotation", "value", "plain"), [(Decimal, PRICE, "9.50"), (tuple[Size], (Size.SMALL,), (1,))]
 )
+@pytest.mark.slow
 def test_readers_without_the_right_task_are_told(broker, client, caplog, has_changed, annotation, value, plain):
     task = returning(annotation, value)
     jobs = task.submit_many(client, [{}] * 2)
@@ -91,6 +92,7 @@ def test_readers_without_the_right_task_are_told(broker, client, caplog, has_cha
 
 
 @pytest.mark.parametrize("rate", [PRICE, "9.50"])
+@pytest.mark.slow
 def test_a_table_without_the_task_warns_only_about_converted_arguments(broker, client, caplog, rate):
     task = returning(int, 1)
     jobs = task.submit_many(client, [{"rate": rate}])
@@ -114,6 +116,7 @@ def test_a_pickled_parent_is_reported_and_never_loaded(broker, client, caplog):
     [(Line, Line(PRICE), {"result.price": PRICE, "result.color": Color.RED}),
      (dict[Size, Level], {Size.LARGE: Level.HIGH}, {"result.large": Level.HIGH})],
 )  # fmt: skip
+@pytest.mark.slow
 def test_a_table_keeps_its_columns(broker, client, annotation, value, cells):
     task = returning(annotation, value)
     jobs = task.submit_many(client, [{"rate": PRICE}, {"rate": 1.5}])

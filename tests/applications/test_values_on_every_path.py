@@ -14,7 +14,7 @@ from kit.value_samples import LEAVES, Box, described, random_type
 from kit.waiting import wait_until
 
 import penstock
-from penstock.compute.tasks.plain_values import can_travel
+from penstock.client.values.plain_values import can_travel
 from penstock.compute.tasks.task import Task
 
 SEEDS = int(os.environ.get("VALUE_SEEDS", 12))

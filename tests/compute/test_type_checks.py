@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from penstock.compute.tasks.type_checks import check_of
+from penstock.client.values.type_checks import check_of
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,1 @@
+"""Converts Decimals, enums, dataclasses and models to plain values and back, for readers of results and for tasks."""
