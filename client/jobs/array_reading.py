@@ -11,24 +11,23 @@ from __future__ import annotations
 
 import os
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 from tempfile import TemporaryFile
 from typing import IO, Any, Final, NamedTuple
 
-from ...peers import wire
-from ...peers.errors import InvalidArgument, NotFound, ProtocolError, Timeout
+from ...peers.errors import InvalidArgument, NotFound, ProtocolError
 from ...peers.job_status import UNFINISHED, JobStatus
-from ...peers.limits import ANSWER_BYTES, RANGES_MAX
+from ...peers.limits import ANSWER_BYTES, RANGES_MAX, STATUSES_MAX
 from ..connection.steps import AllOf, Deadline, Steps, within
 from ..session.request import Request
 from ..types.info import ACKED
 from ..types.job_ids import Span
-from . import other_code
-from .completions import OUTCOMES_MAX, REQUESTS_MAX, WAIT_MS, check_spans_exist, present_cursor, statuses
+from .completions import OUTCOMES_MAX, WAIT_MS, must_exist, not_ended, outcomes_in, present_cursor, statuses
 from .idle import Patience, explained
 from .outcomes import JobOutcome, Unpacker
 
+REQUESTS_MAX: Final = 100  # the maximum number of concurrent requests about one array
 HELD_BYTES: Final = 64 << 20  # out-of-order results beyond this size go to a temporary file
 # reading outcomes may take at least this many seconds, since a timeout limits waiting, not downloading
 READ_S: Final = 10.0
@@ -44,6 +43,14 @@ class JobRange(NamedTuple):
     count: int  # type: ignore[assignment]
     status: str
     is_kept: bool
+
+
+def count_by_status(ranges: Iterable[tuple[int, int, str, object]]) -> Counter[str]:
+    """Count the jobs in ranges that start with an offset, a number of jobs and a status, as a `JobRange` does."""
+    counts: Counter[str] = Counter()
+    for _, count, status, _ in ranges:
+        counts[status] += count
+    return counts
 
 
 def ranges_of(queue: str, spans: Sequence[Span]) -> Steps[list[JobRange]]:
@@ -75,7 +82,10 @@ def _ranges_from(queue: str, first: int, end: int) -> Request:
 
 
 def _one_by_one(queue: str, spans: Sequence[Span]) -> Steps[list[JobRange]]:
-    yield from check_spans_exist(queue, spans)
+    # Without this check, a typo such as work/0-99999999999 would keep the client requesting statuses for hours.
+    if sum(count for _, count in spans) > STATUSES_MAX:
+        for info in (yield from statuses(queue, [first + count - 1 for first, count in spans])):
+            must_exist(queue, info)
     infos = yield from statuses(queue, [offset for first, count in spans for offset in range(first, first + count)])
     ended = {info.offset for info in infos if info.status not in UNFINISHED | {JobStatus.EXPIRED}}
     return [JobRange(it.offset, 1, it.status, it.offset in ended and it.reason != ACKED) for it in infos]
@@ -109,13 +119,7 @@ class _Stream:
                 raise
             self._only = {}  # older brokers cannot filter, and send the outcomes of all jobs
             answer = yield Request("outcomes", args, wait_ms=wait_ms)
-        bodies = wire.unpack_payload(answer.data)[0] if answer.data else []
-        found: list[JobOutcome] = []
-        for first, count, status, reason in answer.body["outcomes"]:
-            for offset in range(first, first + count):
-                at = len(found)
-                found.append(JobOutcome(self._queue, offset, status, bodies[at] if bodies else None, reason))
-        yield from other_code.mark(self._queue, answer.body, found)
+        found = yield from outcomes_in(self._queue, answer)
         self.cursor = int(answer.body["next"])
         return found, bool(answer.body.get("more"))
 
@@ -157,10 +161,7 @@ class _Awaited:
     def _check_time(self) -> None:
         """Raise Timeout if the deadline has passed."""
         if self._deadline.over:
-            late = f"within {self._deadline.timeout_s:g} s" if self._deadline.timeout_s else "yet"
-            job = f"{self._queue}/{self.waits_for}"
-            which = f"job {job}" if self._left == 1 else f"{self._left} jobs, such as {job},"
-            raise Timeout(f"{which} did not end {late}", "wait longer")
+            raise not_ended(self._deadline, f"{self._queue}/{self.waits_for}", self._left)
 
     def _note(self, has_news: bool) -> Steps[None]:
         """Record whether the latest read found progress.
@@ -201,10 +202,7 @@ class ArrayWait(_Awaited):
             self._stream = _Stream(self._queue, self._spans, (yield from present_cursor()), has_bodies=False)
         if not self._is_counted:
             ranges = yield from self._count()
-            self.counts = Counter()
-            for each in ranges:
-                if each.status not in UNFINISHED:
-                    self.counts[each.status] += each.count
+            self.counts = count_by_status(each for each in ranges if each.status not in UNFINISHED)
             self._is_counted = True
             return
         self._check_time()

@@ -20,7 +20,7 @@ from ..connection.steps import Deadline, Steps, within
 from ..session.request import Request
 from ..types.checks import several
 from ..types.info import ACKED, JobInfo
-from ..types.job_ids import Span, spans_of
+from ..types.job_ids import spans_of
 from ..types.queues import unfinished
 from . import other_code
 from .idle import Patience, explained
@@ -29,9 +29,19 @@ from .outcomes import JobOutcome
 
 WAIT_MS = 1_000  # how long to wait for outcomes before checking for jobs that finished without a stored outcome
 OUTCOMES_MAX = 5_000  # the maximum number of outcomes in one reply
-REQUESTS_MAX = 100  # the maximum number of concurrent requests about one array
 
 J = TypeVar("J", bound=BaseJob)
+
+
+def outcomes_in(queue: str, answer: Request) -> Steps[list[JobOutcome]]:
+    """Decode a reply to `outcomes`, and mark the outcomes that other code has computed."""
+    bodies = wire.unpack_payload(answer.data)[0] if answer.data else []
+    found: list[JobOutcome] = []
+    for first, count, status, reason in answer.body["outcomes"]:
+        for offset in range(first, first + count):
+            found.append(JobOutcome(queue, offset, status, bodies[len(found)] if bodies else None, reason))
+    yield from other_code.mark(queue, answer.body, found)
+    return found
 
 
 class OutcomeStream:
@@ -49,11 +59,7 @@ class OutcomeStream:
         """Return the next outcomes, or [] if no job finishes within `wait_ms`."""
         args = {"queue": self._queue, "after": self.cursor, "limit": OUTCOMES_MAX, "wait_ms": wait_ms}
         answer = yield Request("outcomes", args, wait_ms=wait_ms)
-        bodies = wire.unpack_payload(answer.data)[0] if answer.data else []
-        found: list[JobOutcome] = []
-        for first, count, status, reason in answer.body["outcomes"]:
-            found += [JobOutcome(self._queue, first + i, status, bodies[len(found) + i], reason) for i in range(count)]
-        yield from other_code.mark(self._queue, answer.body, found)
+        found = yield from outcomes_in(self._queue, answer)
         self.cursor, self.logged = int(answer.body["next"]), answer.body.get("logged", ())
         return found
 
@@ -102,11 +108,8 @@ class Completions(Generic[J]):
     def _more(self, wait_ms: int) -> Steps[list[J]]:
         if not self._round:
             if self._deadline.over and self._round is not None:
-                left = sum(map(len, self._waiting.values()))
-                late = f"within {self._deadline.timeout_s:g} s" if self._deadline.timeout_s else "yet"
                 first = next(f"{queue}/{offset}" for queue, waiting in self._waiting.items() for offset in waiting)
-                which = f"job {first}" if left == 1 else f"{left} jobs, such as {first},"
-                raise Timeout(f"{which} did not end {late}", "wait longer")
+                raise not_ended(self._deadline, first, sum(map(len, self._waiting.values())))
             self._round = deque(self._waiting)
         queue = self._round[0]
         waiting = self._waiting[queue]
@@ -151,6 +154,13 @@ class Completions(Generic[J]):
         return ended
 
 
+def not_ended(deadline: Deadline, job: str, count: int) -> Timeout:
+    """Return the error for `count` jobs that are unfinished at the deadline. `job` is the id of one of them."""
+    late = f"within {deadline.timeout_s:g} s" if deadline.timeout_s else "yet"
+    which = f"job {job}" if count == 1 else f"{count} jobs, such as {job},"
+    return Timeout(f"{which} did not end {late}", "wait longer")
+
+
 def present_cursor() -> Steps[int]:
     """Return the current log position. The outcomes of all jobs that finish from now on come after it."""
     body = (yield Request("ping", {})).body
@@ -186,16 +196,6 @@ def statuses(queue: str, offsets: Iterable[int]) -> Steps[list[JobInfo]]:
         answer = yield Request("job_status", {"queue": queue, "offsets": wanted[start : start + STATUSES_MAX]})
         found += map(JobInfo.from_body, answer.body["jobs"])
     return found
-
-
-def check_spans_exist(queue: str, spans: Sequence[Span]) -> Steps[None]:
-    """Raise NotFound if a very large array names jobs that never existed.
-
-    Otherwise a typo such as work/0-99999999999 would keep the client requesting statuses for hours.
-    """
-    if sum(count for _, count in spans) > STATUSES_MAX:
-        for info in (yield from statuses(queue, [first + count - 1 for first, count in spans])):
-            must_exist(queue, info)
 
 
 def drain(queue: str, timeout: Duration | None) -> Steps[list[JobOutcome]]:

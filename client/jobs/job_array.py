@@ -10,6 +10,7 @@ import logging
 from bisect import bisect_left, bisect_right
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import accumulate
 from typing import TYPE_CHECKING, Any, Self, TypeVar, overload
 from weakref import WeakValueDictionary
 
@@ -25,7 +26,7 @@ from ..connection.sync_methods import SyncMethods
 from ..session.request import Request
 from ..types.info import JobInfo
 from ..types.job_ids import Span, array_id, distinct, parse_id, spans_of
-from .array_reading import ArrayReading, ArrayWait, InOrder, JobRange, ranges_of
+from .array_reading import ArrayReading, ArrayWait, InOrder, JobRange, count_by_status, ranges_of
 from .completions import statuses
 from .decoders import Decoders
 from .job import BaseJob, Job
@@ -62,7 +63,8 @@ class BaseJobArray(Sequence[J]):
                 self._spans[-1] = (self._spans[-1][0], self._spans[-1][1] + count)
             elif count:
                 self._spans.append((first, count))
-        self._offsets = _Offsets(self._spans)
+        # the index of the first job of each span, followed by the number of jobs
+        self._starts = [*accumulate((count for _, count in self._spans), initial=0)]
         # The job handles by their index in the array. The references are weak, because each handle holds its job's
         # result.
         self._jobs: WeakValueDictionary[int, J] = WeakValueDictionary()
@@ -82,15 +84,15 @@ class BaseJobArray(Sequence[J]):
     @property
     def first(self) -> int:
         """The offset of the first job. Raises `IndexError` if the array is empty."""
-        return self._offsets[0]
+        return self._spans[0][0]
 
     @property
     def count(self) -> int:  # type: ignore[override]  # replaces Sequence.count, which makes no sense for jobs
         """The number of jobs."""
-        return len(self._offsets)
+        return self._starts[-1]
 
     def __len__(self) -> int:
-        return len(self._offsets)
+        return self._starts[-1]
 
     @overload
     def __getitem__(self, index: int) -> J: ...
@@ -136,10 +138,7 @@ class BaseJobArray(Sequence[J]):
         return found
 
     def _statuses(self) -> Steps[dict[str, int]]:
-        counts: Counter[str] = Counter()
-        for each in (yield from self._ranges()):
-            counts[each.status] += each.count
-        return dict(counts)
+        return dict(count_by_status((yield from self._ranges())))
 
     def _waiting(self, deadline: Deadline) -> ArrayWait:
         """Return a waiter that counts finished jobs without reading their results."""
@@ -308,7 +307,9 @@ class BaseJobArray(Sequence[J]):
     def _job(self, index: int) -> J:
         job = self._jobs.get(index)
         if job is None:
-            made = self.JOB(self._connection, self.queue, self._offsets[index], self._cursor)
+            span = bisect_right(self._starts, index) - 1
+            offset = self._spans[span][0] + index - self._starts[span]
+            made = self.JOB(self._connection, self.queue, offset, self._cursor)
             made.info = self._infos.get(made.offset)
             made.has_ended, made._unpack = self._has_ended, self._unpack
             if made.offset in self._known:
@@ -464,23 +465,6 @@ class JobArray(SyncMethods, BaseJobArray[Job]):
     def latest(self) -> JobArray:
         """Return an array in the same order, in which each retried job is replaced by its latest retry."""
         return self._run(self._latest())
-
-
-class _Offsets:
-    """An indexable view of all offsets in some (first offset, count) ranges, which avoids building a list of them."""
-
-    def __init__(self, spans: Sequence[Span]) -> None:
-        self._ranges = [range(first, first + count) for first, count in spans]
-        self._starts = [0]
-        for each in self._ranges:
-            self._starts.append(self._starts[-1] + len(each))
-
-    def __len__(self) -> int:
-        return self._starts[-1]
-
-    def __getitem__(self, index: int) -> int:
-        at = bisect_right(self._starts, index) - 1
-        return self._ranges[at][index - self._starts[at]]
 
 
 def _around(spans: Iterable[Span], offsets: Sequence[int]) -> Iterator[Span]:

@@ -14,6 +14,7 @@ from fastapi import Request
 from fastapi.responses import Response, StreamingResponse
 from starlette.datastructures import FormData
 
+from ....client.jobs.array_reading import count_by_status
 from ....client.jobs.job_table import columns_of
 from ....client.jobs.keeping import missing_results
 from ....client.jobs.summaries import BLOCK, Neighbours, job_parts, job_status_runs
@@ -60,7 +61,7 @@ async def job_array(view: View, queue: str, parts: str) -> dict[str, Any]:
             whole = distinct([*spans, *((first, count) for first, count, _ in retries)])
             jobs = _in_order(await _jobs(view, queue, whole, has_durations, retried), spans)
             squares = by_duration(jobs) if has_durations else by_status(jobs)
-            counts = _counted(jobs)
+            counts = count_by_status(jobs)
             failed = await _failed(view, queue, jobs)
         else:
             spans = distinct([*spans, *((retry, count) for _, count, retry in retries)]) if retries else spans
@@ -89,13 +90,6 @@ async def job_array(view: View, queue: str, parts: str) -> dict[str, Any]:
         "failed": failed,
         "last": max(map(sum, spans)) - 1,
     }
-
-
-def _counted(jobs: Sequence[Neighbours]) -> Counter[str]:
-    counts: Counter[str] = Counter()
-    for each in jobs:
-        counts[each.status] += each.count
-    return counts
 
 
 def _in_order(jobs: Sequence[Neighbours], spans: Sequence[Span]) -> list[Neighbours]:
