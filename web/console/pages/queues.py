@@ -1,4 +1,4 @@
-"""The console pages for the list of queues and for one queue."""
+"""The console pages for the list of queues and for one queue, and the actions that topics and tables share."""
 
 from __future__ import annotations
 
@@ -205,12 +205,14 @@ async def create(view: View, form: FormData) -> Done:
 
 
 @action("/queues/{name}/pause")
+@action("/topics/{name}/pause")
 async def pause(view: View, form: FormData, name: str) -> Done:
     await view.client.pause(name)
     return Done(f"{name} is paused: it accepts messages but does not deliver them.")
 
 
 @action("/queues/{name}/resume")
+@action("/topics/{name}/resume")
 async def resume(view: View, form: FormData, name: str) -> Done:
     await view.client.resume(name)
     return Done(f"{name} delivers messages again.")
@@ -243,6 +245,8 @@ async def delete(view: View, form: FormData, name: str) -> Done:
 
 
 @action("/queues/{name}/configure")
+@action("/topics/{name}/configure")
+@action("/tables/{name}/configure")
 async def configure(view: View, form: FormData, name: str) -> Done:
     changes = changes_in(form, (await view.client.describe(name)).options)
     await view.client.configure(name, **changes)

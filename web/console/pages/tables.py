@@ -12,7 +12,7 @@ from ....client.types.queues import TableInfo
 from ....peers.errors import NotFound
 from ....peers.queue_options import TABLE
 from ..bodies import json_text, value_text
-from ..options import changes_in, fields_of
+from ..options import fields_of
 from ..page import Done, action, confirm, page
 from ..selection import part_of
 from ..templates import cut, query_text
@@ -60,13 +60,6 @@ async def create(view: View, form: FormData) -> Done:
     name = str(form.get("name", "")).strip()
     await view.client.create_table(name)
     return Done(f"The table {name} was created.", then=f"/tables/{name}")
-
-
-@action("/tables/{name}/configure")
-async def configure(view: View, form: FormData, name: str) -> Done:
-    changes = changes_in(form, (await view.client.describe(name)).options)
-    await view.client.configure(name, **changes)
-    return Done(f"The options of {name} were changed: {', '.join(changes)}.")
 
 
 @action("/tables/{name}/delete")

@@ -1,4 +1,7 @@
-"""The console pages for the list of topics, and for one topic with its groups and messages."""
+"""The console pages for the list of topics, and for one topic with its groups and messages.
+
+The actions that pause, resume and configure a topic are shared with queues, in `queues.py`.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,7 @@ from ....peers.errors import NotFound
 from ....peers.queue_options import TOPIC
 from ..bodies import BYTES_MAX, body_text
 from ..charts import chart_of, day_chart
-from ..options import changes_in, fields_of
+from ..options import fields_of
 from ..page import Done, action, confirm, page
 from ..selection import part_of, sorted_by, sorting
 from ..times import time_in
@@ -97,30 +100,11 @@ async def create(view: View, form: FormData) -> Done:
     return Done(f"The topic {name} was created.", then=f"/topics/{name}")
 
 
-@action("/topics/{name}/pause")
-async def pause(view: View, form: FormData, name: str) -> Done:
-    await view.client.pause(name)
-    return Done(f"{name} is paused: it accepts messages but does not deliver them.")
-
-
-@action("/topics/{name}/resume")
-async def resume(view: View, form: FormData, name: str) -> Done:
-    await view.client.resume(name)
-    return Done(f"{name} delivers messages again.")
-
-
 @action("/topics/{name}/delete")
 async def delete(view: View, form: FormData, name: str) -> Done:
     confirm(form, name)
     await view.client.delete(name)
     return Done(f"The topic {name} was deleted.", then="/topics")
-
-
-@action("/topics/{name}/configure")
-async def configure(view: View, form: FormData, name: str) -> Done:
-    changes = changes_in(form, (await view.client.describe(name)).options)
-    await view.client.configure(name, **changes)
-    return Done(f"The options of {name} were changed: {', '.join(changes)}.")
 
 
 @action("/topics/{name}/groups/new")

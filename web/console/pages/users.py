@@ -17,7 +17,6 @@ from ..times import time_in
 from ..view import View
 
 AUDIT: Final = 200  # The number of audit records to show.
-CLIENTS: Final = 1_000
 
 
 @page("/users", "users.html")
