@@ -349,9 +349,5 @@ def _filled(value: Any, number: int) -> Any:
     if isinstance(value, list):
         return [_filled(item, number) for item in value]
     if isinstance(value, dict):
-        return {_text(key, number): _filled(item, number) for key, item in value.items()}
+        return {key.replace(INDEX, str(number)): _filled(item, number) for key, item in value.items()}
     return value
-
-
-def _text(key: str, number: int) -> str:
-    return key.replace(INDEX, str(number))

@@ -47,6 +47,14 @@ class Source(NamedTuple):
     def is_package(self) -> bool:
         return os.path.basename(self.path) == PACKAGE_FILE
 
+    def read_again(self) -> Source | None:
+        """Return the file as it is now, or None if it cannot be read."""
+        try:
+            with open(self.path, "rb") as file:
+                return Source(self.path, file.read())
+        except OSError:
+            return None
+
 
 Sources = dict[str, Source]  # keyed by module name
 

@@ -37,7 +37,7 @@ log = logging.getLogger("penstock")
 def entered(bundle: Bundle, digest: str, is_current: bool) -> Iterator[None]:
     """Switch to a bundle's modules, directory and variables for the block. With `is_current`, read its files again."""
     if is_current:
-        read = {name: _today(source) for name, source in bundle.modules.items()}
+        read = {name: source.read_again() for name, source in bundle.modules.items()}
         bundle = bundle._replace(modules={name: source for name, source in read.items() if source is not None})
     if not os.path.exists(bundle.variables_file):  # A study does not keep the values of variables.
         bundle = bundle._replace(variables_file="")
@@ -47,13 +47,6 @@ def entered(bundle: Bundle, digest: str, is_current: bool) -> Iterator[None]:
         enter(bundle, Path(cache), None)
         programs.entered = Entered(digest, bundle, Path(cache), lambda: None)
         yield
-
-
-def _today(source: Source) -> Source | None:
-    try:
-        return Source(source.path, Path(source.path).read_bytes())
-    except OSError:
-        return None
 
 
 @contextmanager
@@ -137,7 +130,7 @@ def from_script_of_today(function: Any, bundle: Bundle | None) -> Callable[..., 
         return partial(from_script_of_today(function.func, bundle), *function.args, **function.keywords)
     namespace = vars(sys.modules["__main__"])
     is_of_script = getattr(function, "__module__", None) == "__main__"
-    if bundle is None or bundle.script is None or (source := _today(bundle.script)) is None:
+    if bundle is None or bundle.script is None or (source := bundle.script.read_again()) is None:
         if not is_of_script:
             return function  # type: ignore[no-any-return]
         raise InvalidArgument("the job's function is in a notebook, or in a script that is gone", "leave out --current")

@@ -10,10 +10,8 @@ from contextlib import ExitStack, contextmanager
 from typing import Any, cast
 
 from ...client import Client, Job
-from ...client.connection.operations import job_message, pool_offers
-from ...client.connection.steps import Steps
+from ...client.connection.operations import ask, job_message, pool_offers
 from ...client.jobs.functions import EVERYTHING, PYTHON, VERSIONED_CALL, appendix_of, other_python
-from ...client.session.request import Request
 from ...peers import values, wire
 from ...peers.bundles import reference_in
 from ...peers.errors import NotFound, PermissionDenied
@@ -79,7 +77,7 @@ def prepared(
     """
     info, body, headers = _fetch(job)
     name = headers.get(TASK)
-    if pool_option(name) and info["user"] != job._run(_asking("whoami")).body["user"]:
+    if pool_option(name) and info["user"] != job._run(ask("whoami"))["user"]:
         user = info["user"] or "an unknown user"
         if not trusts(user):
             raise PermissionDenied(
@@ -120,11 +118,6 @@ def prepared(
             return hooks.context.run(run)
 
         yield call
-
-
-def _asking(operation: str, **args: Any) -> Steps[Request]:
-    answer: Request = yield Request(operation, args)
-    return answer
 
 
 def _fetch(job: Job[Any]) -> tuple[Mapping[str, Any], bytes, dict[str, Any]]:

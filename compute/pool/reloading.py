@@ -92,7 +92,7 @@ class Reloader:
 
     def _edited(self) -> list[str]:
         """Return the paths of the files that differ from the code that the pool runs."""
-        edited = [path for path, text in self._files.in_use if _contents(path) != text]
+        edited = [source.path for source in self._files.in_use if source.read_again() != source]
         edited += [path for name, path in self._files.added() if may_define_tasks(name, path, "")]
         if self._is_broken and not edited:
             self._is_broken = False
@@ -121,13 +121,6 @@ class Reloader:
                 why = said.read()[-4_000:].decode(errors="replace").strip() or f"exit code {self._check.returncode}"
                 log.error("the edited code does not work, so the old code goes on running: %s", why)
         return not self._is_broken
-
-
-def _contents(path: str) -> bytes | None:
-    try:
-        return Path(path).read_bytes()
-    except OSError:
-        return None
 
 
 def check() -> None:
