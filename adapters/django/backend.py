@@ -53,7 +53,9 @@ class Task(base.Task):
     def _job_spec(self, options: Mapping[str, Any], reuse_ms: int | None = None) -> JobSpec:
         return _spec_of(self, self.get_backend(), options)
 
-    def _prepare(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
+    def _prepare(
+        self, args: Sequence[Any], kwargs: Mapping[str, Any], is_written: bool
+    ) -> tuple[dict[str, Any], dict[str, Any]]:
         """Return the body and the headers of a job that does not come from `enqueue`."""
         _check_call(self, args, kwargs)
         return normalize_json({"args": args, "kwargs": kwargs} if args else {"kwargs": kwargs}), {}

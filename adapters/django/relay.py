@@ -51,7 +51,7 @@ class Call(NamedTuple):
 
 
 def call_of(row: OutboxJob) -> Call:
-    return Call(**values.unpack(bytes(row.call)))
+    return Call(**values.unpack_marked(bytes(row.call)))
 
 
 def relay_after_commit(row: OutboxJob) -> None:

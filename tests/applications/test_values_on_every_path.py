@@ -5,8 +5,11 @@ To add a path, add a row to PATHS. Its function takes a `Trip` and a value, and 
 
 import asyncio
 import os
+import subprocess
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from datetime import date
+from pathlib import Path
 from random import Random
 
 import pytest
@@ -165,3 +168,43 @@ def test_a_local_executor_returns_what_the_direct_call_returns():
     with penstock.Executor.local(max_workers=1) as executor:
         for annotation, value, typed in samples():
             assert described(executor.submit(echo(annotation, typed, []), value).result(60)) == described(value)
+
+
+OUTBOX = """
+import django, penstock
+from django.conf import settings
+from django.core.management import call_command
+from django.db import transaction
+from penstock.testing import Broker
+from applications.test_values_on_every_path import Trip, described, samples
+
+settings.configure(
+    INSTALLED_APPS=["penstock.adapters.django"],
+    DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}},
+    TASKS={"default": {"BACKEND": "penstock.adapters.django.backend.Backend"}},
+)
+django.setup()
+call_command("migrate", verbosity=0)
+from penstock.adapters.django.framework import base
+
+@base.task
+def double(x):
+    return 2 * x
+
+with Broker() as broker:
+    penstock.set_default_client(client := broker.connect())
+    for annotation, value, typed in samples():
+        trip = Trip(broker, client, annotation, typed)
+        with transaction.atomic():
+            job = trip.task.enqueue(value)
+        result = trip.run(job).result(20)
+        assert [*map(described, [*trip.received, result])] == [described(value)] * 2, (annotation, typed)
+    job = client.submit(double, {"x": 4})
+    broker.run_tasks(job.queue, double.get_backend().pool_task(double, None))
+    assert job.result(20) == double.call(4)
+"""
+
+
+@pytest.mark.slow
+def test_the_outbox_keeps_values_and_the_client_takes_a_task_of_django():
+    subprocess.run([sys.executable, "-c", OUTBOX], cwd=Path(__file__).parents[1], check=True, timeout=120)

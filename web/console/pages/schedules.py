@@ -139,7 +139,7 @@ async def change(view: View, form: FormData, name: str) -> Done:
     if "arguments" in form and str(form["arguments"]).replace("\r\n", "\n").strip() != _editable(info):
         options["args"] = json_argument(form)
     else:
-        options |= {"args": values.unpack(info.body or b"")} if given["task"] else {"body": info.body or b""}
+        options |= {"args": values.unpack_marked(info.body or b"")} if given["task"] else {"body": info.body or b""}
     await view.client.schedules.add(name, **options, replace=True)
     # Keep a manual pause. A schedule that paused itself resumes, since the change may have fixed the cause.
     if is_paused := info.paused and not info.reason:
