@@ -213,7 +213,8 @@ class CallMaker:
             self._program.initializer, self._start = values.pack(packed), findings
 
     def _findings(self) -> Findings:
-        findings: Findings = _pickling().Findings(not self._are_pools_here, self._options.writes_mapped)
+        options = self._options
+        findings: Findings = _pickling().Findings(not self._are_pools_here, options.writes_mapped, options.initializer)
         return findings
 
     def _dump(self, value: Any, findings: Findings, arguments: Sequence[Any] | None) -> Pickled:
@@ -226,8 +227,7 @@ class CallMaker:
         if arguments is None and not callable(value):
             raise InvalidArgument(f"{value!r} is no function", "give a function, followed by its arguments")
         try:
-            start = self._options.initializer
-            return dump_function(value, findings, start) if arguments is None else dump(value, findings, arguments)
+            return dump_function(value, findings) if arguments is None else dump(value, findings, arguments)
         except Exception as error:  # pickling runs user code, which can raise anything
             raise unpicklable(error) from error
 

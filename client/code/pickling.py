@@ -63,7 +63,9 @@ class Findings:
     `writes_mapped` is true, the call may write to that file, as in joblib.
     """
 
-    def __init__(self, sends_mapped: bool = True, writes_mapped: bool = False) -> None:
+    def __init__(self, sends_mapped: bool = True, writes_mapped: bool = False, initializer: Any = None) -> None:
+        self.prepared = _names_of(initializer.func) if initializer else set()  # the globals that it may set
+        self.imports_tasks = False  # true if a copy of the globals of a task could not be pickled
         self.sends_mapped, self.writes_mapped = sends_mapped, writes_mapped
         self.has_code = False
         self.has_cache = False  # true if the call uses a `functools.cache`, which pools before 0.4.0 cannot load
@@ -113,22 +115,29 @@ class Findings:
         return found, {name: self.fingerprint(value) for name, value in found.items()}
 
 
-def dump_function(function: Any, findings: Findings, initializer: Any = None) -> Pickled:
-    """Pickle a function, or the function of a task.
+def dump_function(function: Any, findings: Findings) -> Pickled:
+    """Pickle a function. If that fails, try again with references to the tasks in it."""
+    with suppress(Exception):  # Pickling runs user code, which can raise anything. The second attempt raises it too.
+        return _dump_function(function, findings)
+    findings.imports_tasks = True
+    return _dump_function(function, findings)
+
+
+def _imported_task(function: Any, findings: Findings) -> tuple[Any, ...] | None:
+    """Return how a worker imports the function of a task, or None to pickle `function` as usual.
 
     A task hides its function from pickle, so the function travels with a copy of its globals. The worker imports the
-    task instead if those cannot be pickled, or if `initializer`, a partial function, may set one of them.
+    task instead if those cannot be pickled, or if the initializer may set one of them.
     """
-    module, name = str(getattr(function, "__module__", "")), str(getattr(function, "__qualname__", ""))
+    module, name = str(function.__module__), str(getattr(function, "__qualname__", ""))
     home = attributes_of(sys.modules.get(module))
     if home is findings.main or not is_task(home.get(name)) or getattr(home[name], "function", None) is not function:
-        return _dump_function(function, findings)
-    shared = _names_of(function) & _names_of(initializer and initializer.func) & home.keys()
-    if all(callable(home[each]) or type(home[each]) is ModuleType for each in shared):
-        with suppress(Exception):  # Pickling runs user code, which can raise anything.
-            return _dump_function(function, findings)
+        return None
+    shared = (home[each] for each in _names_of(function) & findings.prepared & home.keys())
+    if not findings.imports_tasks and all(callable(each) or type(each) is ModuleType for each in shared):
+        return None
     findings.modules.add(module)
-    return dump(_Reduced(pkgutil.resolve_name, (f"{module}:{name}.function",)), findings)
+    return pkgutil.resolve_name, (f"{module}:{name}.function",)
 
 
 def _names_of(function: Any) -> set[str]:
@@ -231,6 +240,9 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]  # cloudpickle has no
 
     def reducer_override(self, obj: Any) -> Any:
         kind, findings = type(obj), self._findings
+        may_import = (findings.prepared or findings.imports_tasks) and (kind is FunctionType or kind is _CACHE)
+        if may_import and (reduced := _imported_task(obj, findings)):
+            return reduced
         if kind is FunctionType:
             return self._function(obj)
         if kind is CodeType:

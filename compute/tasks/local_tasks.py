@@ -34,8 +34,11 @@ def local_call(task: Any, called: Any) -> tuple[Any, Callable[..., Any]]:
 
 def _checked(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple[Sequence[Any], dict[str, Any]]:
     signature, parameters = task._signature, task._parameters
-    if task.batch and _is_direct(task, args, kwargs):
-        return (*args, *kwargs.values()), {}
+    if task.batch:
+        first, rest = "" if args else next(iter(signature_of(task.function).parameters), ""), {**kwargs}
+        given = args or (rest.pop(first, None),)
+        if (args and signature is None) or _are_jobs(given[0], signature):
+            return given, rest  # This is a direct call with a list of jobs, and not one job.
     named = task.by_name(args, kwargs)
     named = signature.from_plain(named, is_json=True) if signature and task.typed else named
     if task.validate is not None:
@@ -47,14 +50,10 @@ def _checked(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple
     return (*named.values(),)[:count], dict([*named.items()][count:])
 
 
-def _is_direct(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bool:
-    """Return whether a batch task gets a list of jobs, as in a direct call, instead of the arguments of one job."""
-    signature = task._signature
-    if len(args) + len(kwargs) != 1 or (kwargs and [*kwargs] != [*signature_of(task.function).parameters][:1]):
+def _are_jobs(jobs: Any, signature: Any) -> bool:
+    if not isinstance(jobs, list | tuple) or (signature and not jobs):
         return False
-    (jobs,), needed = (*args, *kwargs.values()), signature.needed if signature else set()
-    are_jobs = isinstance(jobs, list | tuple) and all(isinstance(it, dict) and needed <= it.keys() for it in jobs)
-    return bool(args or are_jobs) if signature is None else are_jobs and bool(jobs)
+    return all(isinstance(job, dict) and (signature is None or signature.needed <= job.keys()) for job in jobs)
 
 
 def as_task(function: Callable[..., Any], is_batch: bool) -> Callable[..., Any]:

@@ -149,3 +149,12 @@ def test_a_schedule_for_a_queue_with_several_tasks_asks_for_one(desk):
     add = ("schedule", "add", desk.queue, "--queue", desk.queue, "--every=1d", "--replace")
     assert "several tasks (one, other)" in desk.penstock(*add).stderr
     assert "several tasks" not in desk.penstock(*add, "--task=one").stderr
+
+
+def test_a_submodule_that_has_only_hooks_is_imported(package, monkeypatch):
+    monkeypatch.setattr("penstock.compute.tasks.hooks.registered", hooks := [])
+    package(
+        {"__init__": "", "mail": source("send"), "hooks": "import penstock\n@penstock.around_job\ndef f(job): yield"}
+    )
+    assert [*load_tasks("bazaar")] == ["send"]
+    assert [hook.function.__module__ for hook in hooks] == ["bazaar.hooks"]

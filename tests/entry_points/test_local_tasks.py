@@ -96,9 +96,10 @@ def test_a_task_of_a_module_sees_locks_caches_and_what_the_script_or_the_initial
     """,
     )
     desk.python("""
-        import lab, penstock
+        import functools, lab, penstock
 
         lab.FACTOR, tasks = 5, [lab.locked, lab.cached, lab.predict, lab.scale]
+        tasks += [*map(functools.partial, tasks), lambda x: lab.predict(x)]
         with penstock.Executor.local(max_workers=1, initializer=lab.load) as executor:
             found = [executor.submit(each, 2).result(60) for each in tasks]
         lab.load()
@@ -107,8 +108,14 @@ def test_a_task_of_a_module_sees_locks_caches_and_what_the_script_or_the_initial
 
 
 def test_a_batch_task_takes_a_list_of_jobs_in_every_form_of_the_direct_call():
-    sizes = task(batch=True, name="sizes")(lambda jobs: [*map(len, jobs)])
+    sizes = task(batch=True, name="sizes")(lambda jobs, scale=1: [scale * len(job) for job in jobs])
     function, prepare = sizes._local_call(sizes)
     jobs = [{"a": 1, "b": 2}, {}]
     for args, kwargs in (prepare([jobs], {}), prepare([(*jobs,)], {}), prepare([], {"jobs": jobs})):
         assert as_task(function, True)(*args, **kwargs) == sizes(jobs)
+    for args, kwargs in (
+        prepare([jobs, 3], {}),
+        prepare([jobs], {"scale": 3}),
+        prepare([], {"scale": 3, "jobs": jobs}),
+    ):
+        assert as_task(function, True)(*args, **kwargs) == sizes(jobs, 3)
