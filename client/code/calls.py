@@ -103,6 +103,7 @@ class CallMaker:
         self._runs: set[str] = {CALL, VERSIONED_CALL} if options.is_local else set()
         self._ask_s = self._variables_s = 0.0
         self._has_warned = False
+        self._names = _pickling().names_reached(options.initializer) if options.initializer else frozenset()
         self._start: Findings | None = None  # the modules and code that were found while pickling the initializer
         # The cache of `_constant`: the size of `sys.modules`, the objects that the function depends on, and its pickle.
         self._latest: tuple[int, list[object], Prepared | None] = 0, [], None
@@ -213,8 +214,7 @@ class CallMaker:
             self._program.initializer, self._start = values.pack(packed), findings
 
     def _findings(self) -> Findings:
-        options = self._options
-        findings: Findings = _pickling().Findings(not self._are_pools_here, options.writes_mapped, options.initializer)
+        findings: Findings = _pickling().Findings(not self._are_pools_here, self._options.writes_mapped, self._names)
         return findings
 
     def _dump(self, value: Any, findings: Findings, arguments: Sequence[Any] | None) -> Pickled:

@@ -18,11 +18,11 @@ import os
 import pickle
 import pkgutil
 import sys
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence, Set
 from contextlib import suppress
 from enum import Enum
 from hashlib import sha256
-from types import BuiltinFunctionType, CellType, CodeType, FunctionType, ModuleType
+from types import BuiltinFunctionType, CellType, CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, Final, NamedTuple
 
 import cloudpickle
@@ -30,7 +30,7 @@ import cloudpickle
 from ..jobs.spec import is_task
 from . import unpickling
 from .constants import LOOK_UPS, names_in_strings, referenced
-from .modules import attributes_of, codes_in
+from .modules import attributes_of, codes_in, loaded_modules
 from .rows import LARGE_BYTES
 from .surroundings import imports_of
 
@@ -63,8 +63,10 @@ class Findings:
     `writes_mapped` is true, the call may write to that file, as in joblib.
     """
 
-    def __init__(self, sends_mapped: bool = True, writes_mapped: bool = False, initializer: Any = None) -> None:
-        self.prepared = _names_of(initializer.func) if initializer else set()  # the globals that it may set
+    def __init__(
+        self, sends_mapped: bool = True, writes_mapped: bool = False, prepared: Set[str] = frozenset()
+    ) -> None:
+        self.prepared = prepared  # the names of the globals that the initializer may set
         self.imports_tasks = False  # true if a copy of the globals of a task could not be pickled
         self.sends_mapped, self.writes_mapped = sends_mapped, writes_mapped
         self.has_code = False
@@ -138,6 +140,24 @@ def _imported_task(function: Any, findings: Findings) -> tuple[Any, ...] | None:
         return None
     findings.modules.add(module)
     return pkgutil.resolve_name, (f"{module}:{name}.function",)
+
+
+def names_reached(function: Any) -> set[str]:
+    """Return the names in a function, and in the functions and classes of the user's modules that it may call."""
+    spaces = [*map(attributes_of, (sys.modules["__main__"], *loaded_modules().values()))]
+    names: set[str] = set()
+    waiting = [function]
+    while waiting:
+        found = waiting.pop()
+        if isinstance(found, functools.partial):
+            waiting.append(found.func)
+        elif issubclass(type(found), type):
+            waiting += [each for each in vars(found).values() if type(each) is FunctionType]
+        elif type(found) in (FunctionType, MethodType, _CACHE):
+            new = _names_of(found) - names
+            names |= new
+            waiting += [space[name] for space in spaces for name in new & space.keys()]
+    return names
 
 
 def _names_of(function: Any) -> set[str]:

@@ -27,6 +27,7 @@ from penstock.cli.local.ports import ReservedPorts
 from penstock.cli.local.private_daemon import PrivateDaemon, wait_endpoint
 from penstock.cli.main import cli
 from penstock.compute.pool.registry import PoolState, pool_status
+from penstock.compute.tasks.task_module import tasks_by_queue
 from penstock.peers.raft.log import SafetyViolation
 
 pytestmark = pytest.mark.slow
@@ -286,12 +287,10 @@ def test_up_works_on_the_queue_of_its_tasks(monkeypatch: pytest.MonkeyPatch, tmp
         "from penstock import task\n\n@task(queue='study')\ndef simulate(n: int) -> int:\n    return n\n"
     )
     monkeypatch.syspath_prepend(tmp_path)
-    started: list[tuple[str, ...]] = []
-    monkeypatch.setattr(
-        daemon_commands, "_with_pools", lambda source, settings, pools, *_: started.extend(p.queue for p in pools)
-    )
+    started = []
+    monkeypatch.setattr(daemon_commands, "_with_pools", lambda source, settings, pools, *_: started.extend(pools))
     done = CliRunner().invoke(cli, ["up", "--data", str(tmp_path / "data"), "--tasks", "tasks_for_up"])
-    assert (done.exception, started) == (None, [("study",)])
+    assert (done.exception, [[*tasks_by_queue(p.tasks, p.queue)] for p in started]) == (None, [["study"]])
 
 
 def test_serve_restarts_a_pool_that_dies_and_ends_with_its_daemon(start: Start, tmp_path: Path) -> None:

@@ -100,7 +100,7 @@ def test_a_task_of_a_module_sees_locks_caches_and_what_the_script_or_the_initial
 
         lab.FACTOR, tasks = 5, [lab.locked, lab.cached, lab.predict, lab.scale]
         tasks += [*map(functools.partial, tasks), lambda x: lab.predict(x)]
-        with penstock.Executor.local(max_workers=1, initializer=lab.load) as executor:
+        with penstock.Executor.local(max_workers=1, initializer=lambda: lab.load()) as executor:
             found = [executor.submit(each, 2).result(60) for each in tasks]
         lab.load()
         assert found == [each(2) for each in tasks], found
