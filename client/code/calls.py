@@ -36,6 +36,7 @@ from ..jobs.spec import JobSpec, PackedJob
 from ..types.info import PoolOffer
 from . import rows
 from .constants import constants_of
+from .initialized import initialize, task_modules
 from .modules import Sources
 from .program import Program, Wishes, may_take_code
 from .shared_values import SharedValues
@@ -103,7 +104,7 @@ class CallMaker:
         self._runs: set[str] = {CALL, VERSIONED_CALL} if options.is_local else set()
         self._ask_s = self._variables_s = 0.0
         self._has_warned = False
-        self._names = _pickling().names_reached(options.initializer) if options.initializer else frozenset()
+        self._is_initialized = options.is_local and options.initializer is not None
         self._start: Findings | None = None  # the modules and code that were found while pickling the initializer
         # The cache of `_constant`: the size of `sys.modules`, the objects that the function depends on, and its pickle.
         self._latest: tuple[int, list[object], Prepared | None] = 0, [], None
@@ -209,12 +210,19 @@ class CallMaker:
             self._ask_s = time.monotonic() + ASK_S
         if self._options.initializer is not None and self._start is None:
             findings = self._findings()
-            pickled = self._dump(self._options.initializer, findings, None)
+            pickled = self._dump(start := self._options.initializer, findings, None)
+            if self._is_initialized and isinstance(start, partial) and (names := task_modules()):
+                lazy = [name for name in names if name in findings.modules]
+                pickled = self._dump(
+                    partial(initialize, lazy, start.func, *start.args, **start.keywords), findings, None
+                )
             packed = self._values.pack(pickled, [], at_once=True)
             self._program.initializer, self._start = values.pack(packed), findings
 
     def _findings(self) -> Findings:
-        findings: Findings = _pickling().Findings(not self._are_pools_here, self._options.writes_mapped, self._names)
+        findings: Findings = _pickling().Findings(
+            not self._are_pools_here, self._options.writes_mapped, self._is_initialized
+        )
         return findings
 
     def _dump(self, value: Any, findings: Findings, arguments: Sequence[Any] | None) -> Pickled:

@@ -11,26 +11,25 @@ from __future__ import annotations
 
 import dis
 import functools
-import inspect
 import io
 import marshal
 import os
 import pickle
 import pkgutil
 import sys
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence, Set
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from enum import Enum
 from hashlib import sha256
-from types import BuiltinFunctionType, CellType, CodeType, FunctionType, MethodType, ModuleType
+from types import BuiltinFunctionType, CellType, CodeType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
 import cloudpickle
 
 from ..jobs.spec import is_task
-from . import unpickling
+from . import initialized, unpickling
 from .constants import LOOK_UPS, names_in_strings, referenced
-from .modules import attributes_of, codes_in, loaded_modules
+from .modules import attributes_of, codes_in
 from .rows import LARGE_BYTES
 from .surroundings import imports_of
 
@@ -63,10 +62,8 @@ class Findings:
     `writes_mapped` is true, the call may write to that file, as in joblib.
     """
 
-    def __init__(
-        self, sends_mapped: bool = True, writes_mapped: bool = False, prepared: Set[str] = frozenset()
-    ) -> None:
-        self.prepared = prepared  # the names of the globals that the initializer may set
+    def __init__(self, sends_mapped: bool = True, writes_mapped: bool = False, is_initialized: bool = False) -> None:
+        self.is_initialized = is_initialized  # true if the workers run the initializer through `initialized.py`
         self.imports_tasks = False  # true if a copy of the globals of a task could not be pickled
         self.sends_mapped, self.writes_mapped = sends_mapped, writes_mapped
         self.has_code = False
@@ -129,40 +126,14 @@ def _imported_task(function: Any, findings: Findings) -> tuple[Any, ...] | None:
     """Return how a worker imports the function of a task, or None to pickle `function` as usual.
 
     A task hides its function from pickle, so the function travels with a copy of its globals. The worker imports the
-    task instead if those cannot be pickled, or if the initializer may set one of them.
+    task instead if those cannot be pickled.
     """
     module, name = str(function.__module__), str(getattr(function, "__qualname__", ""))
     home = attributes_of(sys.modules.get(module))
     if home is findings.main or not is_task(home.get(name)) or getattr(home[name], "function", None) is not function:
         return None
-    shared = (home[each] for each in _names_of(function) & findings.prepared & home.keys())
-    if not findings.imports_tasks and all(callable(each) or type(each) is ModuleType for each in shared):
-        return None
     findings.modules.add(module)
     return pkgutil.resolve_name, (f"{module}:{name}.function",)
-
-
-def names_reached(function: Any) -> set[str]:
-    """Return the names in a function, and in the functions and classes of the user's modules that it may call."""
-    spaces = [*map(attributes_of, (sys.modules["__main__"], *loaded_modules().values()))]
-    names: set[str] = set()
-    waiting = [function]
-    while waiting:
-        found = waiting.pop()
-        if isinstance(found, functools.partial):
-            waiting.append(found.func)
-        elif issubclass(type(found), type):
-            waiting += [each for each in vars(found).values() if type(each) is FunctionType]
-        elif type(found) in (FunctionType, MethodType, _CACHE):
-            new = _names_of(found) - names
-            names |= new
-            waiting += [space[name] for space in spaces for name in new & space.keys()]
-    return names
-
-
-def _names_of(function: Any) -> set[str]:
-    code = getattr(inspect.unwrap(function), "__code__", None)
-    return {name for each in (codes_in(code) if code else ()) for name in each.co_names}
 
 
 def _dump_function(function: Any, findings: Findings) -> Pickled:
@@ -260,7 +231,7 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]  # cloudpickle has no
 
     def reducer_override(self, obj: Any) -> Any:
         kind, findings = type(obj), self._findings
-        may_import = (findings.prepared or findings.imports_tasks) and (kind is FunctionType or kind is _CACHE)
+        may_import = findings.imports_tasks and (kind is FunctionType or kind is _CACHE)
         if may_import and (reduced := _imported_task(obj, findings)):
             return reduced
         if kind is FunctionType:
@@ -289,6 +260,8 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]  # cloudpickle has no
         reduced = super().reducer_override(function)
         if reduced is NotImplemented:
             self._findings.modules.add(function.__module__)
+        elif self._findings.is_initialized and function.__globals__ is not self._findings.main:
+            return *reduced[:2], (reduced[5], reduced[2]), None, None, initialized.set_function
         if reduced is NotImplemented or function.__globals__ is not self._findings.main:
             return reduced
         make, (code, base, *rest), (attributes, slots), _, _, set_state = reduced

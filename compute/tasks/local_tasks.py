@@ -8,6 +8,7 @@ from contextvars import copy_context
 from functools import partial
 from typing import Any
 
+from ...peers.errors import InvalidArgument
 from .current_job import cancellable
 from .hooks import Hooks
 from .parameters import signature_of
@@ -27,6 +28,9 @@ def local_call(task: Any, called: Any) -> tuple[Any, Callable[..., Any]]:
     def prepare(args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
         if rewrites or task.validate:
             checked = _checked(task, (*bound.args, *args), {**bound.keywords, **kwargs})
+            if task.batch and not checked[0] and bound.keywords.keys() & signature_of(task.function).parameters.keys():
+                hint = 'pass a list of jobs, as in [{"x": 1}], because a single job cannot set it'
+                raise InvalidArgument(f"the partial sets a parameter of the batch task {task.name}", hint)
         return checked if rewrites else (args, kwargs)
 
     return called if bound is called and not rewrites else task.function, prepare

@@ -290,7 +290,7 @@ def test_up_works_on_the_queue_of_its_tasks(monkeypatch: pytest.MonkeyPatch, tmp
     started = []
     monkeypatch.setattr(daemon_commands, "_with_pools", lambda source, settings, pools, *_: started.extend(pools))
     done = CliRunner().invoke(cli, ["up", "--data", str(tmp_path / "data"), "--tasks", "tasks_for_up"])
-    assert (done.exception, [[*tasks_by_queue(p.tasks, p.queue)] for p in started]) == (None, [["study"]])
+    assert (done.exception, [[*tasks_by_queue(*p.tasks, p.queue)] for p in started]) == (None, [["study"]])
 
 
 def test_serve_restarts_a_pool_that_dies_and_ends_with_its_daemon(start: Start, tmp_path: Path) -> None:

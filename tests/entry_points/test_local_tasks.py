@@ -1,8 +1,10 @@
 """Tasks in `Executor.local`."""
 
+from functools import partial
+
 import pytest
 
-from penstock import task
+from penstock import InvalidArgument, task
 from penstock.compute.tasks.local_tasks import as_task
 from penstock.compute.tasks.result_error import ResultError
 
@@ -70,11 +72,12 @@ def test_a_task_of_a_module_sees_locks_caches_and_what_the_script_or_the_initial
         """
         import functools, threading, penstock
 
-        LOCK, MODEL, FACTOR = threading.Lock(), None, 1
+        LOCK, MODEL, FACTOR, TABLE = threading.Lock(), None, 1, {}
 
         def load():
             global MODEL
-            MODEL = "loaded"
+            MODEL = FACTOR and "loaded"
+            TABLE["filled"] = True
 
         @penstock.task
         def locked(x):
@@ -88,7 +91,7 @@ def test_a_task_of_a_module_sees_locks_caches_and_what_the_script_or_the_initial
 
         @penstock.task
         def predict(x):
-            return MODEL
+            return MODEL, FACTOR, TABLE
 
         @penstock.task
         def scale(x):
@@ -99,7 +102,7 @@ def test_a_task_of_a_module_sees_locks_caches_and_what_the_script_or_the_initial
         import functools, lab, penstock
 
         lab.FACTOR, tasks = 5, [lab.locked, lab.cached, lab.predict, lab.scale]
-        tasks += [*map(functools.partial, tasks), lambda x: lab.predict(x)]
+        tasks += [*map(functools.partial, tasks), lambda x, predict=lab.predict: predict(x)]
         with penstock.Executor.local(max_workers=1, initializer=lambda: lab.load()) as executor:
             found = [executor.submit(each, 2).result(60) for each in tasks]
         lab.load()
@@ -119,3 +122,5 @@ def test_a_batch_task_takes_a_list_of_jobs_in_every_form_of_the_direct_call():
         prepare([], {"scale": 3, "jobs": jobs}),
     ):
         assert as_task(function, True)(*args, **kwargs) == sizes(jobs, 3)
+    with pytest.raises(InvalidArgument, match="pass a list of jobs"):
+        sizes._local_call(partial(sizes, scale=3))[1]([], {"a": 1})
