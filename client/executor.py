@@ -16,7 +16,7 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import islice, starmap
 from operator import index
-from types import TracebackType
+from types import FunctionType, TracebackType
 from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack
 
 from ..peers import values
@@ -406,6 +406,8 @@ class Executor(futures.Executor):
 
     def _spec_of(self, function: Any) -> JobSpec:
         """Describe the jobs for the calls of a function or a task."""
+        if type(function) is FunctionType:
+            return self._spec
         own, wishes = self._spec, self._calls.wishes
         task = function.func if type(function) is partial and self._broker else function
         if not is_task(task):

@@ -130,7 +130,9 @@ class CallMaker:
                 same = self._packed = spec, task, header, spec.with_headers(header)._replace(task=task).pack(b"")
                 if options.is_study:
                     same[3].args[SAVED_VALUES] = DISCARD
-        return PackedJob(values.pack(body), *same[3][1:]), partial(self._finished, used) if used else None
+        return PackedJob(values.pack(body), same[3].header, same[3].args), partial(
+            self._finished, used
+        ) if used else None
 
     def _finished(self, used: Sequence[str], future: Any) -> None:
         """Release the large stored values of a call. A failed call keeps them, because its job may be retried."""
@@ -261,9 +263,12 @@ class CallMaker:
         pickled = self._dump(function, findings, None) if prepared is None else prepared.pickled
         arguments = _pickling().dump_atoms(args, kwargs)
         arguments = arguments or self._dump((args, kwargs), findings, [*args, *kwargs.values()])
-        every = [each for each in (findings, prepared and prepared.findings, self._start) if each]
-        has_code = any(each.has_code for each in every)
-        header = self._header(set[str]().union(*(each.modules for each in every)), has_code)
+        for other in (prepared and prepared.findings, self._start):
+            if other:
+                findings.modules |= other.modules
+                findings.has_code |= other.has_code
+                findings.has_cache |= other.has_cache
+        header = self._header(findings.modules, findings.has_code)
         classic = partial(function_job, function, args, kwargs, True, final, options.pickled_results)
         if self._program.is_refused or self._has_only_old_pools:
             return *classic(), header
@@ -274,8 +279,8 @@ class CallMaker:
             "arguments": self._values.pack(arguments, used),
             "namespace": self._namespace,
         }
-        task = VERSIONED_CALL if has_code else CALL
-        needs_new_pool = pickled.is_large or arguments.is_large or any(each.has_cache for each in every)
+        task = VERSIONED_CALL if findings.has_code else CALL
+        needs_new_pool = pickled.is_large or arguments.is_large or findings.has_cache
         if task in self._runs or self._wishes.is_isolated or needs_new_pool:
             return task, body | {"final": final, "pickled_results": options.pickled_results}, header
         return *classic(body), header

@@ -171,8 +171,15 @@ def _no_bundle(**arguments: Any) -> None:
     raise InvalidArgument("the job belongs to a task with bundle=True, but has no bundle", "submit it through its task")
 
 
-def _with_pickled_result(function: Callable[..., Any]) -> Callable[..., bytes]:
+@cache
+def _result_pickler() -> Callable[[object], bytes]:
     from ...client.code.pickling import dump_result  # cloudpickle is a slow import
+
+    return dump_result
+
+
+def _with_pickled_result(function: Callable[..., Any]) -> Callable[..., bytes]:
+    dump_result = _result_pickler()
 
     def attach(error: Exception, to: Exception) -> Exception:
         with suppress(Exception):  # If the exception cannot be pickled, only its text is sent.
