@@ -27,6 +27,7 @@ from typing import Any, Final, NamedTuple
 import cloudpickle
 
 from ..jobs.spec import is_task
+from ..jobs.support import warn_once
 from . import initialized, unpickling
 from .constants import LOOK_UPS, names_in_strings, referenced
 from .modules import attributes_of, codes_in
@@ -132,6 +133,10 @@ def _imported_task(function: Any, findings: Findings) -> tuple[Any, ...] | None:
     home = attributes_of(sys.modules.get(module))
     if home is findings.main or not is_task(home.get(name)) or getattr(home[name], "function", None) is not function:
         return None
+    warn_once(
+        f"the task {module}.{name} cannot be pickled with its globals, so workers import it, and it does not see "
+        f"changes that this program has made to {module}: pass such values as arguments, or set them in an initializer"
+    )
     findings.modules.add(module)
     return pkgutil.resolve_name, (f"{module}:{name}.function",)
 

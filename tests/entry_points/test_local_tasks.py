@@ -124,3 +124,33 @@ def test_a_batch_task_takes_a_list_of_jobs_in_every_form_of_the_direct_call():
         assert as_task(function, True)(*args, **kwargs) == sizes(jobs, 3)
     with pytest.raises(InvalidArgument, match="pass a list of jobs"):
         sizes._local_call(partial(sizes, scale=3))[1]([], {"a": 1})
+
+
+@pytest.mark.slow
+def test_a_task_that_cannot_get_the_values_of_the_script_warns_once(desk):
+    desk.write(
+        "lab.py",
+        """
+        import threading, penstock
+
+        LOCK, FACTOR = threading.Lock(), 1
+
+        @penstock.task
+        def locked(x):
+            with LOCK:
+                return FACTOR * x
+
+        @penstock.task
+        def scale(x):
+            return FACTOR * x
+    """,
+    )
+    done = desk.python("""
+        import lab, penstock
+
+        lab.FACTOR = 5
+        with penstock.Executor.local(max_workers=1) as executor:
+            print([executor.submit(each, 2).result(60) for each in (lab.locked, lab.locked, lab.scale)])
+    """)
+    assert done.stderr.count("does not see changes") == 1, done.stdout
+    assert "the task lab.locked" in done.stderr
