@@ -226,7 +226,7 @@ class BaseClient(Generic[P, C, M, J, A, S, W, U]):
     def _retry_dead(self, queue: str, limit: int | None, fresh: bool) -> Steps[A]:
         return self._array(queue, (yield from operations.retry_dead(queue, limit, fresh)))
 
-    # -- submitting: all entry points end in `_submit_one` or `_submit_packed` --------------------------------------
+    # -- submitting ---------------------------------------------------------------------------------------------------
 
     def _submit(self, queue: Any, args: Any, task: Any, options: Mapping[str, Any]) -> Steps[J]:
         return (yield from self._submit_one(*job_for(JOB, queue, args, task, options)))

@@ -341,7 +341,7 @@ def _task_for(message: Message, spec: JobSpec, tasks: dict[str, Task[..., Any]])
     if name is not None and name not in tasks:
         meant = find_task(spec.queue, name)
         for each in tasks.values():
-            # A task that the test itself defines has no full name, and stands in for any task of its name.
+            # A task that the test itself defines has no full name, so it runs the jobs of any task with its name.
             if (full := full_name(each)) == name or (full is None and meant is not None and meant.name == each.name):
                 return each.name
     own = only_task(tasks)

@@ -130,9 +130,8 @@ class CallMaker:
                 same = self._packed = spec, task, header, spec.with_headers(header)._replace(task=task).pack(b"")
                 if options.is_study:
                     same[3].args[SAVED_VALUES] = DISCARD
-        return PackedJob(values.pack(body), same[3].header, same[3].args), partial(
-            self._finished, used
-        ) if used else None
+        job = PackedJob(values.pack(body), same[3].header, same[3].args)
+        return job, partial(self._finished, used) if used else None
 
     def _finished(self, used: Sequence[str], future: Any) -> None:
         """Release the large stored values of a call. A failed call keeps them, because its job may be retried."""

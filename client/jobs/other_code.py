@@ -30,7 +30,7 @@ class Comparison(NamedTuple):
     imports: list[tuple[Mapping[str, Any], object]]
 
     def is_current(self) -> bool:
-        return not [1 for namespace, spec in self.imports if namespace.get("__spec__") is not spec]
+        return all(namespace.get("__spec__") is spec for namespace, spec in self.imports)
 
 
 Compare = Callable[[str, str], Comparison]  # takes the name of a task and the digests of a pool's modules

@@ -35,7 +35,7 @@ COPIED_BYTES = 16 << 10  # larger arguments are not copied, but looked up one ca
 
 
 class Reuser:
-    """Submits an executor's calls of functions with reuse. Thread-safe.
+    """Computes the ids under which an executor's calls of functions are reused. Thread-safe.
 
     `files` has the declared patterns, which start at `directory`. `study` is the broker of a study.
     """

@@ -42,7 +42,7 @@ Terms = tuple[Sequence[int | None], int, float]
 
 @dataclass(slots=True)
 class Wanted:
-    """A call that may have a job already. Its options are those of the job at `index` in `batch`.
+    """A call that may have a job already. It has the same options as the job at `index` in `batch`.
 
     `StoredResults.find` and `StoredResults.add` fill in the fields from `state` on.
     """

@@ -12,11 +12,11 @@ from ...client.connection import operations
 from ...client.jobs.spec import properties_of
 from ...client.jobs.submit import check_revision
 from ...client.reuse.options import keeping
-from ...peers.bundles import CODE_REVISION
 from ...peers.errors import AlreadyExists, InvalidArgument
 from ...peers.headers import pool_option
 from ...peers.limits import DIGESTS_MAX, WANTED_MAX
 from ...peers.queue_options import pack_options
+from ...peers.version import PROTOCOLS, RESULTS_PROTOCOL
 from ..tasks.pool_code import PoolCode
 from ..tasks.task import Task
 from ..tasks.task_module import default_task
@@ -56,7 +56,7 @@ def declare_tasks(client: Client, queue: str, tasks: Tasks, code: tuple[str, str
         if any(declared.values()):
             log.warning("jobs of %s get the options of their task only from task.submit, because %s", queue, error)
         return
-    is_known = client._connection.session.revision >= CODE_REVISION
+    is_known = client._connection.session.revision >= PROTOCOLS[RESULTS_PROTOCOL].revision
     more = {"code": (code[0], default_task(tasks) or "", code[1])} if code and is_known else {}
     for first in range(0, len(rows), WANTED_MAX):
         client._run(operations.command("tasks_declare", queue=queue, tasks=rows[first : first + WANTED_MAX], **more))
