@@ -19,6 +19,7 @@ from kit.function_pool import function_pool
 from kit.project import PYPROJECT, ROOT
 from kit.waiting import wait_until
 from release.tour import clean, play, run
+from same_answer.newer_python import compare_newer_scripts
 
 from penstock.cli.local.ports import ReservedPorts
 
@@ -143,3 +144,4 @@ def test_the_newest_python_and_each_supported_one(python: str, folder: Path) -> 
         said = run("python calls.py", environment | {"PENSTOCK_ENDPOINT": endpoint}, folder / "place").splitlines()
     ours = "Python {}.{}".format(*sys.version_info)
     assert said[1] == ("6" if said[0] == ours else f"the call was pickled by {said[0]}, and its pool runs {ours}")
+    compare_newer_scripts(folder / "venv" / "bin" / "python", environment, folder)

@@ -1,0 +1,196 @@
+"""Types, proxies and crashes behave as they do with `ProcessPoolExecutor`.
+
+The scripts that need a newer Python are in tests/release/test_versions.py.
+"""
+
+import pytest
+from same_answer.newer_python import STOPPED, STOPPING
+
+pytestmark = pytest.mark.slow
+
+
+def test_new_types_and_generic_classes(same):
+    same("""
+        from dataclasses import dataclass
+        from typing import Generic, NewType, TypeVar
+
+        Kelvin = NewType("Kelvin", float)
+        T = TypeVar("T")
+
+        @dataclass
+        class Reading(Generic[T]):
+            value: T
+            limit: Kelvin = Kelvin(300.0)
+
+        def work(x: int) -> Reading[Kelvin]:
+            return Reading[Kelvin](Kelvin(x + 273.15))
+    """)
+
+
+def test_enums_named_tuples_and_exceptions_of_the_script(same):
+    same("""
+        import enum
+        from typing import NamedTuple
+
+        class Phase(enum.Enum):
+            SOLID = 0
+            LIQUID = 1
+
+        class Sample(NamedTuple):
+            phase: Phase
+
+        class Diverged(Exception):
+            pass
+
+        def work(x):
+            if x > 1:
+                raise Diverged(x)
+            return Sample(Phase(x))
+
+        if __name__ == "__main__":
+            with Pool() as pool:
+                sample, error = pool.submit(work, 1).result(), pool.submit(work, 2).exception()
+            print(sample, type(sample) is Sample, sample.phase is Phase.LIQUID, type(error) is Diverged, error.args)
+    """)
+
+
+def test_single_dispatch_in_the_script(same):
+    same("""
+        from functools import singledispatch, singledispatchmethod
+
+        class Cell:
+            @singledispatchmethod
+            def grow(self, amount):
+                return "unknown"
+
+            @grow.register
+            def _(self, amount: int):
+                return amount + 1
+
+        @singledispatch
+        def describe(value):
+            return "something"
+
+        @describe.register
+        def _(value: int):
+            return "integer"
+
+        @describe.register(Cell)
+        def _(value):
+            return value.grow(1), value.grow("a"), describe(1)
+
+        if __name__ == "__main__":
+            with Pool() as pool:
+                print(list(pool.map(describe, [1, "a", Cell()])))
+    """)
+
+
+def test_the_script_registers_a_type_with_a_function_of_a_module(same):
+    formats = """
+        from functools import singledispatch
+
+        @singledispatch
+        def show(value): return "unknown"
+    """
+    script = """
+        from formats import show
+
+        @show.register
+        def _(value: int):
+            return f"{value:03}"
+
+        def work(x):
+            return show(x), show("a")
+    """
+    same(script, {"formats.py": formats})
+
+
+def test_proxies_of_a_manager_as_arguments(same):
+    same("""
+        import multiprocessing
+
+        def work(x, progress, totals, lock):
+            progress.put(x)
+            with lock:
+                totals["sum"] += x
+
+        if __name__ == "__main__":
+            with multiprocessing.Manager() as manager, Pool(max_workers=2) as pool:
+                progress, totals, lock = manager.Queue(), manager.dict(sum=0), manager.Lock()
+                for future in [pool.submit(work, x, progress, totals, lock) for x in range(4)]:
+                    future.result()
+                print(sorted(progress.get(timeout=60) for _ in range(4)), dict(totals))
+    """)
+
+
+def test_a_proxy_of_a_manager_as_an_argument_of_the_initializer(same):
+    same("""
+        import multiprocessing
+
+        def start(shared):
+            global FOUND
+            FOUND = shared
+
+        def work(x):
+            FOUND.append(x * x)
+
+        if __name__ == "__main__":
+            with multiprocessing.Manager() as manager:
+                found = manager.list()
+                with Pool(initializer=start, initargs=[found]) as pool:
+                    list(pool.map(work, range(3)))
+                print(sorted(found))
+    """)
+
+
+def test_a_crash_is_a_broken_process_pool(same):
+    same("""
+        import os
+        from concurrent.futures.process import BrokenProcessPool
+
+        if __name__ == "__main__":
+            with Pool() as pool:
+                try:
+                    pool.submit(os._exit, 3).result()
+                except BrokenProcessPool:
+                    print("broken")
+    """)
+
+
+def test_a_crash_is_also_a_failed_job_but_an_exception_is_no_crash(same):
+    script = """
+        import os, signal
+        from concurrent.futures.process import BrokenProcessPool
+
+        def crash():
+            os.kill(os.getpid(), signal.SIGKILL)
+
+        with Pool() as pool:
+            for error in pool.submit(int, "x").exception(), pool.submit(crash).exception():
+                print(isinstance(error, penstock.JobFailed), isinstance(error, BrokenProcessPool))
+    """
+    assert same.run("local", script).stdout == "False False\nTrue True\n"
+
+
+def test_a_result_that_exits_when_it_is_unpickled_fails_its_future(same):
+    same("""
+        import sys
+
+        class Leaving:
+            def __reduce__(self):
+                return sys.exit, (1,)
+
+        def work():
+            return Leaving()
+
+        if __name__ == "__main__":
+            with Pool() as pool:
+                print(pool.submit(work).exception(timeout=60) is not None)
+    """)
+
+
+@pytest.mark.parametrize("method", ["terminate_workers", "kill_workers"])
+def test_the_workers_are_stopped_in_the_middle_of_a_call(same, method):
+    """The control needs Python 3.14, so tests/release/test_versions.py checks this answer."""
+    ours = same.run("local", STOPPING, arguments=[method])
+    assert (ours.stdout, ours.stderr) == (STOPPED, "")

@@ -1,0 +1,117 @@
+"""State can hold secrets, so a shared pool gets module state and the command line only on request."""
+
+import secrets
+import sys
+
+import pytest
+from same_answer.runner import files_containing
+
+pytestmark = pytest.mark.slow
+
+CONFIG = """
+    import sys, threading, time
+    K, PASSWORD, SETTINGS = 1, "", {"steps": 10}
+    STARTED, LOCK = time.time(), threading.Lock()
+
+    def report(label):
+        return [label, K, len(PASSWORD), len(sys.argv[1:])]
+
+    def scale(x):
+        with LOCK:
+            return K * x
+"""
+CHANGING = """
+    import os, penstock, config
+    config.K = 987654
+    config.PASSWORD = os.environ["LAB_PASSWORD"]
+
+    with penstock.Executor(queue=QUEUE, {options}) as executor:
+        for _ in range(2):
+            print(executor.submit(config.report, os.environ["LAB_LABEL"]).result()[1:])
+"""
+POOLS = pytest.mark.parametrize(("allowed", "options"), [("*", "pickled=True"), ("config", "")], ids=["any", "module"])
+
+
+def start_pool(desk, allowed="*", config=CONFIG):
+    desk.write("config.py", config)
+    desk.pool("--allow", allowed)
+
+
+def run(desk, script, *arguments, **variables):
+    return desk.run(sys.executable, desk.write("script.py", script), *arguments, **variables)
+
+
+@POOLS
+def test_changed_state_is_named_in_a_warning_and_not_sent(desk, allowed, options):
+    start_pool(desk, allowed)
+    password, argument, label = (secrets.token_hex(16) for _ in range(3))
+    done = run(desk, CHANGING.format(options=options), argument, LAB_PASSWORD=password, LAB_LABEL=label)
+    assert done.stdout == "[1, 0, 0]\n" * 2
+    for name in ("config.K", "config.PASSWORD", "sys.argv"):
+        assert done.stderr.count(name) == 1, done.stderr
+    for text in (password, argument, "987654", "STARTED", "LOCK"):
+        assert text not in done.stderr
+    assert files_containing(label.encode(), desk.daemon.folder), "the search cannot read the broker's data"
+    for secret in (password, argument):
+        assert files_containing(secret.encode(), desk.daemon.folder) == []
+        assert files_containing(secret.encode(), desk.directory) == []
+
+
+def test_state_is_sent_on_request_and_does_not_reach_the_next_program(desk):
+    start_pool(desk)
+    done = run(desk, CHANGING.format(options="pickled=True, state=True"), "2.5", LAB_PASSWORD="abc", LAB_LABEL="")
+    assert (done.stdout, done.stderr) == ("[987654, 3, 1]\n" * 2, "")
+    script = """
+        import penstock, config
+        with penstock.Executor(queue=QUEUE, pickled=True) as executor:
+            print(executor.submit(config.report, "next").result())
+    """
+    done = run(desk, script)
+    assert (done.stdout, done.stderr) == ("['next', 1, 0, 0]\n", "")
+
+
+def test_the_authkey_is_not_sent_even_on_request(desk):
+    start_pool(desk)
+    script = """
+        import hashlib, multiprocessing, penstock
+
+        def digest():
+            return hashlib.sha256(multiprocessing.current_process().authkey).hexdigest()
+
+        with penstock.Executor(queue=QUEUE, pickled=True, state=True) as executor:
+            assert executor.submit(digest).result() != digest()
+        print(multiprocessing.current_process().authkey.hex())
+    """
+    authkey = run(desk, script).stdout.strip()
+    assert files_containing(bytes.fromhex(authkey), desk.daemon.folder) == []
+    assert files_containing(authkey.encode(), desk.daemon.folder) == []
+
+
+def test_changes_to_an_imported_object_reach_the_pool_without_a_request(desk):
+    start_pool(desk)
+    script = """
+        import penstock
+        from config import SETTINGS
+        SETTINGS["steps"] = 500
+
+        def work(x):
+            return x * SETTINGS["steps"]
+
+        for options in ({}, {"state": True}):
+            with penstock.Executor(queue=QUEUE, pickled=True, **options) as executor:
+                print(list(executor.map(work, [1, 2])))
+    """
+    done = run(desk, script)
+    assert (done.stdout, done.stderr) == ("[500, 1000]\n" * 2, "")
+
+
+@POOLS
+def test_a_script_that_changes_nothing_gets_no_warning(desk, allowed, options):
+    start_pool(desk, allowed, CONFIG.replace("len(sys.argv[1:])", "0"))  # Only the script reads the command line.
+    script = f"""
+        import sys, penstock, config
+        with penstock.Executor(queue=QUEUE, {options}) as executor:
+            print(list(executor.map(config.scale, range(int(sys.argv[1])))))
+    """
+    done = run(desk, script, "3")
+    assert (done.stdout, done.stderr) == ("[0, 1, 2]\n", "")
