@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import multiprocessing
 import unittest
+from concurrent.futures import BrokenExecutor
+from importlib import import_module
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -11,12 +15,17 @@ from test import test_concurrent_futures as cases
 
 import penstock
 
+if hasattr(cases, "__path__"):  # Later releases of Python have split the module into a package.
+    PARTS = ["util", "test_init", "test_shutdown", "test_wait", "test_as_completed", "test_process_pool"]
+    modules = [import_module(f"{cases.__name__}.{part}") for part in PARTS]
+    cases = SimpleNamespace(**{name: value for module in modules for name, value in vars(module).items()})
+
 EXCLUDED = {
     "looks at the processes, threads or queues of the executor, which are not public": [
         "test_processes_terminate", "test_context_manager_shutdown", "test_del_shutdown", "test_shutdown_no_wait",
         "test_killed_child", "test_idle_process_reuse_one", "test_idle_process_reuse_multiple", "test_saturation",
-        "test_ressources_gced_in_workers", "test_max_tasks_per_child", "test_max_tasks_early_shutdown",
-        "test_max_tasks_per_child_defaults_to_spawn_context",
+        "test_max_tasks_per_child", "test_max_tasks_per_child_defaults_to_spawn_context",
+        "test_python_finalization_error",
     ],
     "starts a program that creates a ProcessPoolExecutor by its name": [
         "test_interpreter_shutdown", "test_submit_after_interpreter_shutdown", "test_hang_issue39205",
@@ -34,9 +43,14 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 class WithLocal(cases.ExecutorMixin):
+    worker_count = 3  # Each test starts its own workers, and no test needs more.
+
     @staticmethod
-    def executor_type(max_workers: int | None = None, **options: Any) -> penstock.Executor:
+    def executor_type(max_workers: int | None = None, mp_context: object = None, **options: Any) -> penstock.Executor:
         return penstock.Executor.local(max_workers=max_workers, **options)
+
+    def get_context(self) -> multiprocessing.context.BaseContext:
+        return multiprocessing.get_context("spawn")
 
 
 class TestInitializer(cases.InitializerMixin, WithLocal, unittest.TestCase):
@@ -46,7 +60,7 @@ class TestInitializer(cases.InitializerMixin, WithLocal, unittest.TestCase):
 class TestFailingInitializer(WithLocal, unittest.TestCase):
     def test_initializer(self) -> None:
         """The original also expects a record in a logger of `concurrent.futures`."""
-        with self.executor_type(1, initializer=cases.init_fail) as executor, pytest.raises(cases.BrokenExecutor):
+        with self.executor_type(1, initializer=cases.init_fail) as executor, pytest.raises(BrokenExecutor):
             executor.submit(cases.get_init_status).result()
 
 
