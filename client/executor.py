@@ -137,6 +137,7 @@ class Executor(futures.Executor):
         env: Iterable[str] = (),
         files: Iterable[str | os.PathLike[str]] = (),
         bundle: bool | None = None,
+        state: bool = False,
         reuse: bool | Duration = NO_REUSE,
         version: str | None = None,
         **options: Unpack[JobOptions],
@@ -147,7 +148,7 @@ class Executor(futures.Executor):
         if initializer is not None and not callable(initializer):
             raise TypeError("initializer must be a callable")
         patterns = _patterns(files)
-        wishes = _wishes(bundle, initializer is not None, env, patterns, self._broker)
+        wishes = _wishes(bundle, initializer is not None, env, patterns, state, self._broker)
         age_ms = reuse_ms_of(reuse)
         check_version(version, age_ms is not None)
         self._is_forced = reuse is False
@@ -489,6 +490,7 @@ class Executor(futures.Executor):
             if self._reuser is None and (reuses or reuse):
                 from .reuse.executors import Reuser
 
+                self._maker.state.reuses = True
                 study = self._broker if self._is_study else None
                 self._reuser = Reuser(self._maker, reuse and reuse.version, *self._files, study)
             return self._maker
@@ -524,16 +526,19 @@ def _patterns(files: Iterable[Any]) -> list[str]:
 
 
 def _wishes(
-    bundle: bool | None, has_initializer: bool, env: Iterable[str], patterns: list[str], broker: LocalBroker | None
-) -> Wishes | None:
+    bundle: bool | None, has_initializer: bool, env: Iterable[str], patterns: list[str], state: bool,
+    broker: LocalBroker | None,
+) -> Wishes | None:  # fmt: skip
     """Validate the bundle options of an executor, and return what its bundle should contain."""
     names = [*named_variables(several(env, "env", 'names of variables, such as ["DATA_SET"]'))]
-    is_isolated = bool(bundle or has_initializer or names or patterns)
+    if not isinstance(state, bool):
+        raise InvalidArgument(f"state is {shown(state)}", "give True or False")
+    is_isolated = bool(bundle or has_initializer or names or patterns or state)
     if bundle is False and is_isolated:
-        raise InvalidArgument("initializer, env and files travel in the bundle", "leave out bundle=False")
+        raise InvalidArgument("initializer, env, files and state travel in the bundle", "leave out bundle=False")
     if broker is not None:
-        return Wishes(True, True, names, (), broker.environment, broker.secrets)
-    return None if bundle is False else Wishes(is_isolated, is_isolated, names, patterns)
+        return Wishes(True, True, names, (), broker.environment, broker.secrets, True)
+    return None if bundle is False else Wishes(is_isolated, is_isolated, names, patterns, sends_state=state)
 
 
 def _is_ready(iterable: object) -> bool:

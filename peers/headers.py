@@ -47,11 +47,13 @@ LABELS = "penstock.labels"  # A packed dictionary of values that tables of resul
 STUDY = "penstock.study"
 # Marks a call of `Executor.local` whose function belongs to a task. The value says whether that is a batch task.
 AS_TASK = "penstock.as-task"
+STATE = "penstock.state"  # The place of the description of the submitter's module state. See `client/code/state`.
 # Set on the jobs of a schedule whose task the user did not name, so that the client has asked the pools.
 INFERRED = "penstock.inferred"
-FOR_POOLS = frozenset(
-    {INFERRED, AS_TASK, STUDY, LABELS, REUSE, ONLY_TASK, CHECKED, TYPED, POSITIONAL, BUNDLE, TARGET, EXECUTABLE, CODE}
-)
+FOR_POOLS = frozenset({
+    INFERRED, AS_TASK, STUDY, STATE, LABELS, REUSE, ONLY_TASK, CHECKED, TYPED, POSITIONAL, BUNDLE, TARGET, EXECUTABLE,
+    CODE,
+})  # fmt: skip
 
 # The built-in tasks, which a pool runs without a tasks module, and the `penstock pool start` options that enable them.
 FUNCTION = "penstock.function"  # Calls a function that the pool can import.

@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from ...peers import values
 from ...peers.errors import InvalidArgument, PenstockError
-from ...peers.headers import CALL
+from ...peers.headers import CALL, STATE
 from ...peers.reuse import DISCARD, SAVED_VALUES
 from ..connection.connection import Connection
 from ..connection.operations import pool_offers
@@ -36,10 +36,10 @@ from ..jobs.spec import JobSpec, PackedJob
 from ..types.info import PoolOffer
 from . import rows
 from .constants import constants_of
-from .initialized import initialize, task_modules
 from .modules import Sources
 from .program import Program, Wishes, may_take_code
 from .shared_values import SharedValues
+from .state.sending import StateSender
 from .surroundings import warn_of_unsent_variables
 
 if TYPE_CHECKING:
@@ -104,7 +104,8 @@ class CallMaker:
         self._runs: set[str] = {CALL, VERSIONED_CALL} if options.is_local else set()
         self._ask_s = self._variables_s = 0.0
         self._has_warned = False
-        self._is_initialized = options.is_local and options.initializer is not None
+        self.state = StateSender(self._keep, self._wishes.sends_state, self._wishes.inherited)
+        self._with_state: tuple[object, str, Mapping[str, str]] = None, "", NO_HEADER  # the cache of `_add_state`
         self._start: Findings | None = None  # the modules and code that were found while pickling the initializer
         # The cache of `_constant`: the size of `sys.modules`, the objects that the function depends on, and its pickle.
         self._latest: tuple[int, list[object], Prepared | None] = 0, [], None
@@ -126,12 +127,26 @@ class CallMaker:
                 task, body = function_job(function, args, kwargs, options.is_pickled, final, options.pickled_results)
                 has_bundle = options.wishes is not None and not options.is_pickled
                 header = self._header([body["function"].partition(":")[0]], False) if has_bundle else NO_HEADER
+                if header:
+                    inner = getattr(function, "func", function)
+                    self.state.update({id(inner): inner})
+            if self.state.digest and header:
+                header = self._add_state(header)
             if (same := self._packed) is None or same[0] is not spec or same[1] != task or same[2] is not header:
                 same = self._packed = spec, task, header, spec.with_headers(header)._replace(task=task).pack(b"")
                 if options.is_study:
                     same[3].args[SAVED_VALUES] = DISCARD
         job = PackedJob(values.pack(body), same[3].header, same[3].args)
         return job, partial(self._finished, used) if used else None
+
+    def _add_state(self, header: Mapping[str, str]) -> Mapping[str, str]:
+        if self._with_state[0] is not header or self._with_state[1] != self.state.digest:
+            place = os.path.join(self._wishes.secrets, self.state.digest)
+            self._with_state = header, self.state.digest, {**header, STATE: place}
+        return self._with_state[2]
+
+    def _keep(self, data: Any) -> str:
+        return self._connection.run(self._program.keep(data, self._options.delay_s))
 
     def _finished(self, used: Sequence[str], future: Any) -> None:
         """Release the large stored values of a call. A failed call keeps them, because its job may be retried."""
@@ -152,6 +167,7 @@ class CallMaker:
             self._header(findings.modules, findings.has_code)
             if self._program.is_refused or self._has_only_old_pools:
                 return None
+            self.state.update(findings.roots | (self._start.roots if self._start else {}), is_forced=True)
             return Prepared(pickled, self._values.pack(pickled, used, at_once=True), findings, used)
 
     def sources(self, names: Collection[str]) -> Sources:
@@ -159,6 +175,18 @@ class CallMaker:
         with self._lock:
             self._look_around()
             return self._program.look(names).modules
+
+    def state_parts(self, function: Any, mark: object) -> tuple[dict[str, bytes], frozenset[str]]:
+        """Return the result of `StateSender.parts_of` for a function and the initializer."""
+        with self._lock:
+            if self._options.wishes is None or self._program.is_refused:
+                return {}, frozenset()
+            return self.state.parts_of([function, *filter(None, [self._options.initializer])], mark)
+
+    def renew_workers(self) -> None:
+        """Make later calls run in new worker processes."""
+        with self._lock:
+            self._program.renew()
 
     def sends_code(self) -> bool:
         """Return whether pickled calls run this program's modules, rather than the pool's own files."""
@@ -211,18 +239,13 @@ class CallMaker:
             self._ask_s = time.monotonic() + ASK_S
         if self._options.initializer is not None and self._start is None:
             findings = self._findings()
-            pickled = self._dump(start := self._options.initializer, findings, None)
-            if self._is_initialized and isinstance(start, partial) and (names := task_modules()):
-                lazy = [name for name in names if name in findings.modules]
-                pickled = self._dump(
-                    partial(initialize, lazy, start.func, *start.args, **start.keywords), findings, None
-                )
+            pickled = self._dump(self._options.initializer, findings, None)
             packed = self._values.pack(pickled, [], at_once=True)
             self._program.initializer, self._start = values.pack(packed), findings
 
     def _findings(self) -> Findings:
         findings: Findings = _pickling().Findings(
-            not self._are_pools_here, self._options.writes_mapped, self._is_initialized
+            not self._are_pools_here, self._options.writes_mapped, self._wishes.sends_state
         )
         return findings
 
@@ -258,7 +281,7 @@ class CallMaker:
     ) -> tuple[str, dict[str, Any], Mapping[str, str]]:
         """Return the task, body and header of a pickled call, and add the hashes of its stored values to `used`."""
         options, findings = self._options, self._findings()
-        prepared = prepared or self._constant(function)
+        is_of_map, prepared = prepared is not None, prepared or self._constant(function)
         pickled = self._dump(function, findings, None) if prepared is None else prepared.pickled
         arguments = _pickling().dump_atoms(args, kwargs)
         arguments = arguments or self._dump((args, kwargs), findings, [*args, *kwargs.values()])
@@ -267,10 +290,13 @@ class CallMaker:
                 findings.modules |= other.modules
                 findings.has_code |= other.has_code
                 findings.has_cache |= other.has_cache
+                findings.roots |= () if is_of_map else other.roots
         header = self._header(findings.modules, findings.has_code)
         classic = partial(function_job, function, args, kwargs, True, final, options.pickled_results)
         if self._program.is_refused or self._has_only_old_pools:
             return *classic(), header
+        if findings.roots or not is_of_map:
+            self.state.update(findings.roots)
         used += [] if prepared is None else prepared.used
         self._values.hold(used)
         body = {
@@ -278,7 +304,7 @@ class CallMaker:
             "arguments": self._values.pack(arguments, used),
             "namespace": self._namespace,
         }
-        task = VERSIONED_CALL if findings.has_code else CALL
+        task = VERSIONED_CALL if findings.has_code or self.state.has_code else CALL
         needs_new_pool = pickled.is_large or arguments.is_large or findings.has_cache
         if task in self._runs or self._wishes.is_isolated or needs_new_pool:
             return task, body | {"final": final, "pickled_results": options.pickled_results}, header

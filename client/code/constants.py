@@ -13,7 +13,18 @@ from .modules import codes_in
 
 LOOK_UPS: Final = frozenset({"eval", "exec", "query", "globals"})  # these functions look up variables named in a string
 ATOMS: Final = frozenset({type(None), bool, int, float, complex, str, bytes})
+# These generators are shared by all code of a process, so a copy would not see a call of `seed`.
+GLOBAL_GENERATORS: Final = (("random", "_inst"), ("numpy.random.mtrand", "_rand"), ("torch", "default_generator"))
 _MISSING: Final = object()
+
+
+def global_generator(value: object) -> str | None:
+    """Return "module:name" if this is the global generator of random numbers of a library, and otherwise None."""
+    if type(value).__name__ in ("Random", "RandomState", "Generator"):
+        for module, name in GLOBAL_GENERATORS:
+            if getattr(sys.modules.get(module), name, None) is value:
+                return f"{module}:{name}"
+    return None
 
 
 def constants_of(function: object) -> list[object] | None:

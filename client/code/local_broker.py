@@ -32,7 +32,7 @@ class LocalBroker:
     If `prints` is true, the worker processes write to this process's stdout and stderr. It is false if those streams
     were replaced, as in a notebook; the executor then prints the jobs' logs instead.
 
-    `study` is a directory that keeps the broker's data. `secrets` is then a temporary directory for what must not be
+    `study` is a directory that keeps the broker's data. `secrets` is a temporary directory for what must not be
     kept. With 0 `ranks`, there is no pool.
     """
 
@@ -74,7 +74,7 @@ class LocalBroker:
                 raise
         self.endpoint: str = reply["endpoint"]
         self.ranks: int = reply["ranks"]
-        self.secrets: str = "" if study is None else reply["directory"]
+        self.secrets: str = reply["directory"]
         self._room: list[int] = reply["room"]
 
     def fitted(self, spec: JobSpec) -> JobSpec:

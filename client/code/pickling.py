@@ -13,6 +13,7 @@ import dis
 import functools
 import io
 import marshal
+import operator
 import os
 import pickle
 import pkgutil
@@ -21,6 +22,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from enum import Enum
 from hashlib import sha256
+from importlib import import_module
 from types import BuiltinFunctionType, CellType, CodeType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
@@ -28,10 +30,12 @@ import cloudpickle
 
 from ..jobs.spec import is_task
 from ..jobs.support import warn_once
-from . import initialized, unpickling
-from .constants import LOOK_UPS, names_in_strings, referenced
+from . import unpickling
+from .constants import LOOK_UPS, global_generator, names_in_strings, referenced
 from .modules import attributes_of, codes_in
 from .rows import LARGE_BYTES
+from .state.contents import Contents, is_importable
+from .statements import Key, has_identity, home_of
 from .surroundings import imports_of
 
 MAPPED_BYTES_MAX: Final = 256 << 20  # for a larger `numpy.memmap`, only the file name is sent, and not the contents
@@ -42,6 +46,8 @@ _CONTAINERS: Final = frozenset({list, tuple, dict, set, frozenset})
 _ATOMS: Final = frozenset({type(None), bool, int, float, complex})
 # Objects of these types are immutable or pickled by reference, so copying one into two pickles is harmless.
 _UNCHANGING: Final = (str, bytes, tuple, frozenset, type, Enum, ModuleType, CodeType, FunctionType, BuiltinFunctionType)
+
+_digests: dict[Key, tuple[bytes, bytes]] = {}  # the latest fingerprint and digest of each imported object
 
 
 class Pickled(NamedTuple):
@@ -60,11 +66,15 @@ class Findings:
     """Facts that are collected while a call is pickled: whether it contains bytecode, and which modules it refers to.
 
     If `sends_mapped` is true, the contents of a `numpy.memmap` are sent, in case the pool cannot see its file. If
-    `writes_mapped` is true, the call may write to that file, as in joblib.
+    `writes_mapped` is true, the call may write to that file, as in joblib. If `sends_state` is true, the workers get
+    the state of the program's modules, so an object of a module can travel by its name.
     """
 
-    def __init__(self, sends_mapped: bool = True, writes_mapped: bool = False, is_initialized: bool = False) -> None:
-        self.is_initialized = is_initialized  # true if the workers run the initializer through `initialized.py`
+    def __init__(self, sends_mapped: bool = True, writes_mapped: bool = False, sends_state: bool = False) -> None:
+        self.sends_state = sends_state
+        self.is_of_globals = False  # true while a function is pickled, and false for arguments
+        # The functions, classes, modules and keys of imported objects in the call. Closures of one code count once.
+        self.roots: dict[object, Any] = {}
         self.imports_tasks = False  # true if a copy of the globals of a task could not be pickled
         self.sends_mapped, self.writes_mapped = sends_mapped, writes_mapped
         self.has_code = False
@@ -74,6 +84,7 @@ class Findings:
         # maps the `id` of a value to the mutable globals nested in that value, by name
         self._inside: dict[int, dict[str, Any]] = {}
         self._fingerprints: dict[int, tuple[object, bytes]] = {}
+        self._imported: dict[int, _Reduced] = {}
 
     def fingerprint(self, value: object) -> bytes:
         """Return a hash or other short bytes that change whenever `value` changes.
@@ -106,13 +117,38 @@ class Findings:
             with suppress(Exception):  # the word may not name a picklable global
                 self.fingerprint(self.main[name])
                 found[name] = self.main[name]
+        found = {name: self.imported(value) for name, value in found.items()}
         for name, value in [*found.items()]:
             try:
                 self.fingerprint(value)
             except Exception as error:  # pickling runs user code, which can raise anything
                 raise pickle.PicklingError(f"{function.__name__} uses the global {name}: {error}") from error
-            found |= self._inside.get(id(value), {})
+            found |= {name: self.imported(each) for name, each in self._inside.get(id(value), {}).items()}
         return found, {name: self.fingerprint(value) for name, value in found.items()}
+
+    def imported(self, value: Any) -> Any:
+        """Return a stand-in that unpickles as the worker's own object if the script has imported `value`.
+
+        Otherwise return `value`. Without `sends_state`, the worker uses a copy if its own object differs.
+        """
+        if not has_identity(value) or (home := home_of(value)) is None:
+            return value
+        if id(value) not in self._imported:
+            digest = None
+            if not self.sends_state and home[0] != "sys":
+                with suppress(Exception):  # An object that cannot be pickled can only be the worker's own.
+                    digest = _digest_of_imported(home, self.fingerprint(value), value)
+            if digest is None:
+                self.roots[home] = home
+            arguments = (None if digest is None else value), home, digest
+            self._imported[id(value)] = _Reduced(operator.call, (_IMPORTED, arguments))
+        return self._imported[id(value)]
+
+
+def _digest_of_imported(home: Key, fingerprint: bytes, value: Any) -> bytes:
+    if _digests.get(home, (b"",))[0] != fingerprint:
+        _digests[home] = fingerprint, Contents(home, value, {}).result
+    return _digests[home][1]
 
 
 def dump_function(function: Any, findings: Findings) -> Pickled:
@@ -126,17 +162,20 @@ def dump_function(function: Any, findings: Findings) -> Pickled:
 def _imported_task(function: Any, findings: Findings) -> tuple[Any, ...] | None:
     """Return how a worker imports the function of a task, or None to pickle `function` as usual.
 
-    A task hides its function from pickle, so the function travels with a copy of its globals. The worker imports the
-    task instead if those cannot be pickled.
+    A task hides its function from pickle. If the worker does not get the state of the task's module, the function
+    travels with a copy of its globals, unless those cannot be pickled.
     """
     module, name = str(function.__module__), str(getattr(function, "__qualname__", ""))
     home = attributes_of(sys.modules.get(module))
     if home is findings.main or not is_task(home.get(name)) or getattr(home[name], "function", None) is not function:
         return None
-    warn_once(
-        f"the task {module}.{name} cannot be pickled with its globals, so workers import it, and it does not see "
-        f"changes that this program has made to {module}: pass such values as arguments, or set them in an initializer"
-    )
+    if not (findings.sends_state and is_importable(module)):
+        if not findings.imports_tasks:
+            return None
+        warn_once(
+            f"the task {module}.{name} cannot be pickled with its globals, so workers import it, and it does not see "
+            f"changes that this program has made to {module}: pass such values as arguments, or use an initializer"
+        )
     findings.modules.add(module)
     return pkgutil.resolve_name, (f"{module}:{name}.function",)
 
@@ -148,7 +187,7 @@ def _dump_function(function: Any, findings: Findings) -> Pickled:
     inner, bound = function, []
     if isinstance(function, functools.partial):
         inner, bound = function.func, [*function.args, *function.keywords.values()]
-    before = findings.writes_mapped
+    before, findings.is_of_globals = findings.writes_mapped, True
     findings.writes_mapped |= isinstance(inner, FunctionType) and not any(map(_is_mapped, bound))
     try:
         name = getattr(function, "__qualname__", None)
@@ -156,7 +195,7 @@ def _dump_function(function: Any, findings: Findings) -> Pickled:
             return dump(_Reduced(unpickling.keep, (name, findings.fingerprint(function), function)), findings)
         return dump(function, findings)
     finally:
-        findings.writes_mapped = before
+        findings.writes_mapped, findings.is_of_globals = before, False
 
 
 def dump_atoms(args: Sequence[Any], kwargs: Mapping[str, Any]) -> Pickled | None:
@@ -221,6 +260,8 @@ class _Reduced:
 
 
 _GLOBALS: Final = _Reduced(unpickling.current_globals)
+# An older pool lacks the function, and takes the copy.
+_IMPORTED: Final = _Reduced(getattr, (unpickling, "imported", operator.itemgetter(0)))
 
 
 class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]  # cloudpickle has no types
@@ -236,9 +277,17 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]  # cloudpickle has no
 
     def reducer_override(self, obj: Any) -> Any:
         kind, findings = type(obj), self._findings
-        may_import = findings.imports_tasks and (kind is FunctionType or kind is _CACHE)
-        if may_import and (reduced := _imported_task(obj, findings)):
-            return reduced
+        if kind is FunctionType or kind is _CACHE:
+            findings.roots[id(obj.__code__ if kind is FunctionType else obj)] = obj
+            if reduced := _imported_task(obj, findings):
+                return reduced
+        elif findings.is_of_globals and kind is not _Reduced:
+            if name := global_generator(obj):
+                return pkgutil.resolve_name, (name,)
+            if findings.sends_state and (imported := findings.imported(obj)) is not obj:
+                return imported.__reduce__()
+        if issubclass(kind, type | ModuleType):
+            findings.roots[id(obj)] = obj
         if kind is FunctionType:
             return self._function(obj)
         if kind is CodeType:
@@ -255,8 +304,10 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]  # cloudpickle has no
             return type(obj), (obj.func,), {"attrname": obj.attrname}
         if kind is object:
             return unpickling.sentinel, (id(obj),)
-        if kind is ModuleType:
+        if issubclass(kind, ModuleType):
             findings.modules.add(obj.__name__)
+            if kind is not ModuleType and sys.modules.get(obj.__name__) is obj:  # cloudpickle refuses subclasses.
+                return import_module, (obj.__name__,)
         elif _is_mapped(obj):
             return _mapped(obj, findings)
         return super().reducer_override(obj)
@@ -265,13 +316,17 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]  # cloudpickle has no
         reduced = super().reducer_override(function)
         if reduced is NotImplemented:
             self._findings.modules.add(function.__module__)
-        elif self._findings.is_initialized and function.__globals__ is not self._findings.main:
-            return *reduced[:2], (reduced[5], reduced[2]), None, None, initialized.set_function
+        elif self._findings.sends_state and _is_beside_task(function):
+            return with_own_globals(function)
         if reduced is NotImplemented or function.__globals__ is not self._findings.main:
             return reduced
+        return self._of_script(function, reduced)
+
+    def _of_script(self, function: FunctionType, reduced: tuple[Any, ...]) -> tuple[Any, ...]:
         make, (code, base, *rest), (attributes, slots), _, _, set_state = reduced
         used, fingerprints = self._findings.globals_of(function, slots["__globals__"])
-        state = set_state, (attributes, {**slots, "__globals__": base}), used, fingerprints
+        defaults = function.__defaults__ and (*map(self._findings.imported, function.__defaults__),)
+        state = set_state, (attributes, {**slots, "__globals__": base, "__defaults__": defaults}), used, fingerprints
         return make, (code, _GLOBALS, *rest), state, None, None, unpickling.set_function
 
     def _class(self, cls: type) -> Any:
@@ -361,6 +416,22 @@ class _ResultPickler(cloudpickle.Pickler):  # type: ignore[misc]  # cloudpickle 
         if issubclass(type(obj), type) and (key := unpickling.received_key(obj)) is not None:
             return unpickling.class_of, (key,)
         return super().reducer_override(obj)
+
+
+def with_own_globals(function: FunctionType) -> tuple[Any, ...]:
+    """Pickle a function by value, so that it uses the globals of the worker's own copy of its module."""
+    names = "__name__", "__qualname__", "__module__", "__doc__", "__defaults__", "__kwdefaults__", "__dict__"
+    cells = [*_contents(function.__closure__)]
+    state = {name: getattr(function, name) for name in names}, cells
+    arguments = function.__code__, function.__globals__["__name__"], len(cells)
+    return unpickling.make_function, arguments, state, None, None, unpickling.fill_function
+
+
+def _is_beside_task(function: FunctionType) -> bool:
+    """Return whether a function belongs to a module with tasks. It must see what an initializer has set there."""
+    module = str(function.__globals__.get("__name__"))
+    is_of_module = is_importable(module) and attributes_of(sys.modules[module]) is function.__globals__
+    return is_of_module and any(hasattr(cls, "_job_spec") for cls in {*map(type, [*function.__globals__.values()])})
 
 
 def _keep_in_band(buffers: list[memoryview], buffer: pickle.PickleBuffer) -> bool:

@@ -8,6 +8,7 @@ import os
 import sys
 import time
 from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
 from operator import attrgetter, is_
 from types import CodeType, ModuleType
 from typing import Any, Final, NamedTuple
@@ -30,6 +31,7 @@ from .surroundings import definitions_in, imports_of, library_versions, matching
 log = logging.getLogger("penstock")
 
 LOOK_S: Final = 0.1  # the minimum seconds between two full scans for changed modules and files
+_REFUSALS: Final = (PermissionDenied, InvalidArgument, LimitReached, ProtocolError)
 _SPEC: Final = attrgetter("__spec__")
 
 
@@ -37,7 +39,7 @@ class Wishes(NamedTuple):
     """The settings for what goes into a program's bundle, and for how pools run it.
 
     `inherited` holds the environment variables that the pool of `Executor.local` already has.
-    If `secrets` names a directory, the values of variables are written to a file there instead of into the bundle.
+    If `secrets` names a directory, the values of variables and the state of modules are written to files there.
     """
 
     is_isolated: bool = False
@@ -46,6 +48,7 @@ class Wishes(NamedTuple):
     files: Sequence[str] = ()
     inherited: Mapping[str, str] | None = None
     secrets: str = ""
+    sends_state: bool = False
 
 
 class Program:
@@ -97,6 +100,11 @@ class Program:
         self._bundle = bundle
         return bundle
 
+    def renew(self) -> None:
+        """Make later jobs run in new worker processes."""
+        if self._bundle is not None:
+            self._bundle = self._bundle._replace(generation=self._bundle.generation + 1)
+
     def header(self, bundle: Bundle, has_sources: bool, delay_s: float) -> dict[str, str] | None:
         """Return the job header that refers to this bundle, or None if `store` has to store the bundle first."""
         is_stored = self._stored[0] is bundle and self._stored[1] == has_sources
@@ -114,7 +122,7 @@ class Program:
         try:
             yield from self.find_user()
             self.keys += yield from rows.store(self._connection, self.place, digest, data, rows.KEPT_S + delay_s)
-        except (PermissionDenied, InvalidArgument, LimitReached, ProtocolError) as error:
+        except _REFUSALS as error:
             if self._wishes.is_isolated:
                 raise
             self.is_refused, self._header = True, {}
@@ -153,6 +161,22 @@ class Program:
         has_sources = is_pickled or may_take_code((yield from pool_offers(self.place.queue)), self.place.queue)
         header = self.header(bundle, has_sources, delay_s)
         return (yield from self.store(bundle, has_sources, delay_s)) if header is None else header
+
+    def keep(self, data: Any, delay_s: float) -> Steps[str]:
+        """Store a part of the program's state for the workers, and return its hash."""
+        digest = digest_of(data)
+        if self._wishes.secrets:
+            with suppress(FileExistsError), open(os.path.join(self._wishes.secrets, digest), "xb") as file:
+                file.write(data)
+        else:
+            yield from self.find_user()
+            try:
+                self.keys += yield from rows.store(self._connection, self.place, digest, data, rows.KEPT_S + delay_s)
+            except _REFUSALS:
+                if self._wishes.sends_state:
+                    raise
+                return ""  # The broker refuses the bundle too, and `store` warns about that.
+        return digest
 
     def _without_secrets(self, bundle: Bundle) -> Bundle:
         if not self._wishes.secrets or not bundle.variables:
@@ -202,8 +226,7 @@ class Program:
         return before if before is not None and bundle == before else bundle
 
     def _first_bundle(self) -> Bundle:
-        wishes, inherited = self._wishes, self._wishes.inherited
-        changed = () if inherited is None else os.environ.items() - inherited.items()
+        wishes = self._wishes
         return Bundle(
             self._sources,
             directory=self._directory,
@@ -214,8 +237,7 @@ class Program:
             log_level=logging.getLogger().level,
             is_isolated=wishes.is_isolated,
             only_for=self.place.program if wishes.is_exclusive else "",
-            variables=tuple(sorted(changed)),
-            argv=() if inherited is None else tuple(map(str, sys.argv)),
+            is_private=wishes.inherited is not None,
         )
 
     def _libraries(self) -> tuple[tuple[str, str], ...]:

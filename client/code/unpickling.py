@@ -15,14 +15,16 @@ import weakref
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from contextvars import ContextVar
+from importlib import import_module
 from importlib.machinery import ModuleSpec
 from itertools import islice
-from types import FunctionType, ModuleType
+from types import CellType, CodeType, FunctionType, ModuleType
 from typing import Any
 
 from ...peers.errors import InvalidArgument
+from .statements import MISSING, Key, value_at
 
-SEARCHED_MAX = 100_000  # `_replace_inside` gives up after searching this many objects
+SEARCHED_MAX = 100_000  # `replace_inside` gives up after searching this many objects
 
 # a function that takes the hash of a stored value, and returns the value as a writable buffer
 Fetch = Callable[[str], Any]
@@ -37,6 +39,8 @@ class Namespace:
         self.module.__spec__ = ModuleSpec("penstock.__main__", None)
         self.fingerprints: dict[str, bytes] = {"__doc__": b""}
         self.sentinels: dict[int, object] = {}
+        self.is_equal: dict[tuple[Key, bytes], bool] = {}  # the results of the comparisons of `imported`
+        self.orphans: dict[Key, Any] = {}  # the program's values for modules that the worker could not import
 
 
 _current: ContextVar[Namespace] = ContextVar("penstock-namespace")
@@ -46,30 +50,30 @@ _classes: weakref.WeakValueDictionary[str, type] = weakref.WeakValueDictionary()
 _received: weakref.WeakKeyDictionary[type, tuple[str, weakref.ref[Namespace], bytes]] = weakref.WeakKeyDictionary()
 
 
-def load(packed: Sequence[Any], namespace: Namespace, fetch: Fetch) -> Any:
+def load(packed: Sequence[Any], namespace: Namespace, fetch: Fetch, given: Any = None) -> Any:
     """Load a pickle that is packed as [data, buffers, parts].
 
     The data and each buffer are either bytes or the hash of a stored value, which `fetch` reads. The parts are the
-    separate pickles of large containers.
+    separate pickles of large containers. Without parts, `given` may map the pickle's persistent ids to objects.
     """
     data, buffers, parts = packed
     token = _current.set(namespace)
     try:
         views = [fetch(each) if isinstance(each, str) else bytearray(each) for each in buffers]
         data = fetch(data) if isinstance(data, str) else data
-        if not parts:
+        if not parts and given is None:
             return pickle.loads(data, buffers=views)
-        return _Joiner(data, views, [load(part, namespace, fetch) for part in parts]).load()
+        return _Joiner(data, views, [load(part, namespace, fetch) for part in parts] or given).load()
     finally:
         _current.reset(token)
 
 
 class _Joiner(pickle.Unpickler):
-    def __init__(self, data: Any, buffers: list[Any], parts: list[Any]) -> None:
+    def __init__(self, data: Any, buffers: list[Any], parts: Any) -> None:
         super().__init__(io.BytesIO(data), buffers=buffers)
         self._parts = parts
 
-    def persistent_load(self, pid: int) -> Any:
+    def persistent_load(self, pid: Any) -> Any:
         return self._parts[pid]
 
 
@@ -109,14 +113,42 @@ def set_function(function: FunctionType, state: tuple[Any, Any, Mapping[str, Any
     # that was just unpickled. Point them to the worker's object.
     if function.__defaults__:
         function.__defaults__ = tuple(kept.get(id(value), value) for value in function.__defaults__)
-    _replace_inside([function.__kwdefaults__, *(value for name, value in used.items() if present[name] is value)], kept)
+    replace_inside([function.__kwdefaults__, *(value for name, value in used.items() if present[name] is value)], kept)
+
+
+def imported(arguments: tuple[Any, Key, bytes | None]) -> Any:
+    """Return the worker's own object for one that the script has imported, given as a copy, its key and its digest.
+
+    The copy is returned if the worker's object has another digest. Without a digest, there is no copy.
+    """
+    (copy, key, digest), namespace = arguments, _current.get()
+    if digest is None:
+        return namespace.orphans[key] if key in namespace.orphans else getattr(import_module(key[0]), key[1])
+    if (key, digest) not in namespace.is_equal:
+        from .state.contents import Contents  # imported here to keep the start of a worker fast
+
+        with suppress(Exception, SystemExit):  # The copy serves if this process cannot import the module.
+            import_module(key[0])
+        namespace.is_equal[key, digest] = Contents(key, value_at(key), {}).result == digest
+    return own if namespace.is_equal[key, digest] and (own := value_at(key)) is not MISSING else copy
+
+
+def make_function(code: CodeType, module: str, cells: int) -> FunctionType:
+    return FunctionType(code, vars(import_module(module)), closure=tuple(CellType() for _ in range(cells)))
+
+
+def fill_function(function: FunctionType, state: tuple[Mapping[str, Any], list[Any]]) -> None:
+    for name, value in state[0].items():
+        setattr(function, name, value)
+    for cell, value in zip(function.__closure__ or (), state[1], strict=True):
+        cell.cell_contents = value
 
 
 def _has_identity(value: object) -> bool:
     return type(value).__module__ != "builtins" or type(value) in (list, dict, set)
 
 
-def _replace_inside(values: list[Any], replacements: Mapping[int, Any]) -> None:
+def replace_inside(values: list[Any], replacements: Mapping[int, Any]) -> None:
     """Search `values` recursively, and replace each object whose `id` is a key of `replacements`.
 
     Objects are replaced in lists, in dictionaries and in attributes.

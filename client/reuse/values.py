@@ -17,7 +17,7 @@ from hashlib import sha256
 from types import FunctionType, MappingProxyType, ModuleType
 from typing import Any, Final
 
-from ..code.constants import ATOMS
+from ..code.constants import ATOMS, global_generator
 
 # Objects of these types cannot influence a result, or are documented as not noticed.
 _IGNORED: Final = (type(threading.Lock()), type(threading.RLock()), logging.Logger, type(os.environ))
@@ -103,6 +103,8 @@ class Digester(ABC):
             return hashed(f"sentinel {self.sentinels.setdefault(id(value), len(self.sentinels))}", ())
         if issubclass(cls, _IGNORED) or any(value is each for each in (sys.stdout, sys.stderr)):
             return hashed("ignored", ())
+        if name := global_generator(value):
+            return hashed(name, ())
         return self._of_descriptor(value) or self._of_library_object(value) or self._of_reduced(value)
 
     def _of_descriptor(self, value: Any) -> bytes | None:

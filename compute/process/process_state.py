@@ -26,10 +26,12 @@ class ProcessState:
     """A snapshot of this process's state, which `restore` brings back. Use it only in the main thread.
 
     `is_touched` is true if a job has changed the working directory or an environment variable since the last `restore`.
+    If `is_private` is true, all jobs belong to one program, so their environment, umask and locale are not restored.
     """
 
     def __init__(self) -> None:
         self._folder = -1
+        self.is_private = False
         self.keep()
 
     def watch(self) -> None:
@@ -58,16 +60,17 @@ class ProcessState:
             self._variables.update(dict.fromkeys([name], *value) if value else {})
 
     def restore(self) -> None:
-        os.umask(self._umask)
         signal.setitimer(signal.ITIMER_REAL, 0)
         if [*map(getsignal, SIGNALS)] != self._handlers:
             for number, handler in zip(SIGNALS, self._handlers, strict=True):
                 if getsignal(number) != handler:
                     signal.signal(number, handler)
-        if locale.setlocale(locale.LC_ALL) != self._locale:
-            locale.setlocale(locale.LC_ALL, self._locale)
-        if self.is_touched:
-            self._restore_variables()
+        if not self.is_private:
+            os.umask(self._umask)
+            if locale.setlocale(locale.LC_ALL) != self._locale:
+                locale.setlocale(locale.LC_ALL, self._locale)
+            if self.is_touched:
+                self._restore_variables()
         with suppress(OSError):  # The permission to enter the directory may have been removed.
             # Restore the working directory even if no change was seen, because the audit hook misses a chdir in C code.
             os.fchdir(self._folder)

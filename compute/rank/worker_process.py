@@ -195,6 +195,7 @@ class WorkerProcess(TaskCaller):
                 prepare_logging(self._settings.log_level, has_tasks=True)
             adopt(self.calling, self._settings)
             self._state.keep()
+            self._state.is_private = programs.entered is not None and programs.entered.bundle.is_private
             self._bundles.keep(task, headers.get(TARGET), prepared)
             return prepared
         except Killed:
@@ -282,4 +283,5 @@ def main(stream: int, parent: int, is_for_bundle: bool) -> None:
 
 
 if __name__ == "__main__":
-    main(int(sys.argv[1]), int(sys.argv[2]), len(sys.argv) > 3)
+    words, sys.argv[1:] = sys.argv[1:], []  # A job must not take these for the arguments of its program.
+    main(int(words[0]), int(words[1]), len(words) > 2)

@@ -71,7 +71,7 @@ def enter(bundle: Bundle, cache: Path, own: FrozenModules | None) -> None:
     os.environ.update(bundle.variables)
     if bundle.variables_file:
         os.environ.update(json.loads(Path(bundle.variables_file).read_text()))
-    sys.argv[:] = bundle.argv or sys.argv
+    sys.argv[:] = bundle.argv or sys.argv[:1]
     time.tzset()
     if 0 < bundle.log_level < logging.getLogger().level:
         logging.getLogger().setLevel(bundle.log_level)

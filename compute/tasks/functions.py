@@ -108,8 +108,10 @@ def function_tasks(queue: str, allow: Sequence[str]) -> dict[str, Task[..., Any]
                 from .reuse_check import mark_other_code  # imported here because few pools need it
 
                 mark_other_code(found)
+            programs.compare_state()
             return _call(found, args, kwargs or {}, final)
         finally:
+            programs.compare_state()  # The call may have imported more modules.
             programs.compare_libraries()
 
     functions: dict[str, Callable[..., Any]] = {FUNCTION: call_function}
@@ -158,8 +160,10 @@ def _call_loaded(load: Callable[[], tuple[Any, Any, Any]], final: bool, pickled_
             raise
         if (running := running_call()) is not None and AS_TASK in running.headers:
             function = as_task(function, running.headers[AS_TASK])
+        programs.compare_state()
         return _call(_with_pickled_result(function) if pickled_results else function, args, kwargs, final)
     finally:
+        programs.compare_state()  # The call may have imported more modules.
         programs.compare_libraries()
 
 

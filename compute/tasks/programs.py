@@ -11,9 +11,9 @@ import socket
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from ...client.code import modules, rows, unpickling
 from ...client.code.bundle import Bundle, digest_of
@@ -22,11 +22,14 @@ from ...client.code.unpickling import Namespace
 from ...peers import values
 from ...peers.bundles import Reference, reference_in
 from ...peers.errors import InvalidArgument, PermissionDenied
-from ...peers.headers import BUNDLE
+from ...peers.headers import BUNDLE, STATE
 from ...peers.log_lines import NOTE
 from .bundles import fetch_bundle, may_import_script, place_of_script
 from .current_job import Running, running_call
 from .saved_values import JobOrigin
+
+if TYPE_CHECKING:
+    from .program_state import ProgramStates
 
 NAMESPACES_MAX: Final = 16  # A worker process keeps the global variables of this many submitting programs.
 MET_MAX: Final = 1_000
@@ -88,6 +91,18 @@ class Programs:
         elif (reference := reference_in(running.headers)) is not None:
             _compare_files(running, reference, module)
 
+    @cached_property
+    def _states(self) -> ProgramStates:
+        from .program_state import ProgramStates  # imported here because many pools never need it
+
+        return ProgramStates()
+
+    def compare_state(self) -> None:
+        """Warn if values that the running call can reach differ from those of its program."""
+        running = running_call()
+        if running is not None and self.is_pool and type(header := running.headers.get(STATE)) is str:
+            self._states.check(running, header, partial(self._fetch, running), self.entered is not None)
+
     def compare_libraries(self) -> None:
         """Write a warning to the job's log for each imported library whose version differs from the submitter's."""
         if not self._libraries or self._modules == len(sys.modules) or (running := running_call()) is None:
@@ -106,7 +121,9 @@ class Programs:
         assert running is not None
         space = self._namespace(namespace)
         fetch = partial(self._fetch, running)
-        header = running.headers.get(BUNDLE)
+        header, state = running.headers.get(BUNDLE), running.headers.get(STATE)
+        if type(state) is str and self.entered is not None and self.entered.bundle.only_for:
+            self._states.take(running, state, space, fetch, self.entered.keep_state)
         if type(header) is str:
             if header not in self._started:
                 self._started[header] = self._initialize(running, space, fetch)

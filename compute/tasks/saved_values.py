@@ -214,8 +214,13 @@ class SavedValues:
             from .study_checks import has_changed_file  # Imported late to keep startup fast.
 
             if has_changed_file(listing):
-                self._store(OTHER_CODE, pack(True))
-                self._names.add(OTHER_CODE)
+                self.forbid_reuse()
+
+    def forbid_reuse(self) -> None:
+        """Keep later runs from using this job's result and saved values."""
+        if OTHER_CODE not in self._names:
+            self._store(OTHER_CODE, pack(True))
+            self._names.add(OTHER_CODE)
 
     def _save(self, name: str, value: Any) -> Saved:
         """Pack and store a value. Raises InvalidArgument if it cannot be saved.

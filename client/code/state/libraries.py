@@ -1,0 +1,62 @@
+"""Lists what the program has done to libraries: their settings, and the script's assignments and calls of setters."""
+
+from __future__ import annotations
+
+import ast
+from collections.abc import Iterator
+from typing import Any, NamedTuple
+
+from ..statements import MISSING, Key, arguments_of, assigned_keys, setter_calls, value_at
+from .contents import Contents, is_own_module
+from .settings import COVERED, NOT_REPEATED, SETTINGS, current_settings
+
+SETTING, VALUE, CALL = "setting", "value", "call"
+
+
+class Change(NamedTuple):
+    """Something that a worker has to repeat once it has imported the module `key[0]`.
+
+    `value` is the value of a setting or an attribute, or the arguments of a call, which are MISSING if unknown.
+    """
+
+    kind: str
+    name: str  # a description for users, which never contains a value
+    key: Key
+    value: Any
+
+    @property
+    def package(self) -> str:
+        return self.key[0].partition(".")[0]
+
+    def counts_for(self, libraries: set[str]) -> bool:
+        """Return whether the change can alter a result of code that uses these libraries."""
+        if self.kind != SETTING:
+            return self.package in libraries
+        setting = SETTINGS[self.name]
+        if not setting.shows or (setting.default is not None and self.value == setting.default):
+            return False
+        # A number of such a library in the arguments is enough for the setting to matter.
+        return self.package in libraries or (setting.decides and setting.default is not None)
+
+
+def changes() -> Iterator[Change]:
+    """Yield the changes in the order in which a worker repeats them."""
+    for key, call in setter_calls():
+        if _is_repeated(key) and "seed" not in key[-1]:
+            number = call.node.lineno if call.is_certain else 0
+            text = f"the call of {ast.unparse(call.node.func)}" + (f" in line {number}" if number else "")
+            yield Change(CALL, text, key, arguments_of(call) or MISSING)
+    for key in assigned_keys():
+        if _is_repeated(key) and not is_own_module(key[0]):
+            yield Change(VALUE, ".".join(key), key, value_at(key))
+    for name, value in current_settings():
+        yield Change(SETTING, name, (SETTINGS[name].module,), value)
+
+
+def _is_repeated(key: Key) -> bool:
+    """Return whether a worker has to repeat a statement about this key, because nothing else covers it."""
+    package = key[0].partition(".")[0]
+    if is_own_module(key[0]):  # Only an object that cannot be copied needs the statement.
+        return len(key) > 2 and id(owner := value_at(key[:2])) in Contents(key[:2], owner, {}, True).kept
+    has_setting = package == "seaborn" or any(package == each.module for each in SETTINGS.values())
+    return package not in NOT_REPEATED and not (has_setting and COVERED.intersection(key[1:]))

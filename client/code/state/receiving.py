@@ -1,0 +1,239 @@
+"""Compares the description of a program's state with a worker's own values, and takes those that differ."""
+
+from __future__ import annotations
+
+import os
+import pickle
+import sys
+import time
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import lru_cache, partial
+from importlib import import_module
+from typing import Any, Final, NamedTuple
+
+import msgpack
+
+from .. import unpickling
+from ..statements import MISSING, Key, value_at
+from ..unpickling import Fetch, Namespace
+from .contents import ABSENT, Contents, holds_data, homes_in, is_own_module
+from .imports import when_imported
+from .merging import Filler, Gap, update_in_place
+from .settings import SETTINGS
+
+SEEDED: Final = "seeded"  # The first worker of a private pool creates a file with this name.
+
+
+class _Value(NamedTuple):
+    key: Key
+    digest: bytes
+    place: Any  # the hash of a list of pickles and an index in it, or the reason why there is no pickle
+    references: tuple[Key, ...] = ()
+    is_replaced: bool = False
+    is_seeded: bool = False
+    is_cache: bool = False
+
+
+class _Unfilled(Exception):
+    """A value has a part that cannot travel, and for which the worker has no counterpart."""
+
+
+def read_description(data: Any) -> dict[str, Any]:
+    found: dict[str, Any] = msgpack.unpackb(data, use_list=False, unicode_errors="surrogateescape")
+    return found
+
+
+class Comparison:
+    """Compares a description that has only digests with this process. It neither imports nor unpickles anything."""
+
+    def __init__(self, described: Mapping[str, Any], may_see_libraries: bool) -> None:
+        self.differing: list[str] = []
+        self._waiting, self._modules, self._sees = dict(described["digests"]), described["modules"], may_see_libraries
+        self._imported = 0
+
+    def advance(self) -> None:
+        """Compare the values whose modules have been imported since the last call."""
+        if not self._waiting or self._imported == len(sys.modules):
+            return
+        self._imported, homes = len(sys.modules), homes_in(self._modules)
+        for key, digest in [*self._waiting.items()]:
+            setting = SETTINGS.get(key)
+            if (module := setting.module if setting else key[0]) not in sys.modules:
+                continue
+            del self._waiting[key]
+            if setting is not None:
+                own = Contents((module,), setting.read(sys.modules[module]), {})
+            elif self._sees or is_own_module(module):
+                own = Contents(key, value_at(key), homes if is_own_module(module) else {})
+            else:
+                continue
+            if own.result[:3] != digest[:3]:
+                self.differing.append(key if setting else ".".join(key))
+
+
+class Receiver:
+    """Keeps this process in step with the descriptions of one program's state.
+
+    A value is taken only when its digest in the description changes. So what the initializer and the calls have done
+    to it lasts until the program changes it. `failures` has the values that could not be taken, with the reasons.
+    """
+
+    def __init__(self, namespace: Namespace, fetch: Fetch, directory: str) -> None:
+        self.failures: dict[str, str] = {}
+        self._namespace, self._fetch, self._directory = namespace, fetch, directory
+        self._taken: dict[object, Any] = {}
+        self._pickles = lru_cache(maxsize=16)(lambda digest: msgpack.unpackb(fetch(digest)))
+        self._homes: dict[int, Key] = {}
+        self._waiting: dict[Key, _Value] = {}
+        self._replaced: dict[Key, Any] = {}  # the earlier objects of the keys that have a new one
+        self._is_first: bool | None = None
+
+    def take(self, described: Mapping[str, Any]) -> None:
+        self._take_surroundings(described)
+        values = {each[0]: _Value(*each) for each in described["values"]}
+        new = {key: it for key, it in values.items() if self._taken.get(key) != it.digest}
+        for name in (*described["modules"], *described["plugins"]):
+            if name not in sys.modules:
+                self._import(name, [it for it in new.values() if it.is_replaced and it.key[0] == name])
+        self._homes = homes_in(described["modules"])
+        self._taken |= {key: it.digest for key, it in new.items()}
+        self._waiting = {key: it for key, it in new.items() if self._differs(it)}
+        for _ in range(3):  # A value that refers to a replaced object is taken again.
+            self._replaced = {}
+            while self._waiting:
+                self._take_value(next(iter(self._waiting)))
+            aliases = {id(old): value_at(key) for key, old in self._replaced.items()}
+            unpickling.replace_inside([vars(self._namespace.module)] if aliases else [], aliases)
+            self._waiting = {key: it for key, it in values.items() if self._replaced.keys() & it.references}
+        if self._is_new("subclasses", place := described["subclasses"]):
+            self._guarded("the subclasses", lambda: self._taken.update(classes=self._load(place)))
+        for kind, name, key, digest, place in described["changes"]:
+            if self._is_new(name, digest):
+                when_imported(
+                    key[0], partial(self._guarded, name, partial(self._repeat, kind, name, key, digest, place))
+                )
+        for module, restore, state in described.get("seeds", ()):
+            if self._is_new((module, restore), True) and self._may_seed():
+                getattr(import_module(module), restore)(pickle.loads(state))
+
+    def _is_new(self, name: object, version: object) -> bool:
+        is_new, self._taken[name] = self._taken.get(name) != version, version
+        return is_new
+
+    def _take_surroundings(self, described: Mapping[str, Any]) -> None:
+        if self._is_new("argv", described["argv"]):
+            sys.argv[:] = described["argv"]
+        originals, variables = self._taken.setdefault("originals", {}), described.get("variables", {})
+        for name in variables.keys() - originals.keys():
+            originals[name] = os.environ.get(name)
+        for name, value in {**originals, **variables}.items():
+            if self._is_new(("variable", name), [value]):
+                os.environ.pop(name, None)
+                os.environ.update({} if value is None else {name: value})
+                time.tzset()
+        if "authkey" in described and self._is_new("authkey", key := described["authkey"]):
+            when_imported(
+                "multiprocessing", lambda: setattr(sys.modules["multiprocessing"].current_process(), "authkey", key)
+            )
+
+    def _import(self, name: str, early: list[_Value]) -> None:
+        """Import a module, and set the values that later modules may need on import."""
+        with suppress(Exception, SystemExit):  # A call that needs the module imports it again, and gets the error.
+            import_module(name)
+            for each in early:
+                if len(each.key) == 2 and not each.references and each.digest != ABSENT:
+                    setattr(sys.modules[name], each.key[1], self._load(each.place))
+
+    def _may_seed(self) -> bool:
+        """Return whether this is the one worker that continues the program's random numbers. Others would repeat it."""
+        if self._is_first is None:
+            self._is_first = False
+            with suppress(FileExistsError):
+                if self._directory:
+                    os.close(os.open(os.path.join(self._directory, SEEDED), os.O_CREAT | os.O_EXCL))
+                    self._is_first = True
+        return self._is_first
+
+    def _differs(self, value: _Value) -> bool:
+        own = Contents(value.key, value_at(value.key), self._homes)
+        is_doubtful = bool(own.kept) and (value.is_replaced or (value.is_seeded and self._may_seed()))
+        return own.result != value.digest or (is_doubtful and not value.is_cache)
+
+    def _take_value(self, key: Key) -> None:
+        if (value := self._waiting.pop(key, None)) is not None:
+            for other in value.references:
+                self._take_value(other)
+            self._guarded(".".join(key), partial(self._set, value), is_quiet=value.is_cache)
+
+    def _guarded(self, name: str, action: Callable[[], object], is_quiet: bool = False) -> None:
+        self.failures.pop(name, None)
+        try:
+            action()
+        except Exception as error:  # Unpickling and setters can raise anything.
+            if not is_quiet:  # Code that fills a cache can fill it again.
+                self.failures[name] = (
+                    str(error) if isinstance(error, _Unfilled) else f"{type(error).__name__} in the worker"
+                )
+
+    def _load(self, place: Any, given: Any = None) -> Any:
+        if isinstance(place, str):
+            raise _Unfilled(f"{place} from pickle")
+        return unpickling.load(self._pickles(place[0])[place[1]], self._namespace, self._fetch, given)
+
+    def _copy(self, value: _Value, own: Any) -> Any:
+        """Return the program's version of a value, with the worker's objects where parts of it could not travel."""
+        given = _Given(self._namespace)
+        copy = self._load(value.place, given)
+        if given.gaps:
+            copy = Filler(given.whole, value.is_replaced, value.is_seeded and self._may_seed()).fill(own, copy)
+        if unfilled := [gap.kind for gap in given.gaps.values() if gap.filling is MISSING]:
+            raise _Unfilled(f"its {unfilled[0]} cannot be pickled")
+        return copy
+
+    def _set(self, value: _Value) -> None:
+        key, owner, own = value.key, value_at(value.key[:-1]), value_at(value.key)
+        if key[0] not in sys.modules:
+            with suppress(Exception):  # The call gets the error of the import if it needs this value.
+                self._namespace.orphans[key] = self._copy(value, own)
+        elif value.digest == ABSENT:
+            if own is not MISSING:
+                delattr(owner, key[-1])
+        else:
+            copy, is_library = self._copy(value, own), not is_own_module(key[0])
+            is_home = self._homes.get(id(own), key) == key and not any(copy is value_at(it) for it in value.references)
+            if copy is own or (
+                is_home and not value.is_replaced and update_in_place(own, copy, is_library, holds_data(type(own)))
+            ):
+                return
+            setattr(owner, key[-1], copy)
+            if is_home:
+                self._replaced[key] = own
+
+    def _repeat(self, kind: str, name: str, key: Key, digest: bytes, place: Any) -> None:
+        if kind == "setting":
+            SETTINGS[name].restore(sys.modules[key[0]], self._load(place))
+        elif kind == "call":
+            args, kwargs = self._copy(_Value(key, digest, place), MISSING)
+            getattr(value_at(key[:-1]), key[-1])(*args, **kwargs)
+        elif Contents(key, value_at(key), {}).result != digest:
+            self._set(_Value(key, digest, place))
+
+
+class _Given:
+    """Maps the persistent ids that `packing.pickled` has written to the worker's objects, or to gaps."""
+
+    def __init__(self, namespace: Namespace) -> None:
+        self.whole: set[int] = set()
+        self.gaps: dict[int, Gap] = {}
+        self._namespace = namespace
+
+    def __getitem__(self, pid: Any) -> Any:
+        if type(pid) is list:
+            return self.gaps.setdefault(pid[0], Gap(*pid[1:]))
+        if pid not in self._namespace.orphans:
+            import_module(pid[0])
+        if (found := self._namespace.orphans.get(pid, value_at(pid))) is MISSING:
+            raise _Unfilled(f"the worker lacks {'.'.join(pid)}")
+        self.whole.add(id(found))
+        return found

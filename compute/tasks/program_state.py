@@ -1,0 +1,96 @@
+"""Gives a worker process the state of the program that has submitted a call, or warns that its own state differs."""
+
+from __future__ import annotations
+
+import os
+import socket
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, Final
+
+from ...client.code.state.receiving import Comparison, Receiver, read_description
+from ...client.code.unpickling import Fetch, Namespace
+from ...peers.errors import InvalidArgument, PermissionDenied
+from ...peers.headers import BUNDLE
+from ...peers.log_lines import NOTE
+from .current_job import Running
+
+KEPT_MAX: Final = 100
+SHOWN_MAX: Final = 10
+
+
+class ProgramStates:
+    """The descriptions of state that this process has seen.
+
+    A job's header names its description by the path of a file, or by the hash of a value that the broker stores.
+    """
+
+    def __init__(self) -> None:
+        self._described: dict[str, dict[str, Any]] = {}
+        self._comparisons: dict[str, Comparison] = {}
+        self._receiver: Receiver | None = None
+        self._fetch: Fetch = str
+        self._taken = ""
+        self._noted: set[tuple[str, str]] = set()
+
+    def take(self, running: Running, header: str, space: Namespace, fetch: Fetch, keep: Callable[[], None]) -> None:
+        """Take the program's values, if it has sent them. Only a process that serves this one program may call this."""
+        if header == self._taken:
+            return
+        directory, digest = os.path.split(header)
+        self._fetch = (lambda name: _read(Path(directory, name))) if directory else fetch
+        if directory and not os.path.isdir(directory):
+            running.log([f"{NOTE}a study keeps neither sys.argv nor what the program had changed in its modules"])
+        elif "values" in (described := self._description(header, lambda: self._fetch(digest))):
+            self._receiver = self._receiver or Receiver(space, lambda name: self._fetch(name), directory)
+            self._receiver.take(described)
+            keep()
+        self._taken = header
+
+    def check(self, running: Running, header: str, fetch: Fetch, may_see_libraries: bool) -> None:
+        """Warn about the values that differ from the program's, and keep the job's result from being reused."""
+        if self._receiver is not None:
+            names = self._receiver.failures
+            for name, why in [*names.items()]:
+                self._note(running, f"the workers cannot get {name} ({why}), so calls do not see what this "
+                           "program has done to it: set it in an initializer")  # fmt: skip
+        else:
+            names = dict.fromkeys(self._compare(running, header, fetch, may_see_libraries), "")
+            if names:
+                listed = ", ".join([*names][:SHOWN_MAX]) + (" and more" if len(names) > SHOWN_MAX else "")
+                self._note(running, f"the pool on {socket.gethostname()} has other values than this program "
+                           f"for {listed}: pass them as arguments, or write Executor(state=True) if the pool's users "
+                           "may see them")  # fmt: skip
+        if names and self._described[header].get("reuses"):
+            self._note(running, "results are not kept for reuse while the workers have other values")
+            running.first_job()._saved.forbid_reuse()
+
+    def _compare(self, running: Running, header: str, fetch: Fetch, may_see_libraries: bool) -> list[str]:
+        if header not in self._comparisons:
+            try:
+                described = self._description(header, lambda: fetch(header)) if header.isalnum() else {}
+            except (InvalidArgument, PermissionDenied) as error:
+                self._note(running, f"the pool cannot compare its values with the program's: {error.message}")
+                described = {}
+            self._comparisons[header] = Comparison({"digests": (), "modules": (), **described}, may_see_libraries)
+        self._comparisons[header].advance()
+        return self._comparisons[header].differing
+
+    def _description(self, header: str, read: Callable[[], Any]) -> dict[str, Any]:
+        if header not in self._described:
+            if len(self._described) >= KEPT_MAX:
+                self._described, self._comparisons, self._noted = {}, {}, set()
+            self._described[header] = read_description(read())
+        return self._described[header]
+
+    def _note(self, running: Running, text: str) -> None:
+        if (mark := (str(running.headers.get(BUNDLE)), text)) not in self._noted:
+            self._noted.add(mark)
+            running.log([NOTE + text])
+
+
+def _read(path: Path) -> bytearray:
+    data = bytearray(path.stat().st_size)
+    with path.open("rb") as file:
+        file.readinto(data)
+    return data
