@@ -6,6 +6,7 @@ call into a job, and `FutureReader` resolves the futures.
 
 from __future__ import annotations
 
+import logging
 import os
 import threading
 import weakref
@@ -16,11 +17,12 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import islice, starmap
 from operator import index
+from pathlib import Path
 from types import FunctionType, TracebackType
-from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, NamedTuple, Self, TypeVar, Unpack
 
 from ..peers import values
-from ..peers.errors import Closed, InvalidArgument, PenstockError, shown
+from ..peers.errors import AlreadyExists, Closed, InvalidArgument, PenstockError, shown
 from ..peers.headers import FUNCTION, PICKLED
 from ..peers.units import Duration
 from .client import Client
@@ -33,8 +35,9 @@ from .connection.forks import after_fork_in_child
 from .connection.operations import describe
 from .connection.steps import Deadline
 from .factory import connect
+from .jobs import namesakes
 from .jobs.functions import FUNCTIONS_QUEUE
-from .jobs.futures import Begun, FutureReader, JobFuture, StoredResult, as_future, broken_pool, withdraw
+from .jobs.futures import Begun, FutureReader, JobFuture, StoredResult, as_future, process_lost, withdraw
 from .jobs.spec import Arguments, JobSpec, Reuse, is_task, spec_for, warn_of_partial
 from .jobs.submit import with_queue
 from .jobs.support import EXECUTOR, LOCAL, warn_once
@@ -49,6 +52,8 @@ from .types.message_options import JobOptions
 if TYPE_CHECKING:
     from .reuse.executors import Reuser
     from .reuse.reports import Tally
+
+log = logging.getLogger("penstock")
 
 T = TypeVar("T")
 
@@ -90,8 +95,8 @@ class Executor(futures.Executor):
 
     **Errors.** A future raises a built-in exception such as `ValueError` unchanged, and its `__cause__` is a
     `JobFailed` with the traceback. For other exceptions, it raises the `JobFailed` itself, unless results are pickled.
-    A call is retried if its process or pool is lost, and fails after five crashes. After an exception, it is retried
-    only if you pass `max_failures`.
+    A call is retried if its process or pool is lost, and fails after five crashes, with a `JobFailed` that is also a
+    `BrokenProcessPool`. After an exception, it is retried only if you pass `max_failures`.
 
     Args:
         endpoint: The broker's endpoint, as for `connect`, or a `Client`, which the executor leaves open.
@@ -124,6 +129,8 @@ class Executor(futures.Executor):
 
     _broker: LocalBroker | None = None
     _is_study = False
+    _is_entered = False  # true inside the executor's `with` block
+    _refusal = "cannot schedule new futures after shutdown"
 
     def __init__(
         self,
@@ -207,7 +214,9 @@ class Executor(futures.Executor):
             directory: A directory in which results are kept for later runs, even after a crash or a reboot. It is
                 created if needed, and only one program can use it at a time. It implies `reuse=True`, and with
                 `reuse=False` all calls run again. Results stay until you run `penstock study prune`. A call that did
-                not finish continues with the values and steps that it has saved.
+                not finish continues with the values and steps that it has saved. If an earlier executor of this
+                program still has the directory, as when a notebook cell runs again, its calls are awaited and it is
+                shut down.
             max_workers: The number of worker processes, by default one for each core.
             initializer: A function that each worker process calls before its first call.
             initargs: The arguments of `initializer`.
@@ -216,7 +225,7 @@ class Executor(futures.Executor):
 
         Raises:
             ValueError: `max_workers` or `max_tasks_per_child` is less than 1.
-            AlreadyExists: Another program is using `directory`.
+            AlreadyExists: Another program is using `directory`, or an executor inside its `with` block is.
             InvalidArgument: An option is invalid or not supported.
         """
         for name, number in (("max_workers", max_workers), ("max_tasks_per_child", max_tasks_per_child)):
@@ -230,6 +239,8 @@ class Executor(futures.Executor):
         if directory is not None and (is_forced or "reuse" not in options):
             options["reuse"] = True
         study = None if directory is None else study_in(directory, must_exist=False)
+        if study is not None:
+            _take_over(study)
         executor = cls.__new__(cls)
         broker = LocalBroker(
             max_workers and index(max_workers), max_tasks_per_child and index(max_tasks_per_child), study
@@ -245,6 +256,8 @@ class Executor(futures.Executor):
         parts = executor._readers, executor._client
         broker.when_lost(partial(_give_up, *parts))
         weakref.finalize(executor, _close_later, *parts, broker, os.getpid()).atexit = False
+        if study is not None:
+            _studies[broker] = _OpenStudy(study.resolve(), weakref.ref(executor), *parts)
         return executor
 
     @property
@@ -356,6 +369,25 @@ class Executor(futures.Executor):
         for reader in self._readers.values():
             reader.withdraw_all(running=True)
 
+    def terminate_workers(self) -> None:
+        """Stop all calls, including the running ones, and shut the executor down without waiting.
+
+        Calls that have not started are cancelled. With `Executor.local()`, the futures of running calls raise
+        `BrokenProcessPool`, and the worker processes exit within a few seconds. A shared pool keeps running: only this
+        executor's calls are cancelled, as by `cancel_all`.
+        """
+        with self._lock:
+            self._closed = True
+        try:
+            for reader in self._readers.values():
+                reader.abort(fails_leased=self._broker is not None)
+        finally:
+            self.shutdown(wait=False)
+
+    def kill_workers(self) -> None:
+        """Do the same as `terminate_workers`, which also kills the calls that ignore the request to stop."""
+        self.terminate_workers()
+
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
         """Stop accepting calls, and release the executor's resources once all calls have finished.
 
@@ -374,9 +406,14 @@ class Executor(futures.Executor):
         else:
             threading.Thread(target=self._finish, name="end of an executor").start()
 
+    def __enter__(self) -> Self:
+        self._is_entered = True
+        return self
+
     def __exit__(
         self, error_type: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        self._is_entered = False
         if isinstance(error, KeyboardInterrupt):
             with suppress(PenstockError):
                 for reader in self._readers.values():
@@ -404,6 +441,7 @@ class Executor(futures.Executor):
             self._client.close()
         if self._broker is not None:
             self._broker.close()
+            _studies.pop(self._broker, None)
 
     def _spec_of(self, function: Any) -> JobSpec:
         """Describe the jobs for the calls of a function or a task."""
@@ -474,7 +512,8 @@ class Executor(futures.Executor):
                 function, prepare = task._local_call(function)
                 calls = starmap(prepare, calls)
             planned = self._reuser.plan(target, function, prepared, calls, is_lazy, tally)
-        submit_planned(target, planned, tally, begun)
+        with namesakes.using({}):  # `planned` is lazy, so the fingerprints are computed in this block.
+            submit_planned(target, planned, tally, begun)
         if reports:
             tally.report()
         return begun
@@ -500,7 +539,7 @@ class Executor(futures.Executor):
         queue, broker = spec.queue, self._broker
         with self._lock:
             if self._fork_error is not None or self._closed:
-                raise self._fork_error or RuntimeError("cannot schedule new futures after shutdown")
+                raise self._fork_error or RuntimeError(self._refusal)
             if queue not in self._readers:
                 # Describe the queue, so that a missing queue raises an error or is created now.
                 self._client._run(with_queue(self._client._connection, spec, partial(describe, queue)))
@@ -549,21 +588,55 @@ def _is_ready(iterable: object) -> bool:
 def _give_up(readers: Mapping[str, FutureReader], client: Client) -> None:
     """Fail all calls of a local executor, because its broker or its pool has exited."""
     for reader in readers.values():
-        reader.lost = broken_pool(Closed("the private broker or its pool has exited"))
+        cause = Closed("the private broker or its pool has exited")
+        reader.lost = process_lost(cause.message)
+        reader.lost.__cause__ = cause
     client._connection.end()
+
+
+class _OpenStudy(NamedTuple):
+    """What is needed to close a study of this process, even if its executor has been dropped."""
+
+    path: Path
+    executor: weakref.ref[Executor]
+    readers: Mapping[str, FutureReader]
+    client: Client
+
+
+def _take_over(study: Path) -> None:
+    """Shut down an earlier executor of this process that has the study. Raises AlreadyExists."""
+    for broker, (path, reference, readers, client) in [*_studies.items()]:
+        if path != study.resolve():
+            continue
+        earlier = reference()
+        if earlier is not None and earlier._is_entered and not earlier._closed:
+            raise AlreadyExists(
+                f"the study in {study.parent} is in use by an executor of this program, inside its `with` block",
+                "use that executor, or another directory",
+            )
+        if any(reader.pending() for reader in [*readers.values()]):
+            log.warning(
+                "waiting for the calls of an earlier executor in %s; its kill_workers() stops them", path.parent
+            )
+        if earlier is not None:
+            earlier._refusal = f"a later Executor.local() has taken over the study in {path.parent}; use that executor"
+            earlier.shutdown()
+        else:
+            _close(readers, client, broker)
+
+
+def _close(readers: Mapping[str, FutureReader], client: Client, broker: LocalBroker) -> None:
+    for reader in readers.values():
+        reader.join()
+    client.close()
+    broker.close()
+    _studies.pop(broker, None)
 
 
 def _close_later(readers: Mapping[str, FutureReader], client: Client, broker: LocalBroker, pid: int) -> None:
     """Stop the processes of a local executor that was dropped without `shutdown`, once its calls have finished."""
-
-    def close() -> None:
-        for reader in readers.values():
-            reader.join()
-        client.close()
-        broker.close()
-
     if os.getpid() == pid:
-        threading.Thread(target=close, name="end of an executor", daemon=True).start()
+        threading.Thread(target=_close, args=(readers, client, broker), name="end of an executor", daemon=True).start()
 
 
 def _results_in_order(begun: Begun, calls: Iterator[object], deadline: Deadline) -> Iterator[Any]:
@@ -601,9 +674,11 @@ def _withdrawn(calls: Iterable[JobFuture | StoredResult]) -> Iterator[None]:
 
 
 _executors: weakref.WeakSet[Executor] = weakref.WeakSet()
+_studies: dict[LocalBroker, _OpenStudy] = {}
 
 
 def _after_fork_in_child() -> None:
+    _studies.clear()
     for executor in list(_executors):
         executor._forked()
 

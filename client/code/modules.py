@@ -19,6 +19,7 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Final, NamedTuple
 
 from ...peers.bundles import VERSION_LENGTH
+from . import autoreload
 
 log = logging.getLogger("penstock")
 
@@ -66,6 +67,7 @@ class _Read(NamedTuple):
     spec: ModuleSpec | None
     codes: list[CodeType]
     source: Source
+    autoreloaded: float | None  # the file time that IPython's autoreload has for the module
 
 
 _read: dict[str, _Read] = {}
@@ -99,12 +101,13 @@ def sources_of(modules: Mapping[str, ModuleType]) -> Sources:
     """Return the source files from which these modules were imported.
 
     A file is read once, and again only after its module was reloaded. A change to the code of a module's functions also
-    counts as a reload, because that is how IPython's autoreload works.
+    counts as a reload, and so does any other patch by IPython's autoreload.
     """
-    found = {}
+    found, times = {}, autoreload.times_of(modules)
     for name, module in modules.items():
         known, codes = _read.get(name), [function.__code__ for function in _functions_of(module)]
-        if known is None or known.spec is not module.__spec__ or known.codes != codes:
+        is_patched = known is not None and name in times and known.autoreloaded not in (None, times[name])
+        if known is None or known.spec is not module.__spec__ or known.codes != codes or is_patched:
             source = read_source(name, str(module.__file__))
             if source is None:
                 continue
@@ -114,9 +117,18 @@ def sources_of(modules: Mapping[str, ModuleType]) -> Sources:
                     "restart the program, or reload the module",
                     source.path,
                 )
-            known = _read[name] = _Read(module.__spec__, codes, source)
+            known = _read[name] = _Read(module.__spec__, codes, source, times.get(name))
+            if name not in times:
+                autoreload.after_each_cell(_note_first_times)
         found[name] = known.source
     return found
+
+
+def _note_first_times() -> None:
+    """Record the first file time that autoreload has for each module. Only a later time means a reload."""
+    for name, time_s in autoreload.times_of([*_read]).items():
+        if _read[name].autoreloaded is None:
+            _read[name] = _read[name]._replace(autoreloaded=time_s)
 
 
 def read_source(name: str, path: str) -> Source | None:

@@ -26,13 +26,12 @@ from importlib import import_module
 from types import BuiltinFunctionType, CellType, CodeType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
-import cloudpickle
-
 from ..jobs.spec import is_task
 from ..jobs.support import warn_once
-from . import unpickling
 from .constants import LOOK_UPS, global_generator, names_in_strings, referenced
+from . import definitions, reducers, unpickling
 from .modules import attributes_of, codes_in
+from .reducers import Reduced as _Reduced
 from .rows import LARGE_BYTES
 from .state.contents import Contents, is_importable
 from .statements import Key, has_identity, home_of
@@ -249,22 +248,12 @@ class _SmallFile(io.BytesIO):
         return super().write(data)
 
 
-class _Reduced:
-    """An object that is unpickled by calling a function."""
-
-    def __init__(self, function: Callable[..., Any], arguments: tuple[Any, ...] = ()) -> None:
-        self._reduced = function, arguments
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return self._reduced
-
-
 _GLOBALS: Final = _Reduced(unpickling.current_globals)
 # An older pool lacks the function, and takes the copy.
 _IMPORTED: Final = _Reduced(getattr, (unpickling, "imported", operator.itemgetter(0)))
 
 
-class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]  # cloudpickle has no types
+class _Pickler(reducers.Pickler):
     def __init__(self, findings: Findings, file: Any) -> None:
         buffers: list[memoryview] = []
         super().__init__(file, buffer_callback=functools.partial(_keep_in_band, buffers))
@@ -399,23 +388,27 @@ class _Fingerprinter(_Pickler):
 
     def _function(self, function: FunctionType) -> Any:
         if function.__globals__ is not self._findings.main:
-            return cloudpickle.Pickler.reducer_override(self, function)
+            return reducers.Pickler.reducer_override(self, function)
         state = function.__defaults__, function.__kwdefaults__, [*_contents(function.__closure__)], vars(function)
         return list, (function.__code__,), state
 
     def _class(self, cls: type) -> Any:
-        return cloudpickle.Pickler.reducer_override(self, cls)
+        return reducers.Pickler.reducer_override(self, cls)
 
 
 class _Writer(NamedTuple):
     write: Callable[[Any], object]
 
 
-class _ResultPickler(cloudpickle.Pickler):  # type: ignore[misc]  # cloudpickle has no types
+class _ResultPickler(reducers.Pickler):
     def reducer_override(self, obj: Any) -> Any:
         if issubclass(type(obj), type) and (key := unpickling.received_key(obj)) is not None:
             return unpickling.class_of, (key,)
         return super().reducer_override(obj)
+
+    def _definition(self, obj: Any) -> Any:
+        keys = [key for key, each in unpickling.received_definitions().items() if each is obj]
+        return (definitions.definition_of, (keys[0],)) if keys else super()._definition(obj)
 
 
 def with_own_globals(function: FunctionType) -> tuple[Any, ...]:

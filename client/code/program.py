@@ -23,7 +23,7 @@ from ..connection.steps import Steps
 from ..jobs.functions import EVERYTHING
 from ..session.request import Request
 from ..types.info import PoolOffer
-from . import rows
+from . import autoreload, rows
 from .bundle import BUNDLE_BYTES_MAX, Bundle, digest_of, only_digests
 from .modules import Source, Sources, loaded_modules, own_path, reachable, sources_of, stamp_of
 from .surroundings import definitions_in, imports_of, library_versions, matching_files, named_variables, script
@@ -199,8 +199,8 @@ class Program:
         return name
 
     def _quick_look(self) -> object:
-        wishes = self._wishes
-        return len(sys.modules), [*map(os.environ.get, wishes.env)], [*map(stamp_of, self._files)], self.initializer
+        variables, stamps = [*map(os.environ.get, self._wishes.env)], [*map(stamp_of, self._files)]
+        return len(sys.modules), autoreload.times_of(self._modules), variables, stamps, self.initializer
 
     def _collect(self, names: Collection[str]) -> Bundle:
         wishes, before = self._wishes, self._bundle

@@ -23,6 +23,7 @@ from typing import Any
 
 from ...peers.errors import InvalidArgument
 from .statements import MISSING, Key, value_at
+from ..jobs import namesakes
 
 SEARCHED_MAX = 100_000  # `replace_inside` gives up after searching this many objects
 
@@ -41,10 +42,13 @@ class Namespace:
         self.sentinels: dict[int, object] = {}
         self.is_equal: dict[tuple[Key, bytes], bool] = {}  # the results of the comparisons of `imported`
         self.orphans: dict[Key, Any] = {}  # the program's values for modules that the worker could not import
+        self.definitions: dict[str, Any] = {}  # the program's type aliases and `NewType` objects, by key
+        _namespaces.add(self)
 
 
+_namespaces: weakref.WeakSet[Namespace] = weakref.WeakSet()
 _current: ContextVar[Namespace] = ContextVar("penstock-namespace")
-# Each class that this process has sent in a pickle gets a random key, by which results refer to the class.
+# Each class that this process has sent in a pickle gets a unique key, by which results refer to the class.
 _keys: weakref.WeakKeyDictionary[type, str] = weakref.WeakKeyDictionary()
 _classes: weakref.WeakValueDictionary[str, type] = weakref.WeakValueDictionary()  # all sent or received classes, by key
 _received: weakref.WeakKeyDictionary[type, tuple[str, weakref.ref[Namespace], bytes]] = weakref.WeakKeyDictionary()
@@ -79,6 +83,15 @@ class _Joiner(pickle.Unpickler):
 
 def current_globals() -> dict[str, Any]:
     return vars(_current.get().module)
+
+
+def current_definitions() -> dict[str, Any]:
+    """Return the definitions of the program whose call is being loaded. A result shares no definitions with others."""
+    return {} if (namespace := _current.get(None)) is None else namespace.definitions
+
+
+def received_definitions() -> dict[str, Any]:
+    return {key: each for namespace in [*_namespaces] for key, each in namespace.definitions.copy().items()}
 
 
 def keep(name: str, fingerprint: bytes, value: Any) -> Any:
@@ -196,11 +209,11 @@ def set_class(cls: type, state: tuple[Any, Any, str, bytes]) -> None:
 
 
 def key_of(cls: type) -> str:
-    """Return the random key that identifies a class in the pickles of calls and results.
+    """Return the key that identifies a class in the pickles of calls and results.
 
     The key is created on first use.
     """
-    key = _keys.get(cls) or _keys.setdefault(cls, os.urandom(8).hex())
+    key = _keys.get(cls) or _keys.setdefault(cls, namesakes.new_key(cls))
     _classes[key] = cls
     return key
 
@@ -211,7 +224,9 @@ def received_key(cls: type) -> str | None:
 
 
 def class_of(key: str) -> type:
-    return _classes[key]
+    """Return this program's class for a key in a result. Raises NotFound."""
+    cls: type = namesakes.find(key, _classes.get(key))
+    return cls
 
 
 def cached(function: Callable[..., Any], maxsize: int | None, typed: bool) -> Callable[..., Any]:

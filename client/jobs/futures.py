@@ -18,15 +18,16 @@ from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
 from typing import Any, NamedTuple, TypeAlias
 
-from ...peers.errors import NoQuorum, PenstockError, SessionExpired, Timeout
+from ...peers.errors import JobFailed, NoQuorum, PenstockError, SessionExpired, Timeout
 from ...peers.headers import TASK
 from ...peers.job_status import IN_HAND, UNFINISHED, JobStatus
 from ..connection.operations import cancel_jobs
 from ..messages.producer import Producer
 from ..messages.receipt import Receipt
-from ..types.job_errors import INITIALIZER_FAILED, kind_of, original
+from ..types.job_errors import INITIALIZER_FAILED, is_crash, kind_of, original
 from ..types.job_ids import spans_of
 from ..types.message_options import Shape
+from . import namesakes
 from .completions import WAIT_MS, OutcomeStream, ended_without_outcome, statuses
 from .functions import VERSIONED_CALL
 from .idle import PATIENCE_S, first_untaken, what_is_wrong
@@ -54,6 +55,27 @@ def broken_pool(cause: Exception) -> Exception:
     return error
 
 
+def process_lost(message: str, traceback: str = "", rank: int | None = None) -> JobFailed:
+    """Return an exception that is both a `JobFailed` and a `BrokenProcessPool`."""
+    from .crashes import ProcessLost
+
+    return ProcessLost(message, traceback=traceback, rank=rank)
+
+
+def _unpickled(classes: namesakes.Reached | None, load: Callable[..., Any], *arguments: Any) -> Any:
+    """Call a function that unpickles an outcome. An exception such as SystemExit must not end the calling thread."""
+    token = namesakes.reached.set(classes)  # `namesakes.using` is too slow to use for every result.
+    try:
+        return load(*arguments)
+    except BaseException as error:
+        is_ctrl_c = isinstance(error, KeyboardInterrupt) and threading.current_thread() is threading.main_thread()
+        if isinstance(error, Exception) or is_ctrl_c:
+            raise
+        raise process_lost(f"unpickling the outcome of a call raised {error!r}") from error
+    finally:
+        namesakes.reached.reset(token)
+
+
 class _Known(NamedTuple):
     """A stand-in for the receipt of a job that is already stored."""
 
@@ -77,6 +99,7 @@ class JobFuture(Future[Any]):
         self._is_joined = False  # true if the job belongs to another call, so that this future must not cancel it
         self._twin: JobFuture | None = None  # the next future that waits for the same job
         self._unpack: Unpacker | None = None
+        self._classes: namesakes.Reached | None = None  # set if the outcome comes from another call
         self._reader = reader
         self._receipt = receipt
         self._cancel_notified = threading.Lock()  # never released, so waiters are notified of a cancellation only once
@@ -110,19 +133,24 @@ class JobFuture(Future[Any]):
             return
         outcome._unpack = self._unpack
         error: Exception | None = outcome.error
+        try:
+            if error is None:
+                value = _unpickled(self._classes, pickle.loads, outcome.value) if self._pickled else outcome.value
+            else:
+                raised = _unpickled(self._classes, original, outcome.data, self._pickled)
+        except Exception as exception:  # unpickling can raise anything
+            self.fail(exception)
+            return
         if error is None:
-            try:
-                value = pickle.loads(outcome.value) if self._pickled else outcome.value
-            except Exception as exception:  # unpickling can raise anything
-                self.fail(exception)
-                return
             with suppress(InvalidStateError):  # the future was cancelled at the same moment
                 self.set_result(value)
             return
-        if (raised := original(outcome.data, self._pickled)) is not None:
+        if raised is not None:
             raised.__cause__, error = error, raised
         elif kind_of(outcome.data) == INITIALIZER_FAILED:
             error = broken_pool(error)
+        elif isinstance(error, JobFailed) and is_crash(outcome.data, outcome.reason):
+            error = process_lost(error.message, error.traceback, error.rank)
         self.fail(error)
 
     def fail(self, error: Exception) -> None:
@@ -139,18 +167,19 @@ class JobFuture(Future[Any]):
 class StoredResult:
     """A stand-in for the future of a call whose result was reused. It is several times cheaper than a future."""
 
-    __slots__ = ("_outcome", "_pickled", "_reader")
+    __slots__ = ("_classes", "_outcome", "_pickled", "_reader")
 
     def __init__(self, reader: FutureReader, outcome: JobOutcome, pickled: bool) -> None:
         self._reader, self._outcome, self._pickled = reader, outcome, pickled
+        self._classes = namesakes.reached.get()
 
     def result(self, timeout: float | None = None) -> Any:
-        return pickle.loads(self._outcome.value) if self._pickled else self._outcome.value
+        return _unpickled(self._classes, pickle.loads, self._outcome.value) if self._pickled else self._outcome.value
 
     def future(self) -> JobFuture:
         """Return a real future that has this result."""
         future = JobFuture(self._reader, _Known(self._outcome.offset, 0), self._pickled)
-        future._unpack = self._outcome._unpack
+        future._unpack, future._classes = self._outcome._unpack, self._classes
         _settle(future, self._outcome)
         return future
 
@@ -252,6 +281,7 @@ class FutureReader:
         """
         future = JobFuture(self, _Known(offset, cursor + 1), pickled)
         future._is_joined = job is None
+        future._classes = namesakes.reached.get() if job is None else None
         with self._changed:
             self._rewind = cursor if self._rewind is None else min(cursor, self._rewind)
             return self._add(future, job, unpack, None)
@@ -308,6 +338,18 @@ class FutureReader:
             futures = dict.fromkeys(self._pending())  # `_admit` can have a future in both
         self.withdraw(futures, running)
 
+    def abort(self, fails_leased: bool) -> None:
+        """Cancel all jobs. With `fails_leased`, the futures of leased jobs fail as if their processes had crashed."""
+        futures = self.pending()
+        if futures and fails_leased:
+            offsets = sorted({it._receipt.wait() for it in futures if self._is_durable(it)})
+            leased = {info.offset for info in self._run(statuses(self.queue, offsets)) if info.status in IN_HAND}
+            for future in futures:
+                if future._receipt.offset in leased:
+                    future.fail(process_lost("the program has stopped the worker process that ran this call"))
+        if futures:
+            self.withdraw(futures, running=True)
+
     def let_calls_save(self, only: Iterable[JobFuture] | None = None) -> None:
         """In a study, give the running calls time to save their state or to return, and then cancel all calls.
 
@@ -341,6 +383,11 @@ class FutureReader:
             future._condition = threading.Condition()
             future.fail(error)
         self._waiting, self._sent = {}, []
+
+    def pending(self) -> list[JobFuture]:
+        """Return the futures that are not done."""
+        with self._changed:
+            return [future for future in dict.fromkeys(self._pending()) if not future.done()]
 
     def _pending(self) -> list[JobFuture]:
         return [*(each for future in self._waiting.values() for each in _with_twins(future)), *self._sent]

@@ -21,10 +21,11 @@ from importlib.util import find_spec
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
-from ..code import modules
+from ..code import definitions, modules
 from ..code.constants import ATOMS, LOOK_UPS, names_in_strings, referenced
 from ..code.modules import Source, Sources, attributes_of, codes_in
 from ..code.surroundings import imports_of, script
+from ..jobs import namesakes
 from .values import Digester, Doubt, digest_of_atoms, hashed
 
 # Code that uses one of these names can reach code or variables that nothing else names.
@@ -132,7 +133,7 @@ class _CodeWalker(Digester):
 
     def __init__(self, scope: Scope) -> None:
         super().__init__(False)
-        self._scope = scope
+        self._scope, self.sends_definitions = scope, not scope.task_module
         self._package = _name_of(sys.modules.get(scope.task_module)).partition(".")[0] if scope.task_module else ""
         self._parts: Parts = {}
         self._waiting: deque[tuple[dict[str, Any], str]] = deque()  # globals still to visit, as (namespace, name)
@@ -180,7 +181,12 @@ class _CodeWalker(Digester):
             self._packages.add(str(value.__module__).partition(".")[0])
             return hashed(name, ())
         name = f"{self._label(home) if is_own else value.__module__}:{value.__qualname__}"
-        return self._of_class(value, name) if isinstance(value, type) else self._of_function(value, name)
+        if isinstance(value, type):
+            return namesakes.note(value, self._of_class(value, name))
+        if definitions.is_dispatcher(value):  # Its closure has a cache, and its module is part of `name`.
+            implementations, attributes = definitions.dispatcher_state(value)
+            return self.of_all(name, implementations, [it for it in attributes.items() if it[0] != "__module__"])
+        return self._of_function(value, name)
 
     def _of_class(self, cls: type, name: str) -> bytes:
         if self._scope.is_versioned:

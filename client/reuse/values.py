@@ -12,12 +12,14 @@ import sys
 import threading
 from abc import ABC, abstractmethod
 from collections.abc import Iterable
-from functools import cached_property
+from functools import cached_property, singledispatchmethod
 from hashlib import sha256
 from types import FunctionType, MappingProxyType, ModuleType
-from typing import Any, Final
+from typing import Any, Final, ForwardRef, NewType
 
+from ..code import definitions
 from ..code.constants import ATOMS, global_generator
+from ..jobs import namesakes
 
 # Objects of these types cannot influence a result, or are documented as not noticed.
 _IGNORED: Final = (type(threading.Lock()), type(threading.RLock()), logging.Logger, type(os.environ))
@@ -50,6 +52,8 @@ class Digester(ABC):
     the plain `object()` instances, which differ only by identity. `queries` collects the strings with an `@`, which
     pandas may read as references to variables.
     """
+
+    sends_definitions = True  # false for the code of a task, whose definitions the pools import
 
     def __init__(self, ignores_order: bool, sentinels: dict[int, int] | None = None) -> None:
         self.sentinels = dict(sentinels or {})
@@ -105,7 +109,8 @@ class Digester(ABC):
             return hashed("ignored", ())
         if name := global_generator(value):
             return hashed(name, ())
-        return self._of_descriptor(value) or self._of_library_object(value) or self._of_reduced(value)
+        found = self._of_descriptor(value) or self._of_typing_object(value) or self._of_library_object(value)
+        return found or self._of_reduced(value)
 
     def _of_descriptor(self, value: Any) -> bytes | None:
         cls = type(value)
@@ -115,8 +120,24 @@ class Digester(ABC):
             return self.of_all("property", value.fget, value.fset, value.fdel)
         if cls is cached_property:
             return self.of_all("cached property", value.func)
+        if cls is singledispatchmethod:
+            return self.of_all("generic method", value.dispatcher)
+        if cls.__name__ == "_singledispatchmethod_get" and cls.__module__ == "functools":
+            return self.of_all("bound generic method", value._unbound, value._obj, value._cls)
         if cls.__name__ == "method" and cls.__module__ == "builtins":
             return self.of_all("method", value.__self__, value.__func__)
+        return None
+
+    def _of_typing_object(self, value: Any) -> bytes | None:
+        """Handle the definitions that travel by value, and the forward references that hold code or globals."""
+        cls = type(value)
+        if cls is ForwardRef:
+            if any(getattr(value, name, None) for name in ("__globals__", "__code__")) or sys.version_info < (3, 14):
+                names = getattr(value, "__extra_names__", None)
+                return self.of_all("forward reference", value.__forward_arg__, value.__forward_module__, names)
+        elif cls in (NewType, definitions.ALIAS) and self.sends_definitions and not definitions.is_importable(value):
+            parts = (value.__name__, value.__supertype__) if cls is NewType else definitions.alias_source(value)
+            return namesakes.note(value, self.of_all(cls.__name__, *parts))
         return None
 
     def _of_library_object(self, value: Any) -> bytes | None:

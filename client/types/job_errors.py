@@ -148,6 +148,15 @@ def kind_of(data: bytes | None) -> str:
     return str(error.get("type") or "") if isinstance(error, Mapping) else ""
 
 
+def is_crash(data: bytes | None, reason: str | None) -> bool:
+    """Return whether a job is dead because its worker process or its whole pool was lost."""
+    if not data:  # A lost pool reports no error. The broker then says, for example, "its lease ended too often".
+        return reason is not None and reason.endswith(" too often") and reason != "it failed too often"
+    error = values.unpack(data)
+    # An exception of the user's may have the same name, but its traceback starts with other words.
+    return kind_of(data) == "WorkerDied" and str(error.get("traceback")).startswith("WorkerDied")
+
+
 def words_of(error: BaseException) -> str:
     """Return `str(error)`, or a placeholder if the exception's `__str__` fails."""
     try:

@@ -23,6 +23,86 @@ TYPE_STATEMENTS = """
     def work(x: int) -> Box[Vector]:
         return Box[Vector]([first([x]), str(Vector.__value__), Tree.__name__])
 """
+LAZY_TYPES = """
+    from collections.abc import Callable
+    from typing import TYPE_CHECKING
+
+    if TYPE_CHECKING:
+        from decimal import Decimal
+
+    type Json = int | list[Json] | dict[str, Json]
+    type Money = Decimal
+    type Handler[T: (int, str), *Ts, **P] = Callable[P, tuple[T, *Ts]]
+
+    class Node[T: Node]:
+        def pair[U: Decimal, **P](self, other: U) -> tuple[T, U]:
+            return other
+
+    def work(x, alias):
+        try:
+            Money.__value__
+        except NameError as error:
+            x = str(error)
+        same = alias is Json, Json.__value__.__args__[1].__args__[0] is Json, Node.__type_params__[0].__bound__ is Node
+        shared = {*Handler.__value__.__parameters__} == {*Handler.__type_params__}
+        shown = Handler.__value__, Handler.__type_params__[0].__constraints__, Node.pair.__type_params__
+        return Json, Node[int]().pair(x), same, shared, str(shown)
+
+    if __name__ == "__main__":
+        with Pool() as pool:
+            alias, *others = pool.submit(work, 1, Json).result()
+        print(alias is Json, others)
+"""
+TYPE_DEFAULTS = """
+    from typing import Generic, TypeVar
+
+    U = TypeVar("U", default=str)
+    type Pair[A, B = A] = tuple[A, B]
+
+    class Old(Generic[U]):
+        pass
+
+    class New[A, B = int]:
+        pass
+
+    def work(x):
+        return str((U.__default__, Old[int], New[str], Pair.__type_params__[1].__default__, Pair[int]))
+"""
+CLASS_ANNOTATIONS = """
+    import functools
+    from annotationlib import Format, get_annotations
+    from typing import TYPE_CHECKING, NamedTuple, TypedDict, get_type_hints
+
+    if TYPE_CHECKING:
+        from collections.abc import Sequence
+
+    class Plain:
+        size: int
+        other: Plain | None
+
+        @functools.singledispatchmethod
+        def grow(self, amount: Sequence[Plain]): return "unknown"
+
+        @grow.register
+        def _(self, amount: int): return amount + 1
+
+    class Point(NamedTuple):
+        x: float
+        others: Sequence[Point] = ()
+
+    class Row(TypedDict):
+        name: str
+
+    GROW = Plain().grow
+
+    @functools.cache
+    def double(x: Sequence[Plain]):
+        return 2 * x
+
+    def work(x):
+        names = [*get_annotations(Point, format=Format.FORWARDREF)]
+        return get_type_hints(Plain), Row.__annotations__, Point(double(x)), names, GROW(x), GROW("a")
+"""
 LAZY_ANNOTATIONS = """
     from dataclasses import dataclass, fields
     from typing import TYPE_CHECKING, get_type_hints
@@ -89,9 +169,20 @@ STOPPED = "the call has no result\nnew calls are refused\n"
 def compare_newer_scripts(python: Path, environment: Mapping[str, str], directory: Path) -> None:
     """Compare Penstock with the standard executor for each script that this Python can run."""
     minor = int(run_python(["-c", "import sys; print(sys.version_info.minor)"], directory, environment, python).stdout)
-    if minor >= 12:
-        Comparison(directory / "type-statements", python, environment)(TYPE_STATEMENTS)
+    scripts = [
+        (12, "type-statements", TYPE_STATEMENTS),
+        (12, "lazy-types", LAZY_TYPES),
+        (13, "type-defaults", TYPE_DEFAULTS),
+        (14, "lazy-annotations", LAZY_ANNOTATIONS),
+        (14, "class-annotations", CLASS_ANNOTATIONS),
+    ]
+    for since, name, script in scripts:
+        if minor >= since:
+            same = Comparison(directory / name, python, environment)
+            same(script)
+            control, first, second = (same.run(executor, script) for executor in ("fork", "study", "study"))
+            assert (first.stdout, first.warnings) == (control.stdout, "")
+            assert (second.stdout, second.warnings, second.computed) == (control.stdout, "", 0)
     if minor >= 14:
-        Comparison(directory / "lazy-annotations", python, environment)(LAZY_ANNOTATIONS)
         for method in ("terminate_workers", "kill_workers"):
             Comparison(directory / method, python, environment)(STOPPING, arguments=[method])

@@ -1,0 +1,33 @@
+"""Tells when IPython's autoreload has reloaded a module.
+
+Autoreload patches small edits into a module, which leaves no trace in the module itself. But it records the time of
+each file that it has dealt with.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Iterable
+from typing import Any
+
+
+def _shell() -> Any:
+    get_shell = getattr(sys.modules.get("IPython"), "get_ipython", None)
+    return get_shell and get_shell()
+
+
+def times_of(names: Iterable[str]) -> dict[str, float]:
+    """Return the file times that autoreload has for these modules. A module whose reload has failed is left out."""
+    if (shell := _shell()) is None:
+        return {}
+    reloader = getattr(shell.magics_manager.registry.get("AutoreloadMagics"), "_reloader", None)
+    times, failed = getattr(reloader, "modules_mtimes", {}), getattr(reloader, "failed", {}).values()
+    return {name: times[name] for name in names if name in times and times[name] not in failed}
+
+
+def after_each_cell(call: Callable[[], None]) -> None:
+    """In IPython, run `call` after each cell, once autoreload has recorded the modules that the cell has imported."""
+    if (shell := _shell()) is not None:
+        if call in shell.events.callbacks["post_execute"]:
+            shell.events.unregister("post_execute", call)
+        shell.events.register("post_execute", call)

@@ -1,0 +1,147 @@
+"""A pickler for the definitions that cloudpickle cannot send, or sends incompletely.
+
+What cloudpickle could already send is rebuilt without `definitions`, because older pools lack that module.
+"""
+
+from __future__ import annotations
+
+import functools
+import operator
+import sys
+import typing
+from collections.abc import Callable
+from types import FunctionType
+from typing import Any, Final
+
+import cloudpickle
+
+from . import definitions
+from .definitions import ALIAS, Unresolved, is_importable
+
+if sys.version_info >= (3, 14):
+    import annotationlib
+
+_PARAMETERS: Final = (typing.TypeVar, typing.ParamSpec, typing.TypeVarTuple)
+_BOUND_DISPATCHER: Final = getattr(functools, "_singledispatchmethod_get", None)  # Before 3.14, it is a function.
+
+
+class Reduced:
+    """An object that is unpickled by calling a function."""
+
+    def __init__(self, function: Callable[..., Any], arguments: tuple[Any, ...] = ()) -> None:
+        self._reduced = function, arguments
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return self._reduced
+
+
+class Pickler(cloudpickle.Pickler):  # type: ignore[misc]  # cloudpickle has no types
+    """A pickler that also sends type aliases, `NewType`, type parameters, generic functions and lazy annotations."""
+
+    _places: dict[int, tuple[Any, int]] = {}  # noqa: RUF012  # the alias and position of type parameters, by `id`
+
+    def reducer_override(self, obj: Any) -> Any:
+        kind = type(obj)
+        if kind is FunctionType:
+            return self._complete_function(obj)
+        if issubclass(kind, type):
+            return _with_annotations(obj, super().reducer_override(obj))
+        if kind is functools.singledispatchmethod:
+            return kind, (obj.func,), {"dispatcher": obj.dispatcher}
+        if kind is _BOUND_DISPATCHER:
+            return kind, (obj._unbound, obj._obj, obj._cls)
+        if kind is typing.ForwardRef and sys.version_info >= (3, 14):  # It holds all globals of its module.
+            options = {"module": obj.__forward_module__, "owner": obj.__owner__, "is_class": obj.__forward_is_class__}
+            state = None, {"__extra_names__": obj.__extra_names__}
+            return functools.partial(kind, **options), (obj.__forward_arg__,), state
+        if (kind is typing.NewType or kind is ALIAS or kind in _PARAMETERS) and not is_importable(obj):
+            return self._definition(obj)
+        return NotImplemented
+
+    def _definition(self, obj: Any) -> Any:
+        if type(obj) is typing.NewType:
+            arguments = definitions.key_of(obj), typing.NewType, obj.__name__, obj.__supertype__
+            return definitions.define, arguments, vars(obj)
+        if type(obj) is ALIAS:
+            self._places = self._places | {id(each): (obj, at) for at, each in enumerate(obj.__type_params__)}
+            return _statement(obj, *definitions.alias_source(obj), definitions.run_statement)
+        if id(obj) in self._places:
+            alias, position = self._places[id(obj)]
+            return operator.getitem, (Reduced(getattr, (alias, "__type_params__")), position)
+        values: list[Any] = []
+        source = definitions.parameter_source(obj, values)
+        if obj.__module__ == "typing" and any(map(_must_be_lazy, values)):
+            return _statement(obj, f"type _[{source}] = None", values, definitions.run_parameter)
+        return _parameter(obj)
+
+    def _complete_function(self, function: Any) -> Any:
+        try:
+            reduced = super().reducer_override(function)
+        except Exception:  # cloudpickle evaluates the annotations. Any other error is raised again for the copy.
+            if sys.version_info < (3, 14):
+                raise
+            reduced = super().reducer_override(_with_forward_references(function))
+        if reduced is NotImplemented:
+            return reduced
+        if definitions.is_dispatcher(function):
+            state = definitions.dispatcher_state(function)
+            return functools.singledispatch, (function.__wrapped__,), state, None, None, definitions.set_dispatcher
+        if parameters := getattr(function, "__type_params__", ()):
+            reduced[2][1]["__type_params__"] = parameters
+        return reduced
+
+
+def _statement(obj: Any, source: str, values: list[Any], run: Callable[..., Any]) -> tuple[Any, ...]:
+    """Pickle a definition first and its lazy values afterwards, because they may refer to the definition."""
+    key = definitions.key_of(obj)
+    later = Reduced(definitions.define, (f"values of {key}", list))
+    arguments = key, run, source, obj.__module__, later
+    return definitions.define, arguments, (later, values), None, None, definitions.set_values
+
+
+def _parameter(parameter: Any) -> tuple[Any, ...]:
+    """Pickle a type parameter with all its options. cloudpickle's registry preserves its identity."""
+    names = () if type(parameter) is typing.TypeVarTuple else ("bound", "covariant", "contravariant", "infer_variance")
+    options = {name: value for name in names if (value := getattr(parameter, f"__{name}__", None))}
+    if hasattr(parameter, "has_default") and parameter.has_default():
+        options["default"] = parameter.__default__
+    arguments = parameter.__name__, *getattr(parameter, "__constraints__", ())
+    made, registry = Reduced(functools.partial(type(parameter), **options), arguments), cloudpickle.cloudpickle
+    state = None, {"__module__": parameter.__module__}
+    return registry._lookup_class_or_track, (registry._get_or_create_tracker_id(parameter), made), state
+
+
+def _must_be_lazy(value: Any) -> bool:
+    """Return whether a bound is unresolved, or may need its own type parameter, as in `class Node[T: Node]`."""
+    if isinstance(value, type):
+        values: list[Any] = []
+        for parameter in vars(value).get("__type_params__", ()) if value.__module__ != "builtins" else ():
+            definitions.parameter_source(parameter, values)
+        return bool(values) or any(map(_must_be_lazy, vars(value).get("__orig_bases__", value.__bases__)))
+    inner = value if type(value) is list else filter(None, (typing.get_origin(value), *typing.get_args(value)))
+    return isinstance(value, Unresolved) or any(map(_must_be_lazy, inner))
+
+
+def _annotations(owner: Any) -> dict[str, Any]:
+    """Return the annotations of Python 3.14, with forward references for those that cannot be evaluated."""
+    if sys.version_info >= (3, 14):
+        return annotationlib.get_annotations(owner, format=annotationlib.Format.FORWARDREF)
+    return {}
+
+
+def _with_forward_references(function: FunctionType) -> FunctionType:
+    copy = FunctionType(function.__code__, function.__globals__, None, function.__defaults__, function.__closure__)
+    for name in ("__name__", "__qualname__", "__module__", "__doc__", "__kwdefaults__", "__dict__"):
+        setattr(copy, name, getattr(function, name))
+    copy.__annotations__ = _annotations(function)
+    return copy
+
+
+def _with_annotations(cls: type, reduced: Any) -> Any:
+    """Add the lazy annotations of a class to its state. cloudpickle sends them only if they have been evaluated."""
+    if reduced is not NotImplemented and len(reduced) == 6 and (annotations := _annotations(cls)):
+        attributes = reduced[2][0]
+        for name in ("__annotate_func__", "__annotations_cache__"):
+            attributes.pop(name, None)
+        attributes["__annotations__"] = annotations
+    return reduced

@@ -1,0 +1,15 @@
+"""The exception for a call whose process was lost. Import this module late, because its base class is a slow import."""
+
+from __future__ import annotations
+
+from concurrent.futures.process import BrokenProcessPool
+
+from ...peers.errors import JobFailed
+
+
+class ProcessLost(JobFailed, BrokenProcessPool):
+    """A failed job that code written for `ProcessPoolExecutor` also catches."""
+
+    @property
+    def code(self) -> str:
+        return JobFailed.__name__

@@ -1,0 +1,86 @@
+"""Finds the class of this program that a pickled result means.
+
+A class of the script travels by value, with a key by which results refer to it. A reused result has the key from an
+earlier run, or from before a notebook cell defined the class again. So a key also holds the name of its class, and the
+result gets the class of that name which the reusing call refers to. Type aliases and `NewType` work in the same way.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import Any, TypeAlias
+
+from ...peers.errors import NotFound
+
+Reached: TypeAlias = dict[str, dict[int, tuple[Any, str]]]  # classes and their digests, by name and then by `id`
+
+# The classes that the fingerprints of some calls have reached. It is set while those calls are submitted, and while
+# their reused results are unpickled.
+reached: ContextVar[Reached | None] = ContextVar("penstock-reached", default=None)
+
+
+@contextmanager
+def using(classes: Reached | None) -> Iterator[None]:
+    """Set `reached` within the block."""
+    token = reached.set(classes)
+    try:
+        yield
+    finally:
+        reached.reset(token)
+
+
+def note(cls: Any, digest: bytes) -> bytes:
+    """Record that a fingerprint has reached a class, and return the class's digest."""
+    if (classes := reached.get()) is not None:
+        classes.setdefault(_name_of(cls), {}).setdefault(id(cls), (cls, digest[:8].hex()))
+    return digest
+
+
+def new_key(cls: Any) -> str:
+    """Return a unique key for a class. The digest in it tells apart the classes that one factory function makes."""
+    name = _name_of(cls)
+    _, digest = (reached.get() or {}).get(name, {}).get(id(cls), (None, ""))
+    return f"{os.urandom(8).hex()} {digest} {name}"
+
+
+def find(key: str, sent: Any) -> Any:
+    """Return the class that a key means. `sent` is the class that this process has sent with the key, or None.
+
+    Raises NotFound rather than guess between several classes.
+    """
+    classes = reached.get()
+    if sent is not None and (classes is None or " " not in key):
+        return sent
+    hint = "compute the result again with reuse=False"
+    if " " not in key:
+        raise NotFound("an earlier version of Penstock has stored this result without the names of its classes", hint)
+    _, digest, name = key.split(" ", 2)
+    used = (classes or {}).get(name, {})
+    if id(sent) in used:
+        return sent
+    found = [cls for cls, own in used.values() if len(used) == 1 or own == digest] if used else _named(name)
+    if len(found) == 1:
+        return found[0]
+    if sent is not None and not used:
+        return sent
+    problem = "has several classes" if used or found else "has no class"
+    raise NotFound(f"the result refers to {name.partition(':')[2]}, and this program {problem} of that name", hint)
+
+
+def _name_of(cls: Any) -> str:
+    return f"{cls.__module__}:{getattr(cls, '__qualname__', cls.__name__)}"
+
+
+def _named(name: str) -> list[Any]:
+    """Return the classes of this name that are globals of their module, or are nested in a global class."""
+    module, _, path = name.partition(":")
+    home = nested = sys.modules.get(module)
+    for part in path.split("."):
+        nested = getattr(nested, part, None)
+    values = {id(each): each for each in (nested, *getattr(home, "__dict__", {}).values())}.values()
+    kinds = (it for it in values if issubclass(type(it), type) or type(it).__name__ in ("NewType", "TypeAliasType"))
+    return [each for each in kinds if _name_of(each) == name]
