@@ -141,7 +141,7 @@ def _with_annotations(cls: type, reduced: Any) -> Any:
     """Add the lazy annotations of a class to its state. cloudpickle sends them only if they have been evaluated."""
     if reduced is not NotImplemented and len(reduced) == 6 and (annotations := _annotations(cls)):
         attributes = reduced[2][0]
-        for name in ("__annotate_func__", "__annotations_cache__"):
+        for name in ("__annotate_func__", "__annotations_cache__", "__classdictcell__"):
             attributes.pop(name, None)
         attributes["__annotations__"] = annotations
     return reduced

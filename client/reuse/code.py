@@ -41,6 +41,7 @@ _ANY_ATTRIBUTE: Final = frozenset({"getattr", "vars", "__dict__", "attrgetter", 
 # These class attributes are caches or positions, which differ between two runs of the same program.
 _UNSTABLE: Final = re.compile(
     "__(module|doc|dict|weakref|slotnames|firstlineno|signature|annotat.*|pydantic_(?!fields__).*)__$|_abc_impl$"
+    "|__classdictcell__$"
 )
 _HEAP_TYPE: Final = 1 << 9  # the flag of classes that were created at run time
 

@@ -16,7 +16,15 @@ from test import test_concurrent_futures as cases
 import penstock
 
 if hasattr(cases, "__path__"):  # Later releases of Python have split the module into a package.
-    PARTS = ["util", "test_init", "test_shutdown", "test_wait", "test_as_completed", "test_process_pool"]
+    PARTS = [
+        "util",
+        "test_init",
+        "test_shutdown",
+        "test_wait",
+        "test_as_completed",
+        "test_process_pool",
+        "test_deadlock",
+    ]
     modules = [import_module(f"{cases.__name__}.{part}") for part in PARTS]
     cases = SimpleNamespace(**{name: value for module in modules for name, value in vars(module).items()})
 
@@ -25,7 +33,8 @@ EXCLUDED = {
         "test_processes_terminate", "test_context_manager_shutdown", "test_del_shutdown", "test_shutdown_no_wait",
         "test_killed_child", "test_idle_process_reuse_one", "test_idle_process_reuse_multiple", "test_saturation",
         "test_max_tasks_per_child", "test_max_tasks_per_child_defaults_to_spawn_context",
-        "test_python_finalization_error",
+        "test_python_finalization_error", "test_shutdown_deadlock_pickle",
+        "test_gh105829_should_not_deadlock_if_wakeup_pipe_full",
     ],
     "starts a program that creates a ProcessPoolExecutor by its name": [
         "test_interpreter_shutdown", "test_submit_after_interpreter_shutdown", "test_hang_issue39205",
@@ -33,6 +42,14 @@ EXCLUDED = {
     ],
     "expects the traceback as a private exception of the standard library": ["test_traceback"],
     "expects that a call can no longer be cancelled as soon as submit() returns": ["test_cancel_futures"],
+    "expects a call that cannot be pickled to fail its future, but submit() raises": ["test_error_at_task_pickle"],
+    "expects a pickle that cannot be loaded to break the pool, but only its own future fails": [
+        "test_error_at_task_unpickle", "test_exit_at_task_unpickle",
+        "test_error_during_result_unpickle_in_result_handler",
+    ],
+    "expects a future to raise the SystemExit of a worker, but it raises JobFailed": [
+        "test_exit_during_func_exec_on_worker", "test_exit_during_result_pickle_on_worker",
+    ],
     "is for Windows": ["test_max_workers_too_large"],
 }  # fmt: skip
 
@@ -77,4 +94,8 @@ class TestAsCompleted(WithLocal, cases.AsCompletedTests, unittest.TestCase):
 
 
 class TestExecutor(WithLocal, cases.ProcessPoolExecutorTest, unittest.TestCase):
+    pass
+
+
+class TestDeadlock(WithLocal, cases.ExecutorDeadlockTest, unittest.TestCase):
     pass

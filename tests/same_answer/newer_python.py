@@ -66,7 +66,7 @@ TYPE_DEFAULTS = """
         pass
 
     def work(x):
-        return str((U.__default__, Old[int], New[str], Pair.__type_params__[1].__default__, Pair[int]))
+        return str((U.__default__, Old[int].__args__, New[str].__args__, Pair.__type_params__[1].__default__, Pair[int]))
 """
 CLASS_ANNOTATIONS = """
     import functools
@@ -181,8 +181,8 @@ def compare_newer_scripts(python: Path, environment: Mapping[str, str], director
             same = Comparison(directory / name, python, environment)
             same(script)
             control, first, second = (same.run(executor, script) for executor in ("fork", "study", "study"))
-            assert (first.stdout, first.warnings) == (control.stdout, "")
-            assert (second.stdout, second.warnings, second.computed) == (control.stdout, "", 0)
+            assert (first.stdout, first.warnings) == (control.stdout, ""), first
+            assert (second.stdout, second.warnings, second.computed) == (control.stdout, "", 0), second
     if minor >= 14:
         for method in ("terminate_workers", "kill_workers"):
             Comparison(directory / method, python, environment)(STOPPING, arguments=[method])

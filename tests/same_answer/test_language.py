@@ -194,3 +194,64 @@ def test_the_workers_are_stopped_in_the_middle_of_a_call(same, method):
     """The control needs Python 3.14, so tests/release/test_versions.py checks this answer."""
     ours = same.run("local", STOPPING, arguments=[method])
     assert (ours.stdout, ours.stderr) == (STOPPED, "")
+
+
+def test_a_crash_can_be_pickled_and_an_exception_of_the_same_name_is_no_crash(same):
+    script = """
+        import os, pickle, threading
+        from concurrent.futures.process import BrokenProcessPool
+
+        class WorkerDied(Exception):
+            pass
+
+        def fail():
+            raise WorkerDied(threading.Lock())
+
+        with Pool() as pool:
+            for future in pool.submit(os._exit, 3), pool.submit(fail):
+                error = pickle.loads(pickle.dumps(future.exception()))
+                print(error.code, str(error) == str(future.exception()), isinstance(error, BrokenProcessPool))
+    """
+    assert same.run("local", script).stdout == "JobFailed True True\nJobFailed True False\n"
+
+
+def test_an_exception_that_exits_when_it_is_unpickled_fails_its_future(same):
+    same("""
+        import sys
+
+        class Leaving(Exception):
+            def __reduce__(self):
+                return sys.exit, (1,)
+
+        def work():
+            raise Leaving()
+
+        if __name__ == "__main__":
+            with Pool() as pool:
+                print(isinstance(pool.submit(work).exception(timeout=60), Exception))
+    """)
+
+
+def test_a_study_is_taken_over_unless_its_executor_is_inside_its_block(same):
+    script = """
+        import time
+
+        def work(x):
+            time.sleep(0.1)
+            return x
+
+        first = Pool()
+        futures = [first.submit(work, 1)]
+        futures.append(Pool().submit(work, 2))
+        with Pool() as pool:
+            print([future.result(timeout=0) for future in futures])
+            try:
+                first.submit(work, 3)
+            except RuntimeError as error:
+                print("taken over" in str(error))
+            try:
+                Pool()
+            except penstock.AlreadyExists as error:
+                print("`with` block" in str(error), pool.submit(work, 3).result())
+    """
+    assert same.run("study", script).stdout == "[1, 2]\nTrue\nTrue 3\n"

@@ -106,3 +106,26 @@ def test_a_cell_with_a_study_and_a_class_runs_again(cell, opening):
         output = cell(text)
         assert (output.stdout, output.computed, output.warnings) == ("True True\n", computed, "")
     cell("pool.shutdown()")
+
+
+def test_an_edit_counts_only_once_autoreload_has_reloaded_the_module(cell, tmp_path):
+    cell("%load_ext autoreload\n%autoreload 1")
+    cell("""
+        import model, os, pathlib, penstock
+
+        def edit(value):
+            later = os.stat("model.py").st_mtime + 2
+            pathlib.Path("model.py").write_text(f"G = {value}\\ndef weight(mass): return G * mass\\n")
+            os.utime("model.py", (later, later))
+
+        pool = penstock.Executor.local(max_workers=1)
+        pool.submit(model.weight, 1).result()
+        edit(-1)
+    """)
+    assert compare(cell, "model.weight") == "[9.81, 19.62]\n"
+    cell("edit(-2)")
+    assert compare(cell, "model.weight") == "[9.81, 19.62]\n"
+    cell("%aimport model")
+    cell("edit(-3)")
+    assert compare(cell, "model.weight") == "[-3, -6]\n"
+    cell("pool.shutdown()")
