@@ -37,7 +37,7 @@ from .connection.steps import Deadline
 from .factory import connect
 from .jobs import namesakes
 from .jobs.functions import FUNCTIONS_QUEUE
-from .jobs.futures import Begun, FutureReader, JobFuture, StoredResult, as_future, process_lost, withdraw
+from .jobs.futures import Begun, FutureReader, JobFuture, as_future, process_lost, withdraw
 from .jobs.spec import Arguments, JobSpec, Reuse, is_task, spec_for, warn_of_partial
 from .jobs.submit import with_queue
 from .jobs.support import EXECUTOR, LOCAL, warn_once
@@ -52,6 +52,7 @@ from .types.message_options import JobOptions
 if TYPE_CHECKING:
     from .reuse.executors import Reuser
     from .reuse.reports import Tally
+    from .reuse.samples import Samples
 
 log = logging.getLogger("penstock")
 
@@ -161,6 +162,7 @@ class Executor(futures.Executor):
         self._is_forced = reuse is False
         self._files = patterns, os.getcwd()
         self._reuser: Reuser | None = None
+        self._samples: Samples | None = None
         self._tallies: dict[str, Tally] = {}  # the counts of reused calls to report at shutdown, by the function's name
         self._calls = CallOptions(
             wishes,
@@ -497,8 +499,11 @@ class Executor(futures.Executor):
         from .reuse.calls import Target, submit_planned
         from .reuse.executors import name_of, plan_jobs
         from .reuse.reports import Tally
+        from .reuse.samples import Samples
 
         task, stored = spec.source, self._client._stored_results(spec.queue)
+        stored.has_earlier = self._broker is None or self._broker.has_earlier_results
+        self._samples = self._samples or Samples()
         name = name_of(function if task is None else task.function)
         tally = Tally(name) if reports else self._tallies.setdefault(name, Tally(name))
         if task is not None and self._broker is None:
@@ -513,7 +518,7 @@ class Executor(futures.Executor):
                 calls = starmap(prepare, calls)
             planned = self._reuser.plan(target, function, prepared, calls, is_lazy, tally)
         with namesakes.using({}):  # `planned` is lazy, so the fingerprints are computed in this block.
-            submit_planned(target, planned, tally, begun)
+            submit_planned(target, planned, tally, begun, None if task and task._reuse_ms else self._samples)
         if reports:
             tally.report()
         return begun
@@ -653,12 +658,13 @@ def _results_in_order(begun: Begun, calls: Iterator[object], deadline: Deadline)
 
 def _results_as_they_come(begun: Begun, deadline: Deadline) -> Iterator[Any]:
     with _withdrawn(begun):
+        begun.extend([as_future(begun.popleft()) for _ in range(len(begun))])
         for future in futures.as_completed([*map(as_future, begun)], deadline.left_s):
             yield future.result()
 
 
 @contextmanager
-def _withdrawn(calls: Iterable[JobFuture | StoredResult]) -> Iterator[None]:
+def _withdrawn(calls: Begun) -> Iterator[None]:
     """Cancel the calls that have not started if the block raises an exception.
 
     On Ctrl-C, also cancel the running calls. The signal reaches a program's child processes, but not a pool's workers.

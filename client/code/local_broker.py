@@ -19,7 +19,7 @@ from ...peers.job_needs import NEED_OPTIONS, pack_needs
 from ...peers.units import size_text
 from ..jobs.spec import JobSpec
 from ..jobs.support import warn_once
-from .study import DATA, lock
+from .study import DATA, has_earlier_results, lock
 
 PROGRAM = "penstock.cli.local.private_pool"
 OPENED = "opened"  # The file that shows that a study is ready for new calls.
@@ -47,6 +47,7 @@ class LocalBroker:
         self._pid = os.getpid()
         self._is_closing = False
         locks = [] if study is None else [lock(study)]
+        self.has_earlier_results = study is not None and has_earlier_results(study)
         answer, answering = os.pipe()
         settings = {
             "parent": self._pid, "answer": answering, "ranks": ranks, "jobs_per_process": jobs_per_process,

@@ -28,10 +28,10 @@ from typing import Any, Final, NamedTuple
 
 from ..jobs.spec import is_task
 from ..jobs.support import warn_once
-from .constants import LOOK_UPS, global_generator, names_in_strings, referenced
 from . import definitions, reducers, unpickling
+from .constants import LOOK_UPS, global_generator, names_in_strings, referenced
 from .modules import attributes_of, codes_in
-from .reducers import Reduced as _Reduced
+from .reducers import Reduced
 from .rows import LARGE_BYTES
 from .state.contents import Contents, is_importable
 from .statements import Key, has_identity, home_of
@@ -83,7 +83,7 @@ class Findings:
         # maps the `id` of a value to the mutable globals nested in that value, by name
         self._inside: dict[int, dict[str, Any]] = {}
         self._fingerprints: dict[int, tuple[object, bytes]] = {}
-        self._imported: dict[int, _Reduced] = {}
+        self._imported: dict[int, Reduced] = {}
 
     def fingerprint(self, value: object) -> bytes:
         """Return a hash or other short bytes that change whenever `value` changes.
@@ -140,7 +140,7 @@ class Findings:
             if digest is None:
                 self.roots[home] = home
             arguments = (None if digest is None else value), home, digest
-            self._imported[id(value)] = _Reduced(operator.call, (_IMPORTED, arguments))
+            self._imported[id(value)] = Reduced(operator.call, (_IMPORTED, arguments))
         return self._imported[id(value)]
 
 
@@ -191,7 +191,7 @@ def _dump_function(function: Any, findings: Findings) -> Pickled:
     try:
         name = getattr(function, "__qualname__", None)
         if isinstance(name, str) and findings.main.get(name) is function:
-            return dump(_Reduced(unpickling.keep, (name, findings.fingerprint(function), function)), findings)
+            return dump(Reduced(unpickling.keep, (name, findings.fingerprint(function), function)), findings)
         return dump(function, findings)
     finally:
         findings.writes_mapped, findings.is_of_globals = before, False
@@ -248,9 +248,9 @@ class _SmallFile(io.BytesIO):
         return super().write(data)
 
 
-_GLOBALS: Final = _Reduced(unpickling.current_globals)
+_GLOBALS: Final = Reduced(unpickling.current_globals)
 # An older pool lacks the function, and takes the copy.
-_IMPORTED: Final = _Reduced(getattr, (unpickling, "imported", operator.itemgetter(0)))
+_IMPORTED: Final = Reduced(getattr, (unpickling, "imported", operator.itemgetter(0)))
 
 
 class _Pickler(reducers.Pickler):
@@ -270,7 +270,7 @@ class _Pickler(reducers.Pickler):
             findings.roots[id(obj.__code__ if kind is FunctionType else obj)] = obj
             if reduced := _imported_task(obj, findings):
                 return reduced
-        elif findings.is_of_globals and kind is not _Reduced:
+        elif findings.is_of_globals and kind is not Reduced:
             if name := global_generator(obj):
                 return pkgutil.resolve_name, (name,)
             if findings.sends_state and (imported := findings.imported(obj)) is not obj:
@@ -294,9 +294,9 @@ class _Pickler(reducers.Pickler):
         if kind is object:
             return unpickling.sentinel, (id(obj),)
         if issubclass(kind, ModuleType):
-            findings.modules.add(obj.__name__)
-            if kind is not ModuleType and sys.modules.get(obj.__name__) is obj:  # cloudpickle refuses subclasses.
-                return import_module, (obj.__name__,)
+            findings.modules.add(name := obj.__name__)
+            if kind is not ModuleType and sys.modules.get(name) is obj:  # cloudpickle refuses subclasses.
+                return import_module, (name,)
         elif _is_mapped(obj):
             return _mapped(obj, findings)
         return super().reducer_override(obj)

@@ -122,7 +122,8 @@ def arguments_of(call: Call) -> tuple[list[Any], dict[str, Any]] | None:
 
 def key_of(names: Key) -> Key | None:
     """Return the key for a dotted name of the script, or None if the name does not start at something imported."""
-    root, key = value_at(("__main__", names[0])), None
+    root = value_at(("__main__", names[0]))
+    key: Key | None = None
     if issubclass(type(root), ModuleType):
         key = (root.__name__,)
     elif isinstance(root, type | FunctionType | BuiltinFunctionType):
@@ -189,7 +190,7 @@ def _facts(text: str | bytes) -> _Facts:
     except (SyntaxError, ValueError):  # A cell with a mistake has not run.
         return facts
     guards = [it for it in tree.body if isinstance(it, ast.If) and "__name__ == '__main__'" in ast.unparse(it.test)]
-    certain = {id(it) for block in (tree, *guards) for it in block.body}
+    certain = {id(it) for block in (tree.body, *(each.body for each in guards)) for it in block}
     used = {it.id for it in ast.walk(tree) if isinstance(it, ast.Name)}
     for node in top_level(tree):
         match node:

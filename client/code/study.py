@@ -14,6 +14,7 @@ from ...peers.system import system
 OWN: Final = "penstock-study"  # Penstock's subdirectory of a study; the user may keep other files beside it
 DATA: Final = "data"  # the broker's data directory inside OWN
 LOCK: Final = "lock"
+RECORDED: Final = "recorded"  # This file shows that the study has never had results of Penstock 0.4.0.
 EXIT_S: Final = 20.0  # how long the broker of a program that was killed may take to exit
 LOOK_S: Final = 0.05
 
@@ -32,6 +33,13 @@ def study_in(directory: str | os.PathLike[str], must_exist: bool) -> Path:
         hint = 'give a directory that you can write to, as in Executor.local("study")'
         raise InvalidArgument(f"{directory} cannot hold a study: {error.strerror}", hint) from error
     return study
+
+
+def has_earlier_results(study: Path) -> bool:
+    """Return whether a study may have results of Penstock 0.4.0. Call this before the study's broker starts."""
+    if not (study / DATA).exists():
+        (study / RECORDED).touch()
+    return not (study / RECORDED).exists()
 
 
 def lock(study: Path) -> int:

@@ -22,8 +22,8 @@ from types import CellType, CodeType, FunctionType, ModuleType
 from typing import Any
 
 from ...peers.errors import InvalidArgument
-from .statements import MISSING, Key, value_at
 from ..jobs import namesakes
+from .statements import MISSING, Key, value_at
 
 SEARCHED_MAX = 100_000  # `replace_inside` gives up after searching this many objects
 

@@ -13,7 +13,7 @@ import sys
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
 from typing import Any, NamedTuple, TypeAlias
@@ -86,11 +86,29 @@ class _Known(NamedTuple):
         return self.offset
 
 
+class Unread:
+    """Counts the results of a series of equal calls that the submitting thread has not read."""
+
+    __slots__ = ("count", "group", "is_repeated", "length", "thread")
+
+    def __init__(self, group: object, thread: int, is_repeated: bool) -> None:
+        self.group, self.thread, self.is_repeated = group, thread, is_repeated
+        self.count = self.length = 0
+
+
+def _mark_read(call: JobFuture | StoredResult) -> None:
+    if (series := call._unread) is not None and series.thread == threading.get_ident():
+        call._unread = None
+        series.count -= 1
+
+
 class JobFuture(Future[Any]):
     """A `concurrent.futures.Future` for the result of a job. `Executor.submit` returns one.
 
     It works with `concurrent.futures.wait` and `concurrent.futures.as_completed`.
     """
+
+    _unread: Unread | None = None
 
     def __init__(self, reader: FutureReader, receipt: Receipt | _Known, pickled: bool = False) -> None:
         super().__init__()
@@ -113,6 +131,26 @@ class JobFuture(Future[Any]):
         """
         return f"{self._reader.queue}/{self._receipt.wait()}"
 
+    def result(self, timeout: float | None = None) -> Any:
+        """Wait for the call, and return its result or raise its exception."""
+        try:
+            return super().result(timeout)
+        finally:
+            if self._unread is not None and self.done():
+                _mark_read(self)
+            del self  # The exception's traceback would otherwise keep this future alive.
+
+    def exception(self, timeout: float | None = None) -> BaseException | None:
+        """Wait for the call, and return its exception, or None if it has succeeded."""
+        if (error := super().exception(timeout)) is not None:
+            _mark_read(self)
+        return error
+
+    def add_done_callback(self, fn: Callable[[Future[Any]], object]) -> None:
+        """Arrange for `fn` to be called with this future when it is done."""
+        self._unread = None  # The moment at which a callback reads the result differs between runs, so it never counts.
+        super().add_done_callback(fn)
+
     def cancel(self) -> bool:
         """Cancel the call, and return whether it is cancelled. This fails once a pool has leased the job.
 
@@ -120,6 +158,7 @@ class JobFuture(Future[Any]):
         """
         if not self.done() and self._reader.withdraw([self]):
             self._end_cancelled()
+            _mark_read(self)
         return self.cancelled()
 
     def running(self) -> bool:
@@ -167,19 +206,22 @@ class JobFuture(Future[Any]):
 class StoredResult:
     """A stand-in for the future of a call whose result was reused. It is several times cheaper than a future."""
 
-    __slots__ = ("_classes", "_outcome", "_pickled", "_reader")
+    __slots__ = ("_classes", "_outcome", "_pickled", "_reader", "_unread")
 
     def __init__(self, reader: FutureReader, outcome: JobOutcome, pickled: bool) -> None:
         self._reader, self._outcome, self._pickled = reader, outcome, pickled
         self._classes = namesakes.reached.get()
+        self._unread: Unread | None = None
 
     def result(self, timeout: float | None = None) -> Any:
+        _mark_read(self)
         return _unpickled(self._classes, pickle.loads, self._outcome.value) if self._pickled else self._outcome.value
 
     def future(self) -> JobFuture:
         """Return a real future that has this result."""
         future = JobFuture(self._reader, _Known(self._outcome.offset, 0), self._pickled)
         future._unpack, future._classes = self._outcome._unpack, self._classes
+        future._unread, self._unread = self._unread, None
         _settle(future, self._outcome)
         return future
 
@@ -209,11 +251,13 @@ def _ctrl_c_has_ended_this() -> bool:
     return not threading.main_thread().is_alive() and isinstance(getattr(sys, "last_value", None), KeyboardInterrupt)
 
 
-def withdraw(futures: Iterable[JobFuture | StoredResult], running: bool = False) -> None:
+def withdraw(futures: Collection[JobFuture | StoredResult], running: bool = False) -> None:
     """Cancel the calls that no pool has leased yet. After Ctrl-C, pass `running` to stop the leased calls too.
 
     All futures must belong to one queue. Errors from the broker are ignored.
     """
+    for future in futures:  # Nobody will read these results, so an equal call need not be another sample.
+        _mark_read(future)
     waiting = [future for future in futures if isinstance(future, JobFuture) and not future.done()]
     if waiting:
         with suppress(PenstockError):

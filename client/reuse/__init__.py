@@ -8,6 +8,8 @@ Such a job has a fingerprint of the call as its deduplication id, so the broker 
 | `values` | computes digests of data that are the same in every process |
 | `code` | finds everything that a function depends on, and computes a digest of each part |
 | `stored` | looks up the jobs with given fingerprints, and submits the missing jobs |
+| `earlier` | finds the results that Penstock 0.4.0 has stored |
+| `samples` | numbers the equal calls of an executor, so that each has its own result |
 | `reports` | tells the user how many calls were reused, and why the others were not |
 | `tasks`, `executors` | compute the ids for the jobs of a task, and for the calls of an executor |
 | `calls` | turns an executor's calls into futures |

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
@@ -12,12 +13,14 @@ from ..code.calls import Made
 from ..connection.steps import Deadline, Steps
 from ..jobs.array_reading import ArrayReading
 from ..jobs.completions import present_cursor
-from ..jobs.futures import Begun, FutureReader, JobFuture, StoredResult
+from ..jobs.futures import Begun, FutureReader, JobFuture, StoredResult, Unread
 from ..jobs.outcomes import JobOutcome, Unpacker
 from ..jobs.spec import JobSpec
 from ..jobs.submit import SUBMIT_BYTES, Batch
 from ..types.job_ids import spans_of
+from .earlier import find_earlier
 from .reports import FORCED, Tally
+from .samples import Samples
 from .stored import StoredResults, Wanted, missing
 
 CALLS_MAX: Final = FOUND_MAX  # the most calls that are looked up together
@@ -34,6 +37,7 @@ class Planned(NamedTuple):
     make: Callable[[], Made]
     is_fixed: bool = True
     doubt: str = ""
+    earlier: str = ""  # the id that Penstock 0.4.0 gave the call
 
 
 class Target(NamedTuple):
@@ -45,27 +49,38 @@ class Target(NamedTuple):
     is_pickled: bool = False
 
 
-def submit_planned(target: Target, calls: Iterable[Planned], tally: Tally, begun: Begun) -> None:
-    """Add a future for each call to `begun`. Calls are looked up together unless their arguments may change."""
+def submit_planned(
+    target: Target, calls: Iterable[Planned], tally: Tally, begun: Begun, samples: Samples | None
+) -> None:
+    """Add a future for each call to `begun`. Calls are looked up together unless their arguments may change.
+
+    Without `samples`, equal calls share one job.
+    """
     some: list[Planned] = []
     for call in calls:
         some.append(call)
         if len(some) >= CALLS_MAX or not call.is_fixed:
-            _submit(target, some, tally, begun)
+            _submit(target, some, tally, begun, samples)
             some = []
     if some:
-        _submit(target, some, tally, begun)
+        _submit(target, some, tally, begun, samples)
 
 
-def _submit(target: Target, planned: Sequence[Planned], tally: Tally, begun: Begun) -> None:
+def _submit(target: Target, planned: Sequence[Planned], tally: Tally, begun: Begun, samples: Samples | None) -> None:
     reader, stored, spec, is_pickled = target
     assert spec.reuse is not None
     _, header, args = spec.pack(b"")
     like = Batch([b""], [header], args)
     # A call without a fingerprint is not looked up, and its random id joins no other call.
     calls = [Wanted(each.id or os.urandom(16).hex(), like, 0, each.doubt or FORCED) for each in planned]
+    series, group = list[Unread | None](), weakref.ref(begun)  # All calls of a `map` share `begun`.
+    for call, each in zip(calls, planned, strict=True):
+        call.id, unread = samples.number(each.id, group) if samples and each.id else (call.id, None)
+        call.earlier = each.earlier if call.id == each.id else ""
+        series.append(unread)
     cursor = reader._run(present_cursor())  # Jobs that are unfinished at the lookup will finish after this position.
     reader._run(stored.find([call for call in calls if call.state == FORCED], spec.reuse))
+    reader._run(find_earlier(stored, calls, spec.reuse))
     done = sorted({call.offset for call in calls if call.offset is not None and call.state == Stored.DONE})
     results = reader._run(_results(reader.queue, done, spec.unpack))
     futures: list[JobFuture | StoredResult | None] = [None] * len(calls)
@@ -87,6 +102,15 @@ def _submit(target: Target, planned: Sequence[Planned], tally: Tally, begun: Beg
                 futures[index] = reader.adopt((call.first or call).offset, cursor, None, is_pickled, spec.unpack)
     finally:  # After an error or Ctrl-C, the caller cancels the calls that were submitted.
         begun.extend(filter(None, futures))
+        for made, unread in zip(futures, series, strict=True):
+            if made is not None:
+                made._unread = unread
+            elif unread is not None:
+                unread.count -= 1
+    if samples and any(
+        it and it.is_repeated and call.state == Stored.DONE for it, call in zip(series, calls, strict=True)
+    ):
+        samples.note_repetition(tally.name)
     tally.add([call.state for call in calls])
 
 

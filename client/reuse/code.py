@@ -9,13 +9,14 @@ from __future__ import annotations
 
 import ast
 import dis
+import inspect
 import os
 import re
 import sys
 from collections import deque
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from hashlib import file_digest, sha256
 from importlib.util import find_spec
 from types import CodeType, FunctionType, ModuleType
@@ -85,6 +86,14 @@ def doubting(what: str) -> Iterator[None]:
         raise Doubt(f"{what} has no fingerprint ({type(error).__name__}: {error})") from error
 
 
+class Digests(NamedTuple):
+    """The digests of a call's arguments with and without the order of dictionaries, and whether they are plain data."""
+
+    ordered: bytes
+    is_plain: bool
+    unordered: bytes
+
+
 class Fingerprint:
     """The parts of one function, as they are at this moment. Raises Doubt."""
 
@@ -92,23 +101,36 @@ class Fingerprint:
         walker = _CodeWalker(scope)
         self.parts = walker.parts_of(function, what)
         self.digest = digest_of_parts(self.parts)
+        self.function = function
         self._scope, self._sentinels, self._unread = scope, walker.sentinels, walker.unread_globals()
         self._of_arguments: dict[object, bytes] = {}  # the digests of the classes and functions in arguments
 
-    def of_arguments(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple[bytes, bool]:
-        """Return the digest of a call's arguments, and whether they are only plain data. Raises Doubt."""
-        flat = (len(args), *args)
-        if kwargs:
-            flat += (*(names := sorted(kwargs)), *map(kwargs.__getitem__, names))
+    def of_arguments(self, args: Sequence[Any], kwargs: Mapping[str, Any], needs_unordered: bool = True) -> Digests:
+        """Return the digests of a call's arguments. Raises Doubt."""
+        names = [*kwargs] if len(kwargs) > 1 and self._sees_order_of_keywords else sorted(kwargs)
+        digest, is_plain, has_order = self._of_flat((len(args), *args, *names, *map(kwargs.get, names)), False)
+        if not needs_unordered or not (has_order or (kwargs and names != sorted(names))):
+            return Digests(digest, is_plain, digest)
+        names.sort()
+        return Digests(digest, is_plain, self._of_flat((len(args), *args, *names, *map(kwargs.get, names)), True)[0])
+
+    @cached_property
+    def _sees_order_of_keywords(self) -> bool:
+        try:
+            return any(it.kind is it.VAR_KEYWORD for it in inspect.signature(self.function).parameters.values())
+        except (TypeError, ValueError, NameError):  # The function has no signature, as `dict` has none.
+            return True
+
+    def _of_flat(self, flat: tuple[Any, ...], ignores_order: bool) -> tuple[bytes, bool, bool]:
         if not self._unread and (digest := digest_of_atoms(flat)) is not None:
-            return digest, True
-        walker = _ArgumentWalker(self._of_code, self._sentinels)
+            return digest, True, False
+        walker = _ArgumentWalker(self._of_code, self._sentinels, ignores_order)
         with doubting("an argument"):
             digest = walker.digest(flat)
         # Such a global is not sent with the call, so the worker has whatever value an earlier call has left there.
         if named := self._unread.intersection(referenced(walker.queries)):
             raise Doubt(f"a query in its arguments reads the global {min(named)}")
-        return digest, walker.is_plain
+        return digest, walker.is_plain, walker.has_order
 
     def forget_arguments(self) -> None:
         """Drop the cached digests of classes and functions in arguments, because the user's code has run since."""
@@ -121,8 +143,8 @@ class Fingerprint:
 
 
 class _ArgumentWalker(Digester):
-    def __init__(self, of_code: Callable[[Any], bytes], sentinels: dict[int, int]) -> None:
-        super().__init__(True, sentinels)
+    def __init__(self, of_code: Callable[[Any], bytes], sentinels: dict[int, int], ignores_order: bool) -> None:
+        super().__init__(ignores_order, sentinels)
         self._of_code = of_code
 
     def of_code(self, value: FunctionType | type | ModuleType) -> bytes:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import os
 import pickle
+import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import groupby, islice, zip_longest
@@ -23,15 +24,17 @@ from ..jobs.futures import JobFuture
 from ..jobs.spec import Arguments
 from ..session.request import Request
 from .calls import CALLS_MAX, Planned, Target
-from .code import Fingerprint, Parts, Scope, digest_of_file, doubting, loaded_sources
+from .code import Digests, Fingerprint, Parts, Scope, digest_of_file, digest_of_parts, doubting, loaded_sources
 from .reports import Tally
-from .stored import StoredResults, job_id, with_options
+from .stored import StoredResults, ids_of, with_options
 from .tasks import check_of, identify
 from .values import Doubt, hashed
 
 log = logging.getLogger("penstock")
 
 COPIED_BYTES = 16 << 10  # larger arguments are not copied, but looked up one call at a time
+_ORDER = "the order in "
+_OF_ONE_FUNCTION = ("the function", "the arguments of the partial", "the version", "the module ")
 
 
 class Reuser:
@@ -45,6 +48,7 @@ class Reuser:
     ) -> None:
         self._maker, self._calls, self._version, self._study = maker, maker._options, version, study
         self._files, self._directory = files, directory
+        self._known: Parts = {}  # the latest digest of each part of any function
         self._first_start = self._start_parts()  # the fingerprint of the initializer, from when it was pickled
 
     def plan(
@@ -72,12 +76,14 @@ class Reuser:
         try:
             if spec.options.get("after") is not None:
                 raise Doubt("its jobs have the option after")
-            fingerprint, parts = self._parts_of(function, spec.reuse.version)
+            fingerprint, parts, newer = self._parts_of(function, spec.reuse.version)
         except Doubt as doubt:
             stored.warn(name, why := str(doubt))
             yield from (Planned(None, partial(make, *each), not is_lazy, why) for each in calls)
             return
-        prefix, tally.changed = reader._run(stored.prepare(name, with_options(parts, spec.options), spec.reuse.age_ms))
+        parts = with_options(parts, spec.options)
+        prefix, tally.changed = reader._run(stored.prepare(name, parts | newer, spec.reuse.age_ms))
+        earlier = stored.earlier_prefix(parts)
         # A pool that calls the function by its name may run its own files, so it has to compare the code.
         if not self._calls.is_pickled and spec.reuse.version is None:
             spec = spec.with_headers({REUSE: check_of(fingerprint)})
@@ -85,16 +91,17 @@ class Reuser:
             spec = spec.with_headers({STUDY: self._study.list_stamps(stamps.values()) if stamps else ""})
         for args, kwargs in calls:
             try:
-                digest, is_plain = fingerprint.of_arguments(args, kwargs)
+                digests = fingerprint.of_arguments(args, kwargs, bool(earlier))
             except Doubt as doubt:
                 stored.warn(name, doubt)
                 yield Planned(None, partial(make, args, kwargs), not is_lazy, str(doubt))
                 continue
             is_fixed = not is_lazy
             # The user's iterator may change an argument for the next call. A copy lets this call wait for its lookup.
-            if is_lazy and is_plain and len(data := pickle.dumps((args, kwargs))) <= COPIED_BYTES:
+            if is_lazy and digests.is_plain and len(data := pickle.dumps((args, kwargs))) <= COPIED_BYTES:
                 (args, kwargs), is_fixed = pickle.loads(data), True
-            yield Planned(job_id(prefix, digest), partial(make, args, kwargs), is_fixed)
+            id, earlier_id = ids_of(prefix, earlier, digests)
+            yield Planned(id, partial(make, args, kwargs), is_fixed, "", earlier_id)
             if not is_fixed:
                 fingerprint.forget_arguments()
 
@@ -110,19 +117,22 @@ class Reuser:
         try:
             initializer = Fingerprint(start.func, self._scope(self._version), "the initializer")
             parts = {f"{part} (initializer)": digest for part, digest in initializer.parts.items()}
-            return parts | {"the initargs": initializer.of_arguments(start.args, start.keywords)[0]}
+            return parts | _parts_of_arguments("the initargs", initializer.of_arguments(start.args, start.keywords))
         except Doubt as doubt:
             return doubt
 
-    def _parts_of(self, function: Any, version: str | None) -> tuple[Fingerprint, Parts]:
-        """Return a function's fingerprint, and its parts together with all that the executor declares. Raises Doubt."""
-        calls, scope, bound = self._calls, self._scope(version), None
+    def _parts_of(self, function: Any, version: str | None) -> tuple[Fingerprint, Parts, Parts]:
+        """Return a function's fingerprint, and its parts together with all that the executor declares. Raises Doubt.
+
+        The parts that Penstock 0.4.0 did not know are returned separately.
+        """
+        calls, scope, bound, whole = self._calls, self._scope(version), None, function
         if type(function) is partial:  # A pool that calls the function by its name does not see the `partial`.
             function, bound = function.func, (function.args, function.keywords)
         fingerprint = Fingerprint(function, scope)
         parts = {**fingerprint.parts, "the options for pickles": bytes([calls.is_pickled, calls.pickled_results])}
         if bound is not None:
-            parts["the arguments of the partial"] = fingerprint.of_arguments(*bound)[0]
+            parts |= _parts_of_arguments("the arguments of the partial", fingerprint.of_arguments(*bound))
         if version is not None:
             parts["the version"] = hashed(version, ())
             if getattr(function, "__module__", None) == "__main__":  # Two scripts may use the same name for a function.
@@ -143,7 +153,29 @@ class Reuser:
                 parts[label] = digest_of_file(path)
         if calls.is_pickled and not self._maker.sends_code():
             raise Doubt("the code of this program is not sent to the pools")
-        return fingerprint, parts
+        newer = {name: parts.pop(name) for name in [*parts] if name.startswith(_ORDER)}
+        of_state, remembered = self._maker.state_parts(whole, digest_of_parts(parts))
+        self._renew_stale_workers(parts | of_state, remembered)
+        return fingerprint, parts, newer | (of_state if version is None else {})
+
+    def _renew_stale_workers(self, parts: Parts, remembered: frozenset[str]) -> None:
+        """Get new workers if a part has changed that the old ones may have in a cache.
+
+        `remembered` has the names that are read by the functions that keep something between calls.
+        """
+        changed = [part for part, digest in parts.items() if self._known.get(part, digest) != digest]
+        self._known |= parts
+        for part in changed if remembered else ():
+            variable = re.match(r"the (?:imported )?value of (\w+)", part)
+            if variable[1] in remembered if variable else not part.startswith(_OF_ONE_FUNCTION):
+                self._maker.renew_workers()
+                return
+
+
+def _parts_of_arguments(name: str, digests: Digests) -> Parts:
+    return {name: digests.unordered} | (
+        {_ORDER + name: digests.ordered} if digests.ordered != digests.unordered else {}
+    )
 
 
 def plan_jobs(target: Target, calls: Iterable[Arguments], tally: Tally) -> Iterator[Planned]:
@@ -153,8 +185,9 @@ def plan_jobs(target: Target, calls: Iterable[Arguments], tally: Tally) -> Itera
         while bodies := [body for _, body in islice(same, CALLS_MAX)]:
             own, ids, doubt = target.reader._run(identify(target.stored, spec, bodies, tally))
             job = own.pack(b"")
-            for id, body in zip_longest(ids, bodies):
-                yield Planned(id, partial(lambda made: (made, None), job._replace(body=body)), True, doubt)
+            for pair, body in zip_longest(ids, bodies):
+                id, earlier = pair or (None, "")
+                yield Planned(id, partial(lambda made: (made, None), job._replace(body=body)), True, doubt, earlier)
 
 
 def name_of(function: Any) -> str:

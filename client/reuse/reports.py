@@ -44,7 +44,7 @@ class Tally:
 
     def __init__(self, name: str) -> None:
         self.changed: list[str] = []
-        self._name = name
+        self.name = name
         self._states: Counter[str] = Counter()
 
     def add(self, states: Iterable[str]) -> None:
@@ -56,14 +56,14 @@ class Tally:
             if state not in (Stored.DONE, Stored.UNFINISHED):
                 changed = f"; changed since the last run: {', '.join(self.changed)}" if self.changed else ""
                 why = _WHY.get(state, state) + (changed if state == Stored.NOTHING else "")
-                tell(f"{self._name}: call {self._states.total()} is not reused: {why}")
+                tell(f"{self.name}: call {self._states.total()} is not reused: {why}")
             self._states[state] += 1
 
     def report(self, verb: str = "to run") -> None:
         """Tell the user the counts, such as "197 reused, 3 to run"."""
         states = self._states
         reused, joined = states[Stored.DONE], states[Stored.UNFINISHED]
-        text = f"{self._name}: {reused:,} reused, {states.total() - reused - joined:,} {verb}"
+        text = f"{self.name}: {reused:,} reused, {states.total() - reused - joined:,} {verb}"
         if joined:
             text += f", {joined:,} joined with an equal call"
         if states[Stored.OTHER_CODE]:

@@ -26,7 +26,7 @@ from ..jobs.submit import JOIN, Batch, check_revision
 from ..messages.in_order import args_of
 from ..messages.producer import BaseProducer
 from ..session.request import Request
-from .code import Parts, digest_of_parts
+from .code import Digests, Parts, digest_of_parts
 from .options import ANY_AGE_MS
 from .reports import FORCED, UNFIT
 
@@ -53,6 +53,7 @@ class Wanted:
     state: str = FORCED  # what was stored for the call
     offset: Any = None  # the offset of the call's job, once it has one
     has_saved: bool = False  # true if an earlier job has left saved values, with which a study can continue
+    earlier: str = ""  # the id that Penstock 0.4.0 gave the call
     first: Wanted | None = None  # an equal call in the same request, whose job this call joins
 
     def terms(self) -> Terms:
@@ -91,6 +92,8 @@ class StoredResults:
 
     def __init__(self, connection: BaseConnection, queue: str) -> None:
         self.queue = queue
+        self.has_earlier = True  # false if the queue cannot have results of Penstock 0.4.0
+        self.claims: dict[str, str] = {}  # the ids of such results, and the ids of the calls that have taken them
         self._connection = connection
         self._user = ""
         self._checked: set[int] = set()  # the values of `reuse` that were compared with the queue's options
@@ -112,6 +115,10 @@ class StoredResults:
                 self._changes.clear()
             changed = self._changes[name, digest] = yield from self._exchange(name, parts)
         return self._user.encode() + digest, changed
+
+    def earlier_prefix(self, parts: Parts) -> bytes:
+        """Return the prefix of the ids of Penstock 0.4.0, or nothing if the queue has none. Call `prepare` first."""
+        return self._user.encode() + digest_of_parts(parts) if self.has_earlier else b""
 
     def warn(self, name: str, doubt: Exception | str) -> None:
         """Warn once that calls of the function `name` cannot be reused."""
@@ -197,6 +204,12 @@ class StoredResults:
 def job_id(prefix: bytes, arguments: bytes) -> str:
     """Return the deduplication id for a call, given the result of `prepare` and the digest of its arguments."""
     return "reuse-" + sha256(prefix + arguments).hexdigest()[:32]
+
+
+def ids_of(prefix: bytes, earlier_prefix: bytes, arguments: Digests) -> tuple[str, str]:
+    """Return the id of a call, and its id in Penstock 0.4.0, which is "" without `earlier_prefix`."""
+    earlier = job_id(earlier_prefix, arguments.unordered) if earlier_prefix else ""
+    return job_id(prefix, arguments.ordered + b"in order"), earlier
 
 
 def part_of(batch: Batch, indexes: Sequence[int]) -> Batch:

@@ -17,9 +17,10 @@ from ..jobs.spec import JobSpec
 from ..jobs.submit import PackedJobs, batches_of, submit_many
 from ..messages.producer import BaseProducer
 from ..types.job_ids import Span, spans_of
-from .code import Fingerprint, Scope, loaded_sources
+from .code import Digests, Fingerprint, Scope, loaded_sources
+from .earlier import find_earlier
 from .reports import Tally
-from .stored import StoredResults, Wanted, job_id, missing, part_of, with_options
+from .stored import StoredResults, Wanted, ids_of, job_id, missing, part_of, with_options
 from .values import Doubt
 
 # With one of these options, a job's result depends on other jobs, or the caller has chosen how to find equal jobs.
@@ -40,8 +41,8 @@ def check_of(fingerprint: Fingerprint) -> str:
 
 def identify(
     stored: StoredResults, spec: JobSpec, bodies: PackedJobs, tally: Tally
-) -> Steps[tuple[JobSpec, list[str], str]]:
-    """Return the spec for jobs with these arguments, their ids and, after a warning, why they have no ids."""
+) -> Steps[tuple[JobSpec, list[tuple[str, str]], str]]:
+    """Return the spec for jobs with these arguments, their `ids_of` and, after a warning, why they have no ids."""
     name, options = str(spec), spec.options
     assert spec.reuse is not None
     try:
@@ -51,6 +52,7 @@ def identify(
         if any(each and each.get("ranks") for each in options.get("needs") or ()):
             raise Doubt("its jobs have different numbers of ranks")
         fingerprint = fingerprint_of(spec.source)
+        fingerprint.function = spec.source.function  # With a version, the fingerprint is that of a string.
         digests = [_digest(fingerprint, spec, body) for body in bodies]
     except Doubt as doubt:
         stored.warn(name, doubt)
@@ -58,7 +60,8 @@ def identify(
     name = spec.source._job_name or name  # This tells different tasks with one name and `version` apart.
     parts = with_options(fingerprint.parts, options) | {"the name": name.encode()}
     prefix, tally.changed = yield from stored.prepare(name, parts, spec.reuse.age_ms)
-    return spec.with_headers({REUSE: check_of(fingerprint)}), [job_id(prefix, digest) for digest in digests], ""
+    earlier = stored.earlier_prefix(parts)
+    return spec.with_headers({REUSE: check_of(fingerprint)}), [ids_of(prefix, earlier, each) for each in digests], ""
 
 
 def submit_reusing(
@@ -72,11 +75,13 @@ def submit_reusing(
         submitted = yield from submit_many(producer, spec, packed, is_single)
     else:
         for batch in batches_of(producer, spec, packed):
-            calls = [Wanted(ids[len(offsets) + index], batch, index) for index in range(len(batch.bodies))]
+            some = ids[len(offsets) : len(offsets) + len(batch.bodies)]
+            calls = [Wanted(id, batch, index, earlier=earlier) for index, (id, earlier) in enumerate(some)]
             for call, header in zip(calls, batch.headers or (), strict=True):
                 if header and LABELS in header:  # A job keeps its labels, so other labels need another job.
-                    call.id = job_id(call.id.encode(), header[LABELS])
+                    call.id, call.earlier = (job_id(it.encode(), header[LABELS]) for it in (call.id, call.earlier))
             yield from stored.find(calls, spec.reuse)
+            yield from find_earlier(stored, calls, spec.reuse)
             if new := missing(calls):
                 yield from stored.add(producer, part_of(batch, new), [calls[index] for index in new], spec.reuse)
             tally.add([call.state for call in calls])
@@ -88,13 +93,13 @@ def submit_reusing(
     return submitted
 
 
-def _digest(fingerprint: Fingerprint, spec: JobSpec, body: bytes) -> bytes:
-    """Return the digest of a call. It includes the number of positional arguments if a wrapper may depend on it."""
+def _digest(fingerprint: Fingerprint, spec: JobSpec, body: bytes) -> Digests:
+    """Return the digests of a call. It includes the number of positional arguments if a wrapper may depend on it."""
     arguments, form, parameters = values.unpack(body), _conversion(spec, body), spec.source._parameters
     if parameters is not None and parameters.sees_form:
         count = len(parameters.split(arguments, spec.headers.get(POSITIONAL))[0])
         form += (count,) if count else ()
-    return fingerprint.of_arguments(form, arguments)[0]
+    return fingerprint.of_arguments(form, arguments)
 
 
 def _conversion(spec: JobSpec, body: bytes) -> tuple[Any, ...]:

@@ -58,6 +58,7 @@ class Digester(ABC):
     def __init__(self, ignores_order: bool, sentinels: dict[int, int] | None = None) -> None:
         self.sentinels = dict(sentinels or {})
         self.is_plain = True  # whether all values so far were numbers, strings and built-in containers
+        self.has_order = False  # whether a dictionary so far had several items
         self.queries: list[str] = []
         self._ignores_order = ignores_order
         self._seen: dict[int, tuple[object, bytes]] = {}  # The objects are kept, so that their ids stay unique.
@@ -95,6 +96,7 @@ class Digester(ABC):
             return digest_of_atoms(value) or self.of_all(cls.__name__, *value)
         if cls is dict or cls is MappingProxyType:
             items = [self.of_all("item", key, item) for key, item in [*value.items()]]
+            self.has_order |= len(items) > 1
             return hashed(cls.__name__, sorted(items) if self._ignores_order else items)
         if cls is set or cls is frozenset:
             return hashed(cls.__name__, sorted(map(self.digest, value)))

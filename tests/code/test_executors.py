@@ -55,8 +55,8 @@ def test_a_pool_for_named_modules_runs_its_own_files_gets_no_source_and_warns(de
     assert done.stdout == "{2}\n"
     assert done.stderr.count("runs another version of model than this program") == 1
     assert done.stderr.count("Executor(env=['DATA_SET'])") == 1
-    (row,) = desk.client.table(f"{desk.queue}.penstock-code").scan()
-    assert b"private" not in row.value
+    bundle, state = desk.client.table(f"{desk.queue}.penstock-code").scan()
+    assert b"private" not in bundle.value + state.value
 
 
 STATE = """

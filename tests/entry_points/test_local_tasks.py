@@ -127,7 +127,7 @@ def test_a_batch_task_takes_a_list_of_jobs_in_every_form_of_the_direct_call():
 
 
 @pytest.mark.slow
-def test_a_task_that_cannot_get_the_values_of_the_script_warns_once(desk):
+def test_a_task_with_a_lock_among_its_globals_gets_the_values_of_the_script(desk):
     desk.write(
         "lab.py",
         """
@@ -152,5 +152,4 @@ def test_a_task_that_cannot_get_the_values_of_the_script_warns_once(desk):
         with penstock.Executor.local(max_workers=1) as executor:
             print([executor.submit(each, 2).result(60) for each in (lab.locked, lab.locked, lab.scale)])
     """)
-    assert done.stderr.count("does not see changes") == 1, done.stdout
-    assert "the task lab.locked" in done.stderr
+    assert (done.stdout, done.stderr) == ("[10, 10, 10]\n", "")

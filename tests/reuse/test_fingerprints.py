@@ -22,6 +22,7 @@ from penstock.client.reuse.code import Fingerprint, Scope, loaded_sources
 from penstock.client.reuse.values import Doubt
 
 SCOPE = Scope(loaded_sources)
+KEYWORDS = [([], {"a": 1, "b": 2}), ([], {"b": 2, "a": 1})]
 
 
 def digest(*args, **kwargs):
@@ -31,7 +32,7 @@ def digest(*args, **kwargs):
 def test_equal_arguments_have_one_fingerprint():
     matrix, shared = np.arange(6.0).reshape(2, 3), [1]
     pairs = [
-        ({"a": 1, "b": {2: [3]}}, {"b": {2: [3]}, "a": 1}),
+        ({"a": 1, "b": {2: [3]}}, dict(a=1, b={2: [3]})),
         ({0, 8, 16}, {16, 8, 0}),
         (matrix, np.asfortranarray(matrix)),
         (matrix[:, ::2], matrix[:, ::2].copy()),
@@ -40,6 +41,13 @@ def test_equal_arguments_have_one_fingerprint():
     ]
     assert [digest(one) == digest(other) for one, other in pairs] == [True] * len(pairs)
     assert digest(a=1, b=[2]) == digest(b=[2], a=1)
+
+
+def test_the_order_of_a_dictionary_counts_except_in_the_ids_of_0_4_0():
+    for function, calls in [(len, [([{"a": 1, "b": 2}], {}), ([{"b": 2, "a": 1}], {})]), (dict, KEYWORDS)]:
+        one, other = (Fingerprint(function, SCOPE).of_arguments(*call) for call in calls)
+        assert one.ordered != other.ordered
+        assert one.unordered == other.unordered
 
 
 def test_different_arguments_have_different_fingerprints():

@@ -17,7 +17,8 @@ from typing import Any, Final
 from .. import unpickling
 from ..constants import global_generator
 from ..modules import attributes_of
-from ..pickling import Findings, Pickled, _Pickler, _Reduced, with_own_globals
+from ..pickling import Findings, Pickled, _Pickler, with_own_globals
+from ..reducers import Reduced
 from .contents import CACHE, Contents, dispatch_table, is_generator, is_importable, is_own_module, key_by_name
 
 _STREAMS: Final = ("stdin", "stdout", "stderr")
@@ -87,6 +88,6 @@ def _substitute(value: Any) -> bytes | None:
         if type(entropy) is int and entropy >> 96:
             reduced = sys.modules["numpy.random"].default_rng, ()
         with suppress(Exception):  # `SystemRandom` has no state.
-            return pickle.dumps(value if reduced is None else _Reduced(*reduced))
+            return pickle.dumps(value if reduced is None else Reduced(*reduced))
         reduced = type(value), ()
-    return None if reduced is None else pickle.dumps(_Reduced(*reduced))
+    return None if reduced is None else pickle.dumps(Reduced(*reduced))

@@ -15,6 +15,7 @@ from collections import deque
 from collections.abc import Collection, Iterable
 from contextlib import suppress
 from functools import cached_property, lru_cache
+from itertools import chain
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
@@ -173,7 +174,7 @@ class Reach:
             names = names if self.names & _ANY_ATTRIBUTE else names & {*self.names, "__getattr__"}
             found += [(module, name) for name in sorted(names) if name[:2] != "__" or name == "__getattr__"]
         if "__subclasses__" in self.names:
-            self.subclasses = [each for cls in self._classes for each in type.__subclasses__(cls)]
+            self.subclasses = [*chain.from_iterable(map(type.__subclasses__, self._classes))]
         self._waiting += [it for it in found if it not in self._seen]
         self._waiting += [it for it in self.subclasses if id(it) not in self._seen]
         return bool(self._waiting)

@@ -1,0 +1,40 @@
+"""Finds the results that Penstock 0.4.0 has stored. They have other ids, because less was known about their calls."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+
+from ...peers.errors import PermissionDenied
+from ...peers.reuse import Stored
+from ..connection.operations import forget_jobs
+from ..connection.steps import Steps
+from ..jobs.spec import Reuse
+from ..jobs.support import warn_once
+from ..types.job_ids import spans_of
+from .stored import StoredResults, Wanted
+
+
+def find_earlier(stored: StoredResults, calls: Sequence[Wanted], reuse: Reuse) -> Steps[None]:
+    """Give the calls that have no job the job of 0.4.0 for the same call, if there is one.
+
+    Such a job serves only one of the calls that it cannot tell apart. If the calls are forced to run, its result is
+    deleted, or it would return as soon as a call gets another id.
+    """
+    calls = [it for it in calls if it.earlier and (reuse.is_forced or it.state == Stored.NOTHING)]
+    olds = [Wanted(call.earlier, call.batch, call.index) for call in calls]
+    yield from stored.find(olds, reuse._replace(is_forced=False))
+    if reuse.is_forced:
+        with suppress(PermissionDenied):  # The new results still take precedence.
+            yield from forget_jobs(
+                stored.queue, spans_of(sorted({it.offset for it in olds if it.state == Stored.DONE}))
+            )
+        return
+    for call, old in zip(calls, olds, strict=True):
+        if (old.offset is not None or old.has_saved) and stored.claims.setdefault(old.id, call.id) == call.id:
+            call.id, call.state, call.offset, call.has_saved = old.id, old.state, old.offset, old.has_saved
+            warn_once(
+                "results or checkpoints from Penstock 0.4.0 are reused. It did not record the files, libraries, "
+                "environment variables and settings that they depend on, or the order of dictionaries. If any of these "
+                "have changed, compute the results again by running once with reuse=False."
+            )

@@ -1,0 +1,49 @@
+"""Numbers the equal calls of an executor, so that each is a sample of its own, and a later run can reuse them all.
+
+Equal calls are separate if they belong to one `map`, or if the result of an earlier one has not been read. Otherwise
+the numbers start again, and the call takes the stored result.
+"""
+
+from __future__ import annotations
+
+from threading import get_ident
+
+from ..code.surroundings import script
+from ..jobs.futures import Unread
+from .reports import tell
+from .stored import job_id
+
+_of_script: set[int] = set()  # the hashes of the calls of all executors of this script
+
+
+class Samples:
+    """The series of equal calls of one executor."""
+
+    def __init__(self) -> None:
+        self._series: dict[str, Unread] = {}
+        self._has_noted = False
+        # A notebook cell that runs again creates a new executor, and is meant to reuse its results.
+        self._seen = _of_script if script() is not None else set[int]()
+
+    def number(self, id: str, group: object) -> tuple[str, Unread]:
+        """Return the id of the next call with this fingerprint, and its series.
+
+        `group` is a weak reference to an object of the `map` to which the call belongs.
+        """
+        series = self._series.get(id)
+        if series is None or not (series.count or series.group is group):
+            series = self._series[id] = Unread(group, get_ident(), hash(id) in self._seen)
+            self._seen.add(hash(id))
+        series.group, number = group, series.length
+        series.count += 1
+        series.length += 1
+        return job_id(id.encode(), b"sample %d" % number) if number else id, series
+
+    def note_repetition(self, name: str) -> None:
+        """Tell the user once that a call has taken the result of an equal call of this program."""
+        if not self._has_noted:
+            self._has_noted = True
+            tell(
+                f"{name} was called again with the same arguments, and gave the stored result. If it draws random "
+                "numbers, pass a seed as an argument, or use reuse=False."
+            )
