@@ -66,7 +66,8 @@ TYPE_DEFAULTS = """
         pass
 
     def work(x):
-        return str((U.__default__, Old[int].__args__, New[str].__args__, Pair.__type_params__[1].__default__, Pair[int]))
+        defaults = U.__default__, Pair.__type_params__[1].__default__
+        return str((defaults, Old[int].__args__, New[str].__args__, Pair[int]))
 """
 CLASS_ANNOTATIONS = """
     import functools
