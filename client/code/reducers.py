@@ -106,7 +106,7 @@ def _parameter(parameter: Any) -> tuple[Any, ...]:
     if hasattr(parameter, "has_default") and parameter.has_default():
         options["default"] = parameter.__default__
     arguments = parameter.__name__, *getattr(parameter, "__constraints__", ())
-    made, registry = Reduced(functools.partial(type(parameter), **options), arguments), cloudpickle.cloudpickle
+    made, registry = Reduced(functools.partial(parameter.__class__, **options), arguments), cloudpickle.cloudpickle
     state = None, {"__module__": parameter.__module__}
     return registry._lookup_class_or_track, (registry._get_or_create_tracker_id(parameter), made), state
 

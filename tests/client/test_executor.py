@@ -500,3 +500,29 @@ def test_map_of_an_asynchronous_client(broker: Broker, client: penstock.Client) 
 
     with Pool(broker, ALLOWED):
         assert asyncio.run(run()) == [3, 2, 1, 0, 1, 2]
+
+
+def test_terminate_workers_cancels_only_the_calls_of_its_executor(client: penstock.Client) -> None:
+    with Executor(client) as executor, Executor(client) as other:
+        calls = [executor.submit(pow, 2, 3), executor.submit(pow, 2, 4)]
+        kept = other.submit(pow, 2, 5)
+        with client.consumer(FUNCTIONS_QUEUE, prefetch=0) as consumer:
+            assert all(each.job_id for each in (*calls, kept))
+            assert consumer.receive(timeout=LIMIT_S) is not None
+            executor.terminate_workers()
+            wait_until(lambda: all(each.cancelled() for each in calls), "the calls to be cancelled")
+            assert not kept.done()
+            other.kill_workers()
+        with pytest.raises(RuntimeError, match="after shutdown"):
+            executor.submit(pow, 2, 6)
+
+
+def test_a_call_whose_pool_is_lost_raises_a_broken_process_pool(broker: Broker, client: penstock.Client) -> None:
+    with Executor(client, max_failures=1) as executor:
+        future = executor.submit(pow, 2, 3)
+        with client.consumer(FUNCTIONS_QUEUE, prefetch=0, lease="30s", renew=False) as consumer:
+            assert consumer.receive(timeout=LIMIT_S) is not None
+            broker.advance(31)
+            error = future.exception(LIMIT_S)
+    assert isinstance(error, penstock.JobFailed)
+    assert isinstance(error, futures.BrokenExecutor)

@@ -255,3 +255,11 @@ def test_a_study_is_taken_over_unless_its_executor_is_inside_its_block(same):
                 print("`with` block" in str(error), pool.submit(work, 3).result())
     """
     assert same.run("study", script).stdout == "[1, 2]\nTrue\nTrue 3\n"
+
+
+def test_kill_workers_stops_a_call_that_ignores_signals(same):
+    ignoring = "import signal; signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals()); Path("
+    script = STOPPING.replace('Path("pid.new', ignoring + '"pid.new').replace(
+        "(BrokenProcessPool, CancelledError)", "BrokenProcessPool"
+    )
+    assert same.run("study", script, arguments=["kill_workers"]).stdout == STOPPED
