@@ -78,13 +78,16 @@ class Executor(futures.Executor):
     sent as a bundle of at most 256 MiB. A pool with `--allow '*'` runs the bundle. Any other pool runs its own files,
     and you get a warning if they differ. Installed libraries and compiled extensions are not sent. A function from the
     script or a notebook needs a pool with the same Python version. The script's globals that it uses are sent along,
-    and must be picklable. Worker processes import modules again, so set anything that you have changed in a module,
-    such as `numpy.random.seed`, in the `initializer`.
+    and must be picklable.
+
+    **State.** Worker processes import modules again. With `Executor.local()` or `state=True`, they also get what your
+    program has changed in its own modules, common settings of libraries, and `sys.argv`. Otherwise calls see no
+    command-line arguments, and a warning names the values that differ.
 
     **Working directory.** Calls run in the pool's working directory, unless the function is from a module that the pool
-    lacks. With `initializer`, `env`, `files` or `bundle=True`, the executor gets worker processes of its own, which run
-    in your program's working directory; these options imply `pickled=True`. If the pool's host lacks that directory,
-    the calls run in a temporary copy, and files that they write there are deleted later.
+    lacks. With `initializer`, `env`, `files`, `state` or `bundle=True`, the executor gets worker processes of its own,
+    which run in your program's working directory; these options imply `pickled=True`. If the pool's host lacks that
+    directory, the calls run in a temporary copy, and files that they write there are deleted later.
 
     **Large values.** A large value that several pickled calls share is stored only once, and may exceed `max_message`.
     Each call gets its own copy of an argument. A `numpy.memmap` argument that is read-only or larger than 256 MiB is
@@ -115,13 +118,16 @@ class Executor(futures.Executor):
             for its files. Hidden files match only if the pattern has the dot.
         bundle: `None` sends your modules, and `False` sends only the calls. `True` also gives the executor worker
             processes of its own.
+        state: Send the values that your program has changed in its own modules, the settings of libraries, and
+            `sys.argv`. **Anyone who may read the queue can then read them.**
         reuse: `True`, or the greatest age of a result, such as `"30d"`. A call with the same arguments and the same
             code as an earlier call of yours then takes that call's result, or waits for it. The code is the syntax of
             your own modules that the function can reach, the values of the globals and closure variables that it uses,
-            and `initializer`, `env` and `files`. Other files and variables, library upgrades and unseeded randomness
-            are not noticed.
-        version: With `reuse`, a string that stands for the code and the globals. Results are reused until you change
-            the string. Closure variables, `initargs`, `env` and `files` still count.
+            and `initializer`, `env` and `files`. A call runs again if a file, an environment variable or a library
+            that it has used has changed. Equal calls are separate samples if they are in one `map`, or if you have
+            not yet read the result of the earlier one.
+        version: With `reuse`, a string that stands for the code, the globals and the libraries. Results are reused
+            until you change the string. Closure variables, `initargs`, environment variables and files still count.
         **options: The `JobOptions` for all calls, such as `priority` or `time_limit`, except `id` and `if_exists`.
 
     Raises:
@@ -205,9 +211,10 @@ class Executor(futures.Executor):
     ) -> Self:
         """Return an executor with a private broker and pool on this machine. Nothing needs to be running.
 
-        Arguments and results may be any picklable objects. The worker processes inherit your environment and working
-        directory. The script needs no `if __name__ == "__main__":`, and notebooks work too. No other user can reach the
-        broker. Its processes and files disappear at `shutdown`, or when your program exits, even after `kill -9`.
+        Arguments and results may be any picklable objects. The worker processes get your environment, your working
+        directory and the state of your modules. The script needs no `if __name__ == "__main__":`, and notebooks work
+        too. No other user can reach the broker. Its processes and files disappear at `shutdown`, or when your program
+        exits, even after `kill -9`.
 
         A task runs with the options that it sets, such as its time limit, retries, cores, `validate`, `reuse` and
         `version`. If this machine lacks what a call needs, you get a warning, and the call runs with what there is.
