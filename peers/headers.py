@@ -42,6 +42,8 @@ TARGET = "penstock.target"  # The task in the code bundle, as "module:name".
 EXECUTABLE = "penstock.executable"  # The file that the submitter's shell would run for a command job.
 CODE = "penstock.code"  # The version of the bundle that computed a result. The broker sets it.
 REUSE = "penstock.reuse"  # A digest of the submitter's code for a job whose result may be reused.
+# Asks the worker to record the call's inputs. The value is a digest of the function, and the flags of `reuse.py`.
+RECORDED = "penstock.record"
 LABELS = "penstock.labels"  # A packed dictionary of values that tables of results show beside the arguments.
 # Marks a call of a study. The value is the path of a file with the stamps of the declared files, or is empty.
 STUDY = "penstock.study"
@@ -51,8 +53,8 @@ STATE = "penstock.state"  # The place of the description of the submitter's modu
 # Set on the jobs of a schedule whose task the user did not name, so that the client has asked the pools.
 INFERRED = "penstock.inferred"
 FOR_POOLS = frozenset({
-    INFERRED, AS_TASK, STUDY, STATE, LABELS, REUSE, ONLY_TASK, CHECKED, TYPED, POSITIONAL, BUNDLE, TARGET, EXECUTABLE,
-    CODE,
+    INFERRED, AS_TASK, STUDY, STATE, LABELS, REUSE, RECORDED, ONLY_TASK, CHECKED, TYPED, POSITIONAL, BUNDLE, TARGET,
+    EXECUTABLE, CODE,
 })  # fmt: skip
 
 # The built-in tasks, which a pool runs without a tasks module, and the `penstock pool start` options that enable them.

@@ -7,8 +7,12 @@ from typing import Final
 
 # A worker saves a value with this name if its code differs from the fingerprint in the job's header REUSE, or if a
 # declared file of a study has changed. Neither the job's result nor its saved values are then reused.
+# The value is then true. A false value only keeps a study from deleting the saved value INPUTS when the job is done.
 OTHER_CODE: Final = "penstock.other-code"
 SAVED_TYPES: Final = "penstock.types"  # The saved value that describes the types in a job's other saved values.
+INPUTS: Final = "penstock.inputs"  # The saved value with the record of the files and other inputs that a job has used.
+# The flags in the header RECORDED: `version` stands for code and libraries, and the executor has the option `files`.
+VERSIONED, DECLARES_FILES = "+version", "+files"
 TESTING_WORKER: Final = "penstock-testing"  # The worker of `penstock.testing` compares fingerprints as a pool does.
 # The argument of `append` for the calls of a study. It says what becomes of the values that earlier jobs have saved.
 SAVED_VALUES: Final = "saved_values"

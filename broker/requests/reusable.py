@@ -10,7 +10,7 @@ from ...peers.errors import InvalidArgument
 from ...peers.headers import NEEDS, TIME_LIMIT, client_header
 from ...peers.job_needs import kind_of
 from ...peers.job_status import JobStatus
-from ...peers.reuse import FOUND_MAX, OTHER_CODE, TESTING_WORKER, Stored
+from ...peers.reuse import FOUND_MAX, INPUTS, OTHER_CODE, TESTING_WORKER, Stored
 from ..commands.continued_calls import left_by
 from ..commands.publish import holder_of
 from ..queues.message_ranges import Outcome
@@ -34,7 +34,8 @@ def find_reusable(
     """Return the offset and the `Stored` state for each id. `age_ms` is the greatest age of a result.
 
     `saved` in the reply lists the failed jobs that have saved a value within that time. `terms` has a row for each
-    unfinished job, with which the client decides whether to join the job.
+    unfinished job, with which the client decides whether to join the job. `inputs` lists the jobs that have saved a
+    record of their inputs, which the client checks.
 
     Jobs of other users count as missing, even for an admin. Otherwise anyone who may push could plant a result.
     """
@@ -44,7 +45,7 @@ def find_reusable(
     offsets, group = [holder_of(state, queue, id) for id in ids], queue.groups[""]
     states: dict[int | None, str] = {}
     with_values, terms, since_ms, work_max = list[int](), list[Any](), now_ms - age_ms, state.work + WORK_MAX
-    outcome, of_outcome = None, Stored.GONE
+    outcome, of_outcome, with_inputs = None, Stored.GONE, list[int]()
     for offset in sorted({at for at in offsets if at is not None}):  # Adjacent jobs usually share one outcome.
         if caller is not None and not is_of(queue, caller.user, offset):
             continue
@@ -58,14 +59,18 @@ def find_reusable(
         states[offset] = of_outcome
         if of_outcome == Stored.FAILED and (saved := left_by(queue, offset)) and saved.stamp_ms >= since_ms:
             with_values.append(offset)
+            with_inputs += [offset] * (INPUTS in saved.names)
         if of_outcome == Stored.DONE and (record := queue.job_records.at(offset)) is not None:
             if record.again is not None:
                 states[offset] = Stored.RETRIED
             elif record.saved is not None and OTHER_CODE in record.saved.names:
                 states[offset] = Stored.OTHER_CODE
+            if record.again is None and record.saved is not None and INPUTS in record.saved.names:
+                with_inputs.append(offset)
     return {
         "offsets": [at if at in states else None for at in offsets],
         "stored": [states.get(at, Stored.NOTHING) for at in offsets],
+        "inputs": with_inputs,
         **({"saved": with_values} if with_values else {}),
         **({"terms": terms} if terms else {}),
     }

@@ -44,6 +44,7 @@ class LocalBroker:
             )
         self.prints = sys.stdout is sys.__stdout__ and sys.stderr is sys.__stderr__
         self.environment = dict(os.environ)
+        self.study = study
         self._pid = os.getpid()
         self._is_closing = False
         locks = [] if study is None else [lock(study)]

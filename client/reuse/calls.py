@@ -19,6 +19,7 @@ from ..jobs.spec import JobSpec
 from ..jobs.submit import SUBMIT_BYTES, Batch
 from ..types.job_ids import spans_of
 from .earlier import find_earlier
+from .inputs import trailer_of
 from .reports import FORCED, Tally
 from .samples import Samples
 from .stored import StoredResults, Wanted, missing
@@ -83,6 +84,9 @@ def _submit(target: Target, planned: Sequence[Planned], tally: Tally, begun: Beg
     reader._run(find_earlier(stored, calls, spec.reuse))
     done = sorted({call.offset for call in calls if call.offset is not None and call.state == Stored.DONE})
     results = reader._run(_results(reader.queue, done, spec.unpack))
+    if is_pickled and (records := {at: it for at, each in results.items() if (it := trailer_of(each.data or b""))}):
+        recorded = [call for call in calls if call.offset in records]
+        stored.check_inputs(recorded, [records[call.offset] for call in recorded])
     futures: list[JobFuture | StoredResult | None] = [None] * len(calls)
     for index, call in enumerate(calls):
         if call.offset in results:
@@ -95,6 +99,8 @@ def _submit(target: Target, planned: Sequence[Planned], tally: Tally, begun: Beg
             for index, (job, when_done) in some.items():
                 own = None if calls[index].state in (Stored.DONE, Stored.UNFINISHED) else job
                 future = futures[index] = reader.adopt(calls[index].offset, cursor, own, is_pickled, spec.unpack)
+                for path in calls[index].outputs:
+                    stored.writers[path] = future
                 if when_done is not None:
                     future.add_done_callback(when_done)
         for index, call in enumerate(calls):

@@ -13,7 +13,7 @@ from operator import itemgetter
 from typing import Any
 
 from ...peers import values
-from ...peers.headers import REUSE, STUDY
+from ...peers.headers import RECORDED, REUSE, STUDY
 from ..code.calls import CallMaker, Made, Prepared
 from ..code.local_broker import LocalBroker
 from ..code.modules import stamp_of
@@ -24,10 +24,12 @@ from ..jobs.futures import JobFuture
 from ..jobs.spec import Arguments
 from ..session.request import Request
 from .calls import CALLS_MAX, Planned, Target
-from .code import Digests, Fingerprint, Parts, Scope, digest_of_file, digest_of_parts, doubting, loaded_sources
+from .code import Digests, Fingerprint, Parts, Scope, digest_of_parts, loaded_sources
+from .declared_files import FileDigests
+from .input_checks import Viewpoint
 from .reports import Tally
 from .stored import StoredResults, ids_of, with_options
-from .tasks import check_of, identify
+from .tasks import check_of, identify, record_key
 from .values import Doubt, hashed
 
 log = logging.getLogger("penstock")
@@ -49,6 +51,7 @@ class Reuser:
         self._maker, self._calls, self._version, self._study = maker, maker._options, version, study
         self._files, self._directory = files, directory
         self._known: Parts = {}  # the latest digest of each part of any function
+        self._digests = FileDigests(study.study if study and files else None)
         self._first_start = self._start_parts()  # the fingerprint of the initializer, from when it was pickled
 
     def plan(
@@ -67,6 +70,7 @@ class Reuser:
                 yield next(self.plan(target, function, prepared, [each], False, tally))._replace(is_fixed=False)
             return
         assert spec.reuse is not None
+        version = spec.reuse.version
         stamps = {path: stamp_of(path) for path in matching_files(self._files, self._directory)}
 
         def make(args: Sequence[Any], kwargs: Mapping[str, Any]) -> Made:
@@ -79,6 +83,8 @@ class Reuser:
             fingerprint, parts, newer = self._parts_of(function, spec.reuse.version)
         except Doubt as doubt:
             stored.warn(name, why := str(doubt))
+            # These calls may run the initializer or fill a cache, so the worker has to see what they read.
+            spec = spec.with_headers({RECORDED: record_key(b"", "", True)})
             yield from (Planned(None, partial(make, *each), not is_lazy, why) for each in calls)
             return
         parts = with_options(parts, spec.options)
@@ -89,6 +95,8 @@ class Reuser:
             spec = spec.with_headers({REUSE: check_of(fingerprint)})
         if self._study is not None:  # The workers compare the files too, because this program may be killed.
             spec = spec.with_headers({STUDY: self._study.list_stamps(stamps.values()) if stamps else ""})
+        spec = spec.with_headers({RECORDED: record_key(prefix, version, bool(self._files))})
+        stored.viewpoint = Viewpoint(name, self._maker._program._directory, self._calls.is_local)
         for args, kwargs in calls:
             try:
                 digests = fingerprint.of_arguments(args, kwargs, bool(earlier))
@@ -148,9 +156,7 @@ class Reuser:
             }
         for name, value in named_variables(calls.wishes.env if calls.wishes else ()).items():
             parts[f"the environment variable {name}"] = hashed(value, ())
-        for path in matching_files(self._files, self._directory):
-            with doubting(label := f"the file {os.path.relpath(path, self._directory)}"):
-                parts[label] = digest_of_file(path)
+        parts |= self._digests.parts(matching_files(self._files, self._directory), self._directory)
         if calls.is_pickled and not self._maker.sends_code():
             raise Doubt("the code of this program is not sent to the pools")
         newer = {name: parts.pop(name) for name in [*parts] if name.startswith(_ORDER)}

@@ -18,6 +18,7 @@ if log.level == logging.NOTSET:
 EXPLAIN: Final = "PENSTOCK_EXPLAIN_REUSE"
 NAMED_MAX: Final = 3  # the most changed parts that the summary names
 FORCED: Final = "forced"
+CHANGED: Final = "changed: "  # The start of the state of a call whose input has changed. The input follows.
 UNFIT: Final = "the unfinished job of an equal call has other needs or limits, a lower priority or a later start"
 _WHY: Final = {
     Stored.NOTHING: "no result is stored for these arguments and this code",
@@ -66,6 +67,8 @@ class Tally:
         text = f"{self.name}: {reused:,} reused, {states.total() - reused - joined:,} {verb}"
         if joined:
             text += f", {joined:,} joined with an equal call"
+        if inputs := [state.removeprefix(CHANGED) for state in states if state.startswith(CHANGED)]:
+            text += f" ({CHANGED}{', '.join(inputs[:NAMED_MAX])}{' and more' if len(inputs) > NAMED_MAX else ''})"
         if states[Stored.OTHER_CODE]:
             text += f" ({_WHY[Stored.OTHER_CODE]})"
         elif states[Stored.NOTHING] and self.changed:

@@ -6,20 +6,22 @@ import logging
 import os
 import time
 from collections.abc import Mapping, Sequence
+from concurrent.futures import Future
 from dataclasses import dataclass
 from hashlib import sha256
 from typing import Any, Final
+from weakref import WeakValueDictionary
 
-from ...peers import values
+from ...peers import values, wire
 from ...peers.bundles import NO_USER, Reference
 from ...peers.errors import AlreadyExists, InvalidArgument, LimitReached, NotFound, PermissionDenied, TooLarge
 from ...peers.headers import NEEDS, TIME_LIMIT
 from ...peers.job_needs import NOTHING
-from ...peers.reuse import FOUND_MAX, Stored
+from ...peers.reuse import FOUND_MAX, INPUTS, OTHER_CODE, Stored
 from ...peers.units import duration_text
 from ..code import rows
 from ..connection.base_connection import BaseConnection
-from ..connection.steps import Steps
+from ..connection.steps import AllOf, Steps
 from ..jobs.other_code import accept_reused
 from ..jobs.spec import Reuse
 from ..jobs.submit import JOIN, Batch, check_revision
@@ -27,8 +29,9 @@ from ..messages.in_order import args_of
 from ..messages.producer import BaseProducer
 from ..session.request import Request
 from .code import Digests, Parts, digest_of_parts
+from .input_checks import InputCheck, Viewpoint
 from .options import ANY_AGE_MS
-from .reports import FORCED, UNFIT
+from .reports import CHANGED, FORCED, UNFIT
 
 log = logging.getLogger("penstock")
 
@@ -55,6 +58,8 @@ class Wanted:
     has_saved: bool = False  # true if an earlier job has left saved values, with which a study can continue
     earlier: str = ""  # the id that Penstock 0.4.0 gave the call
     first: Wanted | None = None  # an equal call in the same request, whose job this call joins
+    outdated: int | None = None  # the offset of an earlier job whose inputs have changed
+    outputs: Sequence[str] = ()  # the files that this earlier job has written
 
     def terms(self) -> Terms:
         _, headers, args = part_of(self.batch, [self.index])
@@ -99,6 +104,9 @@ class StoredResults:
         self._checked: set[int] = set()  # the values of `reuse` that were compared with the queue's options
         self._changes: dict[tuple[str, bytes], list[str]] = {}
         self._doubts: set[str] = set()
+        self.viewpoint = Viewpoint()  # Whoever looks up calls sets this first.
+        # The futures of the calls that run again, by the files that they are expected to write.
+        self.writers: WeakValueDictionary[str, Future[Any]] = WeakValueDictionary()
 
     def prepare(self, name: str, parts: Parts, reuse_ms: int) -> Steps[tuple[bytes, list[str]]]:
         """Return the prefix for `job_id`, and the parts of the function `name` that changed since the last run."""
@@ -122,7 +130,38 @@ class StoredResults:
 
     def warn(self, name: str, doubt: Exception | str) -> None:
         """Warn once that calls of the function `name` cannot be reused."""
-        if (text := f"{name} runs again, because {doubt}") not in self._doubts and len(self._doubts) < CACHED_MAX:
+        self._warn_once(f"{name} runs again, because {doubt}")
+
+    def check_inputs(self, calls: Sequence[Wanted], records: Sequence[bytes]) -> None:
+        """Check the packed records of the calls' stored results. A call whose input has changed loses its result."""
+        check = InputCheck(self.viewpoint, self._warn_once, self.writers)
+        for call, (changed, outputs) in zip(calls, check.verdicts(records), strict=True):
+            if changed:
+                call.outdated, call.offset, call.state, call.outputs = call.offset, None, CHANGED + changed, outputs
+
+    def _check_saved_inputs(self, found: Sequence[tuple[Wanted, int]]) -> Steps[None]:
+        """Check the records that the calls' earlier jobs, whose offsets are given, have saved."""
+        records = yield from self._saved_values(INPUTS, [offset for _, offset in found])
+        marked = [offset for call, offset in found if call.state == Stored.OTHER_CODE]
+        marks = yield from self._saved_values(OTHER_CODE, marked)
+        check, done = InputCheck(self.viewpoint, self._warn_once, {}), list[Wanted]()
+        for call, offset in found:
+            if marks.get(offset) is False:
+                call.state, call.offset = Stored.DONE, offset
+            if offset in records and call.has_saved:
+                call.has_saved = check.allows_checkpoint(records[offset])
+            elif offset in records and call.state == Stored.DONE:
+                done.append(call)
+        self.check_inputs(done, [records[call.offset] for call in done])
+
+    def _saved_values(self, name: str, offsets: Sequence[int]) -> Steps[dict[int, Any]]:
+        requests = {at: Request("job_saved", {"queue": self.queue, "offset": at, "name": name}) for at in offsets}
+        if requests:
+            yield AllOf([*requests.values()])
+        return {at: values.unpack(wire.unpack_payload(it.data)[0][0]) for at, it in requests.items() if it.data}
+
+    def _warn_once(self, text: str) -> None:
+        if text not in self._doubts and len(self._doubts) < CACHED_MAX:
             self._doubts.add(text)
             log.warning("%s", text)
 
@@ -136,10 +175,15 @@ class StoredResults:
             asked = {"queue": self.queue, "ids": [call.id for call in some], "reuse_ms": reuse.age_ms}
             body = (yield Request("job_find", asked)).body
             saved, terms = {*body.get("saved", ())}, {row[0]: row[1:] for row in body.get("terms", ())}
-            for call, offset, state in zip(some, body["offsets"], body["stored"], strict=True):
+            found = [each for each in zip(some, body["offsets"], body["stored"], strict=True) if _is_news(*each[:2])]
+            for call, offset, state in found:
                 call.state = UNFIT if offset in terms and not call.may_join(terms[offset]) else state
                 call.offset = offset if call.state in (Stored.DONE, Stored.UNFINISHED) else None
                 call.has_saved = offset in saved
+            # A broker of 0.4.0 does not say which jobs have a record.
+            recorded = {*body["inputs"]} if "inputs" in body else {*saved, *(it[1] for it in found if it[2] == "done")}
+            if recorded:
+                yield from self._check_saved_inputs([(call, offset) for call, offset, _ in found if offset in recorded])
             accept_reused(self.queue, (call.offset for call in some if call.state == Stored.DONE))
             blocked = [call for call in some if call.state in (UNFIT, Stored.FAILED)]
             spares = [Wanted(job_id(b"", call.id.encode()), call.batch, call.index) for call in blocked]
@@ -199,6 +243,10 @@ class StoredResults:
         changed = {part for part in now.keys() | before.keys() if now.get(part) != before.get(part)}
         # A changed module already explains the changes of its functions and constants.
         return sorted(part for part in changed if f"the module {part.rpartition(' in ')[2]}" not in changed)
+
+
+def _is_news(call: Wanted, offset: int | None) -> bool:
+    return offset is None or offset != call.outdated
 
 
 def job_id(prefix: bytes, arguments: bytes) -> str:

@@ -7,10 +7,12 @@ job is never reused.
 
 from __future__ import annotations
 
+import os
 from typing import Any, Final
 
 from ...peers import values
-from ...peers.headers import LABELS, POSITIONAL, REUSE, TYPED
+from ...peers.headers import LABELS, POSITIONAL, RECORDED, REUSE, TYPED
+from ...peers.reuse import DECLARES_FILES, VERSIONED
 from ..connection.steps import Steps
 from ..jobs.keeping import keep_together
 from ..jobs.spec import JobSpec
@@ -19,6 +21,7 @@ from ..messages.producer import BaseProducer
 from ..types.job_ids import Span, spans_of
 from .code import Digests, Fingerprint, Scope, loaded_sources
 from .earlier import find_earlier
+from .input_checks import Viewpoint
 from .reports import Tally
 from .stored import StoredResults, Wanted, ids_of, job_id, missing, part_of, with_options
 from .values import Doubt
@@ -37,6 +40,11 @@ def fingerprint_of(task: Any) -> Fingerprint:
 def check_of(fingerprint: Fingerprint) -> str:
     """Return the value of the header REUSE for the jobs of a function."""
     return fingerprint.digest[:8].hex()
+
+
+def record_key(prefix: bytes, version: str | None, declares_files: bool = False) -> str:
+    """Return the value of the header RECORDED, given the result of `StoredResults.prepare`."""
+    return prefix[-6:].hex() + VERSIONED * (version is not None) + DECLARES_FILES * declares_files
 
 
 def identify(
@@ -61,7 +69,9 @@ def identify(
     parts = with_options(fingerprint.parts, options) | {"the name": name.encode()}
     prefix, tally.changed = yield from stored.prepare(name, parts, spec.reuse.age_ms)
     earlier = stored.earlier_prefix(parts)
-    return spec.with_headers({REUSE: check_of(fingerprint)}), [ids_of(prefix, earlier, each) for each in digests], ""
+    headers = {REUSE: check_of(fingerprint), RECORDED: record_key(prefix, spec.source._version)}
+    stored.viewpoint = Viewpoint(name, os.getcwd())
+    return spec.with_headers(headers), [ids_of(prefix, earlier, each) for each in digests], ""
 
 
 def submit_reusing(

@@ -11,7 +11,7 @@ from ...peers.errors import NotFound, ProtocolError
 from ...peers.headers import COMMAND, of_users
 from ...peers.job_needs import Needs
 from ...peers.job_status import JobStatus, status_in
-from ...peers.reuse import SAVED_TYPES
+from ...peers.reuse import INPUTS, SAVED_TYPES
 from ...peers.runs import SHARED, Run
 from .headers import trace_id
 from .job_ids import array_id
@@ -210,7 +210,8 @@ class JobDetails:
             progress=body["progress"],
             lines=tuple(_text(line) for line in body["lines"]),
             dropped=body["dropped"],
-            saved=tuple(name for name in body.get("saved", ()) if name != SAVED_TYPES),  # older brokers send none
+            # Older brokers send no names.
+            saved=tuple(name for name in body.get("saved", ()) if name not in (SAVED_TYPES, INPUTS)),
             error=_error(body["error"]),
             parents=tuple(array_id(parent, [(first, count)]) for parent, first, count in body["parents"]),
             key=body["key"],

@@ -39,6 +39,7 @@ class JobMeter:
     """
 
     def __init__(self) -> None:
+        self.thread_id = 0  # The native id of the thread that takes samples.
         self._is_enabled = False
         self._publish: Callable[[Used], None] | None = None
         self._lock = threading.Lock()
@@ -56,7 +57,9 @@ class JobMeter:
     def enable(self, publish: Callable[[Used], None] | None = None) -> None:
         """Start measuring. `publish` gets each sample, so that it can be kept where it survives a crash."""
         self._is_enabled, self._publish = True, publish
-        threading.Thread(target=self._sample_forever, name="penstock meter", daemon=True).start()
+        thread = threading.Thread(target=self._sample_forever, name="penstock meter", daemon=True)
+        thread.start()
+        self.thread_id = thread.native_id or 0
 
     def start(self) -> None:
         # Reset the peak again, because the last `lap` came before the previous jobs' arguments were freed.

@@ -14,6 +14,8 @@ from _signal import getsignal  # type: ignore[import-not-found]  # The public fu
 from contextlib import suppress
 from typing import Any, Final
 
+from .audit import listen
+
 EVENTS: Final = frozenset({"os.chdir", "os.putenv", "os.unsetenv"})
 IMPORTER: Final = "<frozen importlib._bootstrap>"
 SIGNALS: Final = (
@@ -36,8 +38,7 @@ class ProcessState:
 
     def watch(self) -> None:
         """Start noticing changes. Call this once in a process, because an audit hook cannot be removed."""
-        events, note = EVENTS, self._note  # The hook also runs while Python exits and clears this module's globals.
-        sys.addaudithook(lambda event, about: note(event, about) if event in events else None)
+        listen(EVENTS, self._note)
 
     def keep(self) -> None:
         """Save the current process state, such as the working directory and the environment, for `restore`."""

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from ...client.code.modules import stamp_of
+from .audit import listen
 
 # The most files to track. Later files matter less, because modules usually read their settings on import.
 FILES_MAX: Final = 10_000
@@ -20,13 +21,13 @@ class ReadFiles:
     def __init__(self, ignored: Sequence[str]) -> None:
         self._ignored = (*_IGNORED, *ignored)
         self._stamps: dict[str, object] = {}
-        sys.addaudithook(self._note)
+        listen(["open"], self._note)
 
     def have_changed(self) -> bool:
         return any(stamp_of(path) != stamp for path, stamp in self._stamps.copy().items())
 
     def _note(self, event: str, about: tuple[Any, ...]) -> None:
-        if event != "open" or len(self._stamps) >= FILES_MAX:
+        if len(self._stamps) >= FILES_MAX:
             return
         name, _, flags = about
         if isinstance(name, int) or flags & os.O_ACCMODE != os.O_RDONLY or flags & os.O_DIRECTORY:

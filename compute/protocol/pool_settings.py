@@ -100,7 +100,7 @@ class PoolSettings:
         return Path(self.folder, "bundles", digest)
 
     def origin(self, tracing: Tracing | None = None) -> JobOrigin:
-        return JobOrigin(tuple(self.daemon_endpoints), self.result_max, tracing, Ending(*self.ending))
+        return JobOrigin(tuple(self.daemon_endpoints), self.result_max, tracing, Ending(*self.ending), self.folder)
 
     @property
     def slots_file(self) -> Path:

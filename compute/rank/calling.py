@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
 from contextvars import Context, copy_context
 from functools import lru_cache, partial
 from itertools import count
@@ -13,7 +14,7 @@ from typing import Any, Final
 from ...client.types.job_errors import reason_of
 from ...client.values.plain_values import is_converted
 from ...peers.errors import CommandFailed, Interrupted, InvalidArgument, JobCancelled, ProtocolError
-from ...peers.headers import CHECKED, ONLY_TASK, POSITIONAL, REUSE, TARGET, TYPED, pool_option
+from ...peers.headers import CHECKED, ONLY_TASK, POSITIONAL, RECORDED, REUSE, TARGET, TYPED, pool_option
 from ...peers.log_lines import NOTE
 from ...peers.values import has_marked_keys, pack, unpack, unpack_marked
 from ..protocol.frames import Fault
@@ -25,6 +26,7 @@ from ..tasks.forks import OnlyParent
 from ..tasks.functions import FinalError
 from ..tasks.hooks import Hooks
 from ..tasks.job_metadata import Headers, JobMetadata
+from ..tasks.recorded_calls import RecordedCall, recorded_call
 from ..tasks.result_error import DID_RUN, ResultError, check_batch, result_error_in, unsendable
 from ..tasks.retry_later import OtherVersion, RetryLater
 from ..tasks.saved_values import JobOrigin
@@ -34,6 +36,7 @@ from ..tasks.typed_results import pack_converted
 # How many jobs of a task get a warning in each minute and process. Writing a log costs more than a tiny job.
 NOTES_MAX: Final = 100
 _BY_TASK: Final = "submit the task itself, or add --tasks MODULE to the command"
+_NOT_RECORDED: Final = nullcontext()
 _STRINGS: Final = frozenset({str})
 _PICKLE_HINT: Final = "; with Executor(pickled_results=True), a call may return any object"
 
@@ -74,11 +77,16 @@ class Calling:
         async def call() -> bytes:
             arguments = checked_arguments(task, body, headers)
             values, arguments = ((), arguments) if task._parameters is None else _split(task, arguments, headers)
-            with OnlyParent():
-                result = task.function(*values, **arguments)
-                if inspect.isawaitable(result):
-                    result = await result
-            mark_returned()
+            with _recording(task, [*values, *arguments.values()]) as recorded:
+                with OnlyParent():
+                    result = task.function(*values, **arguments)
+                    if inspect.isawaitable(result):
+                        result = await result
+                mark_returned()
+                if recorded is not None and (record := recorded.finish()):
+                    from asyncio import to_thread
+
+                    await to_thread(recorded.store, record)
             return pack_result(result, self.origin, task)
 
         return await (self.hooks.acall(_first_job(), call) if self.hooks.of_job else call())
@@ -88,6 +96,17 @@ class Calling:
         values = leading
         if task._parameters is not None:
             values, arguments = _split(task, arguments, headers, leading)
+        if headers and RECORDED in headers and not pool_option(task.name):
+            with _recording(task, [*values[len(leading) :], *arguments.values()]) as recorded:
+                packed = self._packed_call(task, values, arguments, leading)
+                if recorded is not None:
+                    recorded.store(recorded.finish(*leading))
+                return packed
+        return self._packed_call(task, values, arguments, leading)
+
+    def _packed_call(
+        self, task: Task[..., Any], values: tuple[Any, ...], arguments: dict[str, Any], leading: tuple[Any, ...]
+    ) -> bytes:
         is_sent = not leading or leading[0].Get_rank() == 0  # Only the first rank's result of a collective job is sent.
         try:
             with OnlyParent():
@@ -119,12 +138,18 @@ class Calling:
             mark_returned()
             return answers
 
-        if not self.hooks.of_job:
-            return call()
-        if inspect.iscoroutinefunction(task.function):
-            hooked = self.hooks.acall(job or _first_job(), lambda: cancellable(task.function(*arguments)))
-            return self.hooks.runner.run(cancellable(hooked), context=copy_context())
-        return self.hooks.call(job or _first_job(), call)
+        with _recording(task, arguments[-1]) as recorded:
+            if not self.hooks.of_job:
+                answers = call()
+            elif inspect.iscoroutinefunction(task.function):
+                hooked = self.hooks.acall(job or _first_job(), lambda: cancellable(task.function(*arguments)))
+                answers = self.hooks.runner.run(cancellable(hooked), context=copy_context())
+            else:
+                answers = self.hooks.call(job or _first_job(), call)
+            if recorded is not None:
+                answers = [*answers] if inspect.isgenerator(answers) else answers
+                recorded.store(recorded.finish())
+        return answers
 
     def _awaited(self, result: Any) -> Any:
         """Return the value of an awaitable, which runs in a copy of the current context, or else `result` itself."""
@@ -162,6 +187,19 @@ class Calling:
         return Fault(
             place, packed, final, isinstance(error, Interrupted), delay_s, is_failure, has_returned=has_returned
         )
+
+
+@contextmanager
+def _recorded(recorded: RecordedCall, task: Task[..., Any], arguments: Sequence[Any]) -> Iterator[RecordedCall]:
+    with closing(recorded):
+        recorded.begin(task.function, arguments, task.__module__.partition(".")[0])
+        yield recorded
+
+
+def _recording(task: Task[..., Any], arguments: Sequence[Any]) -> AbstractContextManager[RecordedCall | None]:
+    """Return a context manager that records the inputs of the running call, or gives None if nothing is recorded."""
+    recorded = recorded_call(running_call())
+    return _NOT_RECORDED if recorded is None else _recorded(recorded, task, arguments)
 
 
 def _split(

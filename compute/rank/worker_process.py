@@ -50,6 +50,7 @@ from ..tasks.ending import Killed, pool_stop
 from ..tasks.forks import OnlyParent
 from ..tasks.functions import bundle_to_enter
 from ..tasks.programs import programs
+from ..tasks.recorded_calls import holds_old_inputs, start_recorder
 from ..tasks.task import Task, without_mpi
 from .bundled_jobs import BundledJobs
 from .calling import Calling
@@ -134,6 +135,8 @@ class WorkerProcess(TaskCaller):
             self._rank = frame.rank
             if self.is_doomed():  # This is always true for a NOTICE frame, which only wakes an idle process.
                 raise Killed
+            if holds_old_inputs():
+                return RENEWED  # The supervisor resends these jobs to a new process.
             if self._origin.tracing is not None:
                 self._origin.tracing.rank = frame.rank
             if frame.kind is Kind.CONCURRENT:
@@ -267,6 +270,8 @@ def main(stream: int, parent: int, is_for_bundle: bool) -> None:
     tasks = {name: without_mpi(task) for name, task in loaded.items()}
     bundles = BundledJobs(settings, own) if BUNDLED in tasks else None
     programs.is_pool = True
+    if any(task._reuse for task in tasks.values()):  # Hooks and other tasks may fill caches for these tasks.
+        start_recorder(settings.folder)
     calling = start_calling(settings, settings.origin(tracing_of_pool()))
     lender = Lender(settings)
     lending.lend_rank = lender.lend

@@ -375,6 +375,7 @@ class Running:
     notices = 0  # How often the process has tried to interrupt the task.
     polls_notices = False  # Whether the task watches `notices`, and needs no exception.
     coroutine: asyncio.Task[Any] | None = None  # The asyncio task to cancel instead of raising an exception.
+    record_so_far: Callable[[], bytes] | None = None  # Returns the inputs of a call that is being recorded.
 
     def __init__(
         self,
@@ -456,11 +457,14 @@ class Running:
         """Return the jobs of this call, or the first `count` of them."""
         origin, metadata, reporter, first, limit_s, comm, task = self._call
         if self._saved is None:
-            self._saved = [SavedValues(origin, each, comm) for each in metadata]
+            self._saved = [SavedValues(origin, each, comm, self._inputs) for each in metadata]
         return [
             CurrentJob(origin, each, saved, reporter, place, limit_s, task)
             for place, (each, saved) in enumerate(zip(metadata[:count], self._saved, strict=False), first)
         ]
+
+    def _inputs(self) -> bytes:
+        return b"" if self.record_so_far is None else self.record_so_far()
 
     def first_job(self) -> CurrentJob:
         return self.jobs(1)[0]

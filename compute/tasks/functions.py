@@ -11,7 +11,7 @@ import importlib
 import importlib.util
 import pickle
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import cache, partial
 from typing import Any
 
@@ -26,6 +26,7 @@ from .ending import Killed
 from .import_faults import missing_module_hint, other_module
 from .local_tasks import as_task
 from .programs import InitializerFailed, programs
+from .recorded_calls import recorded_call
 from .result_error import DID_RUN, unsendable
 from .task import Task
 
@@ -109,7 +110,13 @@ def function_tasks(queue: str, allow: Sequence[str]) -> dict[str, Task[..., Any]
 
                 mark_other_code(found)
             programs.compare_state()
-            return _call(found, args, kwargs or {}, final)
+            if (recorded := recorded_call(running)) is None:
+                return _call(found, args, kwargs or {}, final)
+            with closing(recorded):
+                recorded.begin(found, [*args, *(kwargs or {}).values()])
+                result = _call(found, args, kwargs or {}, final)
+                recorded.store(recorded.finish())
+                return result
         finally:
             programs.compare_state()  # The call may have imported more modules.
             programs.compare_libraries()
@@ -149,6 +156,7 @@ def _call_of_bundle(
 
 def _call_loaded(load: Callable[[], tuple[Any, Any, Any]], final: bool, pickled_results: bool) -> Any:
     programs.meet()
+    recorded = recorded_call(running := running_call())
     try:
         try:
             function, args, kwargs = load()
@@ -158,11 +166,20 @@ def _call_loaded(load: Callable[[], tuple[Any, Any, Any]], final: bool, pickled_
             if final and programs.entered is not None and not isinstance(error, PenstockError):
                 raise FinalError from error  # a retry is pointless: every pool would load the same code
             raise
-        if (running := running_call()) is not None and AS_TASK in running.headers:
-            function = as_task(function, running.headers[AS_TASK])
         programs.compare_state()
-        return _call(_with_pickled_result(function) if pickled_results else function, args, kwargs, final)
+        if recorded is not None:
+            recorded.begin(function, [*args, *kwargs.values()])
+        if running is not None and AS_TASK in running.headers:
+            function = as_task(function, running.headers[AS_TASK])
+        result = _call(_with_pickled_result(function) if pickled_results else function, args, kwargs, final)
+        if recorded is not None and pickled_results:
+            return recorded.finish_pickled(result)
+        if recorded is not None:
+            recorded.store(recorded.finish())
+        return result
     finally:
+        if recorded is not None:
+            recorded.close()
         programs.compare_state()  # The call may have imported more modules.
         programs.compare_libraries()
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import repeat
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from ...peers.headers import NEEDS, client_header
+from ...peers.headers import FIRST_JOB, NEEDS, client_header
 from ...peers.job_needs import NOTHING, Needs
 
 if TYPE_CHECKING:
@@ -31,6 +31,11 @@ class JobMetadata(NamedTuple):
     lease: int = 0
     timestamp: float = 0.0
     failures: int = 0
+
+    @property
+    def may_have_saved(self) -> bool:
+        """Whether an earlier attempt or job may have saved values for this job."""
+        return self.attempt != 1 or FIRST_JOB in (self.headers or ())
 
 
 class BatchMetadata(NamedTuple):

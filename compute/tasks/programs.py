@@ -64,6 +64,7 @@ class Programs:
     def __init__(self) -> None:
         self.is_pool = False
         self.entered: Entered | None = None
+        self.initializer: Any = None  # the latest initializer that has run in this process
         self._namespaces: dict[str, Namespace] = {}  # the most recently used namespace is last
         # The bundle headers for which the submitter's code has already been compared with the pool's.
         self._met: set[str] = set()
@@ -157,7 +158,7 @@ class Programs:
             if len(self._started) >= MET_MAX:
                 self._started.clear()
             return None
-        initializer = unpickling.load(values.unpack(packed), space, fetch)
+        initializer = self.initializer = unpickling.load(values.unpack(packed), space, fetch)
         try:
             initializer()
         except BaseException as error:

@@ -30,8 +30,8 @@ from ...peers.errors import (
 from ...peers.headers import FIRST_JOB, STUDY
 from ...peers.job_status import JobStatus
 from ...peers.limits import SAVED_BYTES, SAVED_NAME_MAX
-from ...peers.reuse import OTHER_CODE, SAVED_TYPES
-from ...peers.values import pack
+from ...peers.reuse import INPUTS, OTHER_CODE, SAVED_TYPES
+from ...peers.values import pack, unpack
 from .ending import NEVER, Ending, pool_stop
 from .job_metadata import JobMetadata
 
@@ -53,7 +53,7 @@ class JobOrigin:
     """The broker that a process's jobs come from, and the settings that apply to all these jobs.
 
     `result_max` is the size of the largest result that the broker accepts. `tracing` creates the jobs' spans, or is
-    None. `ending` is the pool's end time.
+    None. `ending` is the pool's end time. `pool_directory` is the pool's temporary directory, or "" outside a pool.
     """
 
     def __init__(
@@ -62,7 +62,9 @@ class JobOrigin:
         result_max: int = 2**26,
         tracing: Tracing | None = None,
         ending: Ending = NEVER,
+        pool_directory: str = "",
     ) -> None:
+        self.pool_directory = pool_directory
         self.ending = ending
         self.endpoints = endpoints
         self.result_max = result_max
@@ -104,18 +106,23 @@ class SavedValues:
     """The values that one job has saved, by name.
 
     In a collective job, all ranks of `comm` make the same calls. The first rank does the work and broadcasts the value.
+    `inputs` returns the packed record of what the call has used so far, or b"" if there is none.
     """
 
-    def __init__(self, origin: JobOrigin, job: JobMetadata, comm: Any = None) -> None:
+    def __init__(
+        self, origin: JobOrigin, job: JobMetadata, comm: Any = None, inputs: Callable[[], bytes] = bytes
+    ) -> None:
+        self._inputs, self._kept_inputs = inputs, b""
         self.first_id: str = (job.headers or {}).get(FIRST_JOB) or f"{job.queue}/{job.offset}"
         self.is_of_study = STUDY in (job.headers or {})
         # Whether a step was refused. The task may catch that exception, and must then not save it as a failure.
         self._is_cut_off = False
+        self._is_forbidden = False  # Whether `forbid_reuse` has been called.
         self.ends_seen = 0  # How often the task has found `CurrentJob.ending` true.
         self._origin = origin
         self._job = job
         self._comm = comm
-        self._is_new = job.attempt == 1 and FIRST_JOB not in (job.headers or {})
+        self._is_new = not job.may_have_saved
         self._names: set[str] = set()  # The names of the values that this attempt of the job has saved.
         # The names of the `CurrentJob.step` calls that this attempt has run or is running, each with the value that
         # `ends_seen` had at its start.
@@ -210,7 +217,7 @@ class SavedValues:
 
     def check_files(self) -> None:
         """Keep later runs from using this job's result and saved values if a declared file of its study has changed."""
-        if (listing := (self._job.headers or {}).get(STUDY)) and OTHER_CODE not in self._names:
+        if (listing := (self._job.headers or {}).get(STUDY)) and not self._is_forbidden:
             from .study_checks import has_changed_file  # Imported late to keep startup fast.
 
             if has_changed_file(listing):
@@ -218,9 +225,25 @@ class SavedValues:
 
     def forbid_reuse(self) -> None:
         """Keep later runs from using this job's result and saved values."""
-        if OTHER_CODE not in self._names:
+        if not self._is_forbidden:
             self._store(OTHER_CODE, pack(True))
-            self._names.add(OTHER_CODE)
+            self._is_forbidden = True
+
+    def earlier_inputs(self) -> bytes:
+        """Return the record of the inputs with which earlier attempts have saved values, or b"" if there is none."""
+        data = self._read(INPUTS)
+        return b"" if data is None else bytes(unpack(data))
+
+    def keep_inputs(self, record: bytes, is_final: bool = False) -> None:
+        """Save the record of the job's inputs. `is_final` means that the record belongs to the job's result."""
+        with self._lock:
+            if record and record != self._kept_inputs:
+                self._store(INPUTS, pack(record))
+                self._kept_inputs = record
+        if is_final and self.is_of_study:
+            self._names.add(OTHER_CODE)  # Without this, `_read` would not ask the broker in a first attempt.
+            if self._read(OTHER_CODE) is None:
+                self._store(OTHER_CODE, pack(False))
 
     def _save(self, name: str, value: Any) -> Saved:
         """Pack and store a value. Raises InvalidArgument if it cannot be saved.
@@ -245,6 +268,7 @@ class SavedValues:
 
             warn_of_changed_types(value, self.value_of((data, entry)))
         self.check_files()  # This comes first, because the process may be killed right after the value is stored.
+        self.keep_inputs(self._inputs())
         if entry or name in self._types.shapes:  # The types come first, so that no value is ever stored without them.
             with self._lock:
                 self._store(SAVED_TYPES, self._types.add(name, data, entry, self._read(name)))

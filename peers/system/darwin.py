@@ -278,6 +278,10 @@ def peak_bytes(pid: int = 0) -> int:
     return resident_bytes(pid) if pid else MAXRSS_BYTES * resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
 
 
+def io_counters(thread: int = 0) -> tuple[int, int, int] | None:
+    return None  # macOS counts only the reads that miss the page cache.
+
+
 def reset_peak() -> bool:
     return False
 

@@ -300,6 +300,24 @@ def peak_bytes(pid: int = 0) -> int:
     return _kibibytes(pid or "self", "status", b"\nVmHWM:")
 
 
+def io_counters(thread: int = 0) -> tuple[int, int, int] | None:
+    """Return the bytes read, the number of reads and the bytes written, or None if they are unknown.
+
+    `thread` is the native id of one of this process's threads. 0 means the whole process and its exited children.
+    """
+    try:
+        words = os.pread(_io_descriptor(os.getpid(), thread), 200, 0).split()
+        return int(words[1]), int(words[5]), int(words[3])
+    except (OSError, IndexError, ValueError):
+        _io_descriptor.cache_clear()  # A task may have closed the descriptor.
+        return None
+
+
+@cache
+def _io_descriptor(pid: int, thread: int) -> int:
+    return os.open(f"/proc/self/task/{thread}/io" if thread else "/proc/self/io", os.O_RDONLY)
+
+
 def reset_peak() -> bool:
     """Reset the peak memory of this process, and return whether that was possible."""
     try:

@@ -14,11 +14,11 @@ from ...client.types.headers import TRACE, TRACE_STATE
 from ...client.types.job_ids import array_id
 from ...peers import wire
 from ...peers.errors import NotFound
-from ...peers.headers import AFTER, CHECKED, KEY, NEEDS, ONLY_TASK, RESERVED, REUSE, STUDY, TASK, TIME_LIMIT
+from ...peers.headers import AFTER, CHECKED, KEY, NEEDS, ONLY_TASK, RECORDED, RESERVED, REUSE, STUDY, TASK, TIME_LIMIT
 from ...peers.job_needs import NEED_OPTIONS
 
 # These headers describe one submission and its arguments, so they would be wrong on a copy.
-OF_ORIGINAL: Final = frozenset((CHECKED, ONLY_TASK, REUSE, STUDY, TRACE, TRACE_STATE))
+OF_ORIGINAL: Final = frozenset((CHECKED, ONLY_TASK, RECORDED, REUSE, STUDY, TRACE, TRACE_STATE))
 
 
 def options_of(headers: Mapping[str, Any], properties: Mapping[str, Any]) -> dict[str, Any]:

@@ -1,0 +1,168 @@
+"""The record of what a call has turned out to depend on. A worker writes it, and a later program checks it.
+
+A record follows a pickled result as a trailer, which `pickle.loads` ignores. For other results and for checkpoints, it
+is a saved value of the job.
+"""
+
+from __future__ import annotations
+
+import glob
+import os
+import re
+import stat
+import sys
+import time
+import zlib
+from contextlib import suppress
+from functools import lru_cache
+from hashlib import file_digest, sha256
+from typing import Final, NamedTuple
+
+import msgpack
+
+# The kinds of inputs. The name of a LISTED input is a directory, a null character, and a glob pattern.
+READ, WRITTEN, TESTED, MEASURED, LISTED, VARIABLE, LIBRARY = range(7)
+MISSING, DIRECTORY, FILE, UNREADABLE = b"missing", b"directory", b"file", b"unreadable"
+HASHED_BYTES: Final = 256 << 20  # A larger file counts as changed as soon as its stamp differs.
+SMALL_BYTES: Final = 1 << 20
+_END: Final = b"\0inputs"  # No pickle ends like this.
+
+Stamp = tuple[int, int, int, int]  # a file's size, modification time, change time and inode
+# An equal stamp proves that a file is unchanged. Otherwise the digest decides, and an empty digest matches nothing.
+State = tuple[Stamp | None, bytes]
+UNKNOWN: Final[State] = None, b""
+
+
+class Record(NamedTuple):
+    """The kind, name and state of each input of a call. Relative paths start at the submitting program's directory."""
+
+    inputs: tuple[tuple[int, str, State], ...]
+    directory: str  # the directory of the program that submitted the call, if the worker knew it
+    host: str
+    prefix: str  # the worker's `sys.prefix`
+    is_incomplete: bool  # true if the call has read data from an unknown source
+
+    def pack(self) -> bytes:
+        return zlib.compress(msgpack.packb(self, unicode_errors="surrogateescape"), 1)
+
+    @classmethod
+    def unpack(cls, data: bytes) -> Record:
+        fields = msgpack.unpackb(zlib.decompress(data), use_list=False, unicode_errors="surrogateescape")
+        return cls(*fields[: len(cls._fields)])
+
+
+def with_trailer(pickled: bytes, record: bytes) -> bytes:
+    return b"".join((pickled, record, len(record).to_bytes(4, "big"), _END)) if record else pickled
+
+
+def trailer_of(result: bytes) -> bytes:
+    """Return the packed record at the end of a pickled result, or b"" if it has none."""
+    if not result.endswith(_END):
+        return b""
+    end = len(result) - len(_END) - 4
+    return result[end - int.from_bytes(result[end : end + 4], "big") : end]
+
+
+def unseen_warning(name: str) -> str:
+    return (
+        f"{name} has read data from a source that Penstock cannot identify, so its stored results are reused even if "
+        "that data changes: pass the path as an argument, or declare it with files= on the executor"
+    )
+
+
+def status_of(path: str) -> os.stat_result | None:
+    try:
+        return os.stat(path)
+    except (OSError, ValueError):
+        return None
+
+
+def stamp_in(status: os.stat_result) -> Stamp:
+    return status.st_size, status.st_mtime_ns, status.st_ctime_ns, status.st_ino
+
+
+def unsettled_s(status: os.stat_result) -> float:
+    """Return for how much longer a file could be written without a change of its stamp, because clocks are coarse."""
+    tick_s = 0.02 if status.st_ctime_ns % 10**9 else 2.0
+    return max(0.0, min(tick_s, min(status.st_mtime, status.st_ctime) + tick_s - time.time()))
+
+
+def state_of(kind: int, name: str, hashes: bool = True) -> State:
+    """Return the present state of a file or a listing. Without `hashes`, no file is opened."""
+    if kind == LISTED:
+        directory, _, pattern = name.partition("\0")
+        found = glob.glob(pattern, root_dir=directory, recursive=True, include_hidden=True)
+        return None, digest_of_text("\0".join(sorted(each for each in found if "__pycache__" not in each)))
+    # SQLite creates an empty write-ahead log even for a reader.
+    if (status := status_of(name)) is None or (name.endswith("-wal") and not status.st_size):
+        return None, MISSING
+    if stat.S_ISDIR(status.st_mode):
+        return None, DIRECTORY
+    if kind == TESTED or not stat.S_ISREG(status.st_mode):
+        return None, FILE
+    if kind == MEASURED:
+        return None, digest_of_text(f"{status.st_size} {status.st_mtime_ns}")
+    if wait_s := unsettled_s(status):
+        if status.st_size < SMALL_BYTES:  # Reading it again at each check is cheaper than waiting.
+            return None, _digest_of_file.__wrapped__(name, stamp_in(status))
+        time.sleep(wait_s)
+    is_hashed = hashes and status.st_size <= HASHED_BYTES
+    return stamp_in(status), _digest_of_file(name, stamp_in(status)) if is_hashed else b""
+
+
+def is_unchanged(kind: int, name: str, state: State) -> bool:
+    """Return whether a file or a listing still has this state."""
+    stamp, digest = state
+    if stamp is not None:
+        if (status := status_of(name)) is None or status.st_size != stamp[0]:
+            return False
+        if stamp_in(status) == stamp:
+            return True
+    return bool(digest) and state_of(kind, name)[1] == digest
+
+
+@lru_cache(maxsize=20_000)
+def _digest_of_file(path: str, stamp: Stamp) -> bytes:
+    try:
+        with open(path, "rb", buffering=0) as file:
+            return (sha256(file.read()) if stamp[0] < SMALL_BYTES else file_digest(file, "sha256")).digest()[:16]
+    except OSError:
+        return UNREADABLE
+
+
+def digest_of_text(text: str) -> bytes:
+    return sha256(text.encode(errors="surrogatepass")).digest()[:16]
+
+
+def digest_of_variable(name: str, value: str | None) -> bytes:
+    return MISSING if value is None else digest_of_text(f"{name}={value}")
+
+
+def canonical(distribution: str) -> str:
+    return re.sub(r"[-_.]+", "_", distribution).lower()
+
+
+def distributions() -> dict[str, str]:
+    """Return the metadata directory of each installed distribution, by its canonical name."""
+    found: dict[str, str] = {}
+    for directory in sys.path:
+        with suppress(OSError, TypeError):
+            for name in sorted(os.listdir(directory or ".")):
+                if name.endswith((".dist-info", ".egg-info")):
+                    found.setdefault(canonical(name.rpartition(".")[0].split("-")[0]), os.path.join(directory, name))
+    return found
+
+
+def version_in(metadata: str) -> bytes:
+    """Return the version of the distribution with this metadata directory, and its commit if it came from Git."""
+    commit = re.search(r'"commit_id": *"(\w+)"', text_in(metadata, "direct_url.json"))
+    return os.fsencode(os.path.basename(metadata).rpartition(".")[0].partition("-")[2] + f" {commit and commit[1]}")
+
+
+def text_in(metadata: str, name: str) -> str:
+    """Return the contents of a file in a metadata directory, or "" if the distribution does not have that file."""
+    try:
+        with open(os.path.join(metadata, name), encoding="utf-8", errors="replace") as file:
+            return file.read()
+    except OSError:
+        return ""

@@ -1,0 +1,11 @@
+"""Records what a call depends on besides its arguments and its code, so that its result is reused only while it holds.
+
+| module | what it does |
+|---|---|
+| `origins` | tells the user's code and files from those of libraries, the system and Penstock |
+| `observer` | turns audit events, calls of `os.stat` and reads of `os.environ` into notes |
+| `footprint` | collects the notes of one call |
+| `objects` | searches the user's objects for paths and libraries, and notices when they change |
+| `libraries` | finds the distributions and the compiled code behind modules |
+| `recorder` | keeps what later calls inherit, and builds each call's record |
+"""

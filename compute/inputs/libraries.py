@@ -1,0 +1,95 @@
+"""Finds the distributions and the compiled code behind the modules that a call uses."""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+import time
+from collections.abc import Collection, Iterable
+from functools import cache, lru_cache
+from types import ModuleType
+from typing import Final
+
+from ...client.code import modules
+from ...client.code.modules import attributes_of
+from ...client.reuse.inputs import LIBRARY, UNKNOWN, canonical, distributions, status_of, text_in, version_in
+from ...peers.system import system
+from .footprint import Inputs
+from .origins import task_packages
+
+_PACKAGE: Final = __name__.partition(".")[0]
+_STARTED_S: Final = time.time()
+_REQUIREMENT: Final = re.compile(r"^Requires-Dist: *([\w.-]+)(.*)", re.MULTILINE)
+
+
+@lru_cache(maxsize=1_000)
+def libraries_of(names: frozenset[str], loaded: int) -> Inputs:
+    """Return the distributions that these modules import, directly or indirectly. `loaded` is `len(sys.modules)`."""
+    tops = _foreign(names)
+    for also in ["", *task_packages.intersection(tops)]:
+        own = modules.reachable({}, tops, also=also)
+        tops |= _foreign(name for source in own.values() for name in modules.imports_in(source.text))
+        tops -= {name.partition(".")[0] for name in own} - {also}
+    waiting, found = [name for top in tops for name in _providers(top)], Inputs()
+    while waiting:
+        if (LIBRARY, name := waiting.pop()) not in found and not name.startswith(_PACKAGE):
+            # After an upgrade under a running worker, it is unknown which version the worker has imported.
+            status = status_of(_installed()[name])
+            is_older = status is not None and status.st_mtime < _STARTED_S
+            found[LIBRARY, name] = (None, version_in(_installed()[name])) if is_older else UNKNOWN
+            waiting += _imported_by(name, loaded)
+    return found
+
+
+def compiled_files(directories: Collection[str]) -> dict[str, bool]:
+    """Return the user's extension modules, and the loaded shared libraries in these directories.
+
+    The value for each path says whether the file has been replaced since this process loaded it.
+    """
+    paths = ((name, attributes_of(module).get("__file__")) for name, module in sys.modules.copy().items())
+    found = {path: False for name, path in paths if isinstance(path, str) and modules.is_own_extension(name, path)}
+    inside = tuple(os.path.join(each, "") for each in directories if each != "/")
+    for mapped in system.open_paths(os.getpid()):
+        path = mapped.removesuffix(" (deleted)")
+        if path.startswith(inside) and re.search(r"\.(so(\.\d+)*|dylib)$", path):
+            found[path] = found.get(path, False) or path != mapped
+    return found
+
+
+def _foreign(names: Iterable[str]) -> set[str]:
+    return {name.partition(".")[0] for name in names} - sys.stdlib_module_names - {_PACKAGE, "__main__", "None", ""}
+
+
+@cache
+def _installed() -> dict[str, str]:
+    return distributions()
+
+
+@cache
+def _providers(top: str) -> list[str]:
+    """Return the distributions that contain a top-level module."""
+    if canonical(top) in _installed() and top in _tops_of(canonical(top)):
+        return [canonical(top)]
+    return [name for name in _installed() if top in _tops_of(name)]
+
+
+@cache
+def _tops_of(name: str) -> frozenset[str]:
+    metadata = _installed()[name]
+    listed = text_in(metadata, "top_level.txt").split()
+    found = listed or re.findall(r"^(\w+)(?:/|(?:\.[\w-]+)?\.(?:py|so),)", text_in(metadata, "RECORD"), re.MULTILINE)
+    return frozenset(found or [name]) - {"__pycache__"}
+
+
+@lru_cache(maxsize=1_000)
+def _imported_by(name: str, loaded: int) -> list[str]:
+    """Return the distributions that a distribution requires, its loaded extras, and those that its modules hold."""
+    found, tops = [], _tops_of(name)
+    for required, condition in _REQUIREMENT.findall(text_in(_installed()[name], "METADATA")):
+        other = canonical(required)
+        if other in _installed() and ("extra" not in condition or any(map(sys.modules.get, _tops_of(other)))):
+            found.append(other)
+    own = [attributes_of(module) for each, module in sys.modules.copy().items() if each.partition(".")[0] in tops]
+    held = {value for namespace in own for value in [*namespace.values()] if type(value) is ModuleType}
+    return [*found, *(other for top in _foreign(it.__name__ for it in held) - tops for other in _providers(top))]

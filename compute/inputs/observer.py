@@ -1,0 +1,271 @@
+"""Turns audit events, calls of `os.stat` and reads of `os.environ` into notes in the footprints of running calls."""
+
+from __future__ import annotations
+
+import functools
+import glob
+import math
+import os
+import re
+import shutil
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from threading import get_ident, get_native_id
+from types import FrameType
+from typing import Any, Final
+from urllib.parse import unquote
+
+from ...client.code.modules import attributes_of
+from ...client.reuse.inputs import LISTED, MEASURED, READ, TESTED, VARIABLE, digest_of_variable
+from ..process.audit import listen
+from ..process.job_meter import meter
+from .footprint import Footprint
+from .origins import Origin, is_users, origin_of
+
+_EVENTS: Final = (
+    "open", "os.rename", "os.link", "os.symlink", "os.remove", "os.rmdir", "os.mkdir", "shutil.rmtree", "os.listdir",
+    "os.scandir", "glob.glob/2", "pathlib.Path.glob", "pathlib.Path.rglob", "tempfile.mkstemp", "tempfile.mkdtemp",
+    "sqlite3.connect", "subprocess.Popen", "os.system", "os.posix_spawn", "ctypes.dlopen", "os.putenv", "os.unsetenv",
+)  # fmt: skip
+# The pool or the batch system sets these variables, or they differ in every session.
+_VOLATILE: Final = re.compile(
+    r"(PENSTOCK|PMIX?|OMPI|MPI|HYDRA|SSH|XDG|PYTEST)_|.*_(NUM_THREADS|MAX(IMUM)?_THREADS|VISIBLE_DEVICES)$"
+    r"|SLURM_(?!ARRAY_TASK_ID)|PBS_(?!ARRAY)|LSB_(?!JOBINDEX)|(TMPDIR|TEMP|TMP|HOSTNAME|PWD|OLDPWD|JOB_ID|PYTHONPATH|_)$"
+)
+_GETTERS: Final = frozenset({"get", "getenv", "__contains__", "setdefault", "pop", "expandvars", "repl"})
+_MAPPING_LIBRARIES: Final = ("polars", "pyarrow")  # They map files into memory, and accept directories and patterns.
+
+_OURS: Final = __name__.partition(".")[0] + "."
+_busy: Final[set[int]] = set()  # the threads that are taking a note
+
+
+class Observer:
+    """Watches this process from now on, which cannot be undone.
+
+    `footprints` returns the footprints that an event belongs to. `compiled` collects the paths that `ctypes` loads.
+    """
+
+    def __init__(self, footprints: Callable[[bool], Sequence[Footprint]]) -> None:
+        self.compiled: set[str] = set()
+        self._footprints = footprints
+        self._set: dict[str, tuple[str | None, str | None]] = {}  # what calls have set variables to, and from
+        self._copying: tuple[int, int] | None = None  # the frame and instruction that copy the whole environment
+        self._variable = functools.partial(type(os.environ).__getitem__, os.environ)
+        listen(_EVENTS, lambda event, about: _noting(self._audited, sys._getframe(1).f_back, event, about))
+        self._watch_variables()
+        # Libraries that open files in C, such as h5py, pyarrow and polars, prepare the name with one of the last two.
+        watchers = {os.stat: self._tested, os.lstat: self._tested}
+        _wrap({**watchers, os.fsencode: self._prepared, os.path.expanduser: self._prepared})
+
+    def _each(self, frame: FrameType, is_input: bool = True) -> Iterator[tuple[Footprint, bool]]:
+        """Yield the footprints for an action of the code in `frame`, and whether later calls inherit the input."""
+        if (origin := origin_of(frame)) in (Origin.CALL, Origin.KEPT):
+            for footprint in self._footprints(is_input):
+                yield footprint, origin is Origin.KEPT
+
+    def _audited(self, frame: FrameType, event: str, about: tuple[Any, ...]) -> None:
+        if about and isinstance(about[0], int):
+            return
+        if event == "open":
+            self._opened(frame, about[0], about[2])
+        elif event == "ctypes.dlopen":
+            if about[0] is not None and origin_of(frame) is not Origin.NOBODY:
+                self.compiled.add(os.path.abspath(os.fsdecode(about[0])))
+        elif event in ("os.putenv", "os.unsetenv"):
+            if origin_of(frame) is not Origin.NOBODY:
+                name, value = [*map(os.fsdecode, about), None][:2]
+                self._set[str(name)] = value, self._original(str(name))
+        elif event.startswith("tempfile.") or event in ("os.remove", "os.rmdir", "shutil.rmtree"):
+            if event.startswith("tempfile.") or event == "shutil.rmtree" or about[1] in (None, -1):
+                for footprint in self._footprints(False):
+                    footprint.ignored.add(path_in(footprint, about[0]))
+        elif "glob" in event or event in ("os.listdir", "os.scandir"):
+            self._listed(frame, event, about)
+        else:
+            self._acted(frame, event, about)
+
+    def _opened(self, frame: FrameType, name: Any, flags: int) -> None:
+        access = flags & os.O_ACCMODE
+        if access != os.O_WRONLY and get_native_id() != meter.thread_id:
+            for footprint in self._footprints(False):
+                footprint.explain(os.fsdecode(name))
+        is_input = access != os.O_WRONLY and not flags & (os.O_TRUNC | os.O_EXCL)
+        for footprint, is_kept in self._each(frame, is_input):
+            path = path_in(footprint, name)
+            if flags & os.O_APPEND and access == os.O_WRONLY:
+                if path not in footprint.written:
+                    footprint.ignored.add(path)
+            elif not is_input:
+                footprint.write(path)
+            else:
+                footprint.add(READ, path, is_kept)
+                footprint.opened.add(path)
+                if access != os.O_RDONLY:
+                    footprint.updated.add(path)
+
+    def _listed(self, frame: FrameType, event: str, about: tuple[Any, ...]) -> None:
+        if event == "glob.glob/2":
+            directory, pattern = about[2], os.fsdecode(about[0])
+        elif "glob" in event:
+            directory, pattern = about[0], ("**/" if event.endswith("rglob") else "") + os.fspath(about[1])
+        elif _is_globbing(frame):
+            return
+        else:
+            directory, pattern = about[0], "*"
+        for footprint, is_kept in self._each(frame):
+            footprint.add(LISTED, _listing(footprint, directory or ".", pattern), is_kept)
+
+    def _acted(self, frame: FrameType, event: str, about: tuple[Any, ...]) -> None:
+        for footprint, is_kept in self._each(frame):
+            if event == "os.rename":
+                footprint.move(path_in(footprint, about[0]), path_in(footprint, about[1]))
+            elif event in ("os.mkdir", "os.link", "os.symlink"):
+                footprint.write(path_in(footprint, about[event != "os.mkdir"]))
+            elif event == "sqlite3.connect":
+                name = os.fsdecode(about[0])
+                name = unquote(re.sub(r"^file:(//(?=/))?|\?.*", "", name)) if name.startswith("file:") else name
+                for each in (name, f"{name}-wal") if name not in ("", ":memory:") else ():
+                    footprint.name(path_in(footprint, each), is_kept)
+                footprint.explained = math.inf
+            else:
+                footprint.explained, footprint.hides_reads, footprint.has_command = math.inf, True, True
+                for name in _names_in_command(event, about):
+                    footprint.name(path := path_in(footprint, name), is_kept)
+                    footprint.guessed.add(path)
+
+    def _tested(self, frame: FrameType, name: Any) -> None:
+        if _is_globbing(frame):
+            return
+        asker = frame.f_back if frame.f_code.co_name in ("stat", "lstat", "getsize", "getmtime") else frame
+        kind = MEASURED if asker is not None and is_users(asker.f_globals) else TESTED
+        for footprint, is_kept in self._each(frame):
+            footprint.add(kind, path_in(footprint, name), is_kept)
+
+    def _prepared(self, frame: FrameType, name: Any) -> None:
+        library = str(frame.f_globals.get("__name__")).partition(".")[0]
+        if library in sys.stdlib_module_names:
+            return
+        for footprint, is_kept in self._each(frame):
+            name = os.path.expanduser(os.fsdecode(name))
+            is_mapping = library in _MAPPING_LIBRARIES
+            footprint.hides_reads |= is_mapping
+            if is_mapping and glob.has_magic(name):
+                footprint.add(LISTED, _listing(footprint, ".", name), is_kept)
+            for each in [name, *(glob.glob(name, recursive=True) if is_mapping else ())]:
+                footprint.name(path_in(footprint, each), is_kept)
+
+    def _watch_variables(self) -> None:
+        observer, plain = self, type(os.environ)
+
+        def __getitem__(self: Any, name: str) -> str:
+            _noting(observer._looked_up, sys._getframe(1), name)
+            return observer._variable(name)
+
+        def __iter__(self: Any) -> Iterator[str]:
+            _noting(observer._looked_up, sys._getframe(1), None)
+            return plain.__iter__(self)
+
+        methods = {"__getitem__": __getitem__, "__iter__": __iter__, "__module__": plain.__module__}
+        os.environ.__class__ = type(plain.__name__, (plain,), methods)
+
+    def _looked_up(self, frame: FrameType, name: str | None) -> None:
+        """Note a variable that the user's code reads. Of a copy of all variables, those that the code names count."""
+        while frame.f_back is not None and frame.f_globals.get("__name__") in ("os", "collections.abc", "posixpath"):
+            if name is not None and frame.f_code.co_name not in _GETTERS:
+                return
+            frame = frame.f_back
+        if not is_users(frame.f_globals) or (name is not None and self._copying == (id(frame), frame.f_lasti)):
+            return
+        names = [name]
+        if name is None:
+            self._copying = id(frame), frame.f_lasti
+            names = [each for each in frame.f_code.co_consts if isinstance(each, str) and each.isupper()]
+        for each in names:
+            if isinstance(each, str) and not _VOLATILE.match(each):
+                for footprint, is_kept in self._each(frame):
+                    footprint.inputs.setdefault(
+                        (VARIABLE, each), (None, digest_of_variable(each, self._original(each)))
+                    )
+                    footprint.kept.update([(VARIABLE, each)] if is_kept else [])
+
+    def _original(self, name: str) -> str | None:
+        """Return the value that a variable would have if no call had set it."""
+        value = None
+        with suppress(KeyError):
+            value = self._variable(name)
+        return self._set[name][1] if name in self._set and self._set[name][0] == value else value
+
+
+def _noting(note: Callable[..., None], frame: FrameType | None, *about: Any) -> None:
+    """Call `note` for an action of the code in `frame`, unless the taking of another note has caused the action."""
+    if frame is not None and (thread := get_ident()) not in _busy:
+        _busy.add(thread)
+        try:
+            # The action itself is about to fail with such an error, for example because a name has a null character.
+            with suppress(OSError, ValueError, TypeError):
+                note(frame, *about)
+        finally:
+            _busy.discard(thread)
+
+
+def path_in(footprint: Footprint, name: Any) -> str:
+    """Return the absolute path for a name that a call uses. Parts with ".." stay, because of symbolic links."""
+    name = os.fsdecode(name)
+    path = name if os.path.isabs(name) else os.path.join(os.getcwd(), name)
+    path = path if ".." in path else os.path.normpath(path)
+    if os.path.isabs(name):
+        footprint.absolute.add(path)
+    return path
+
+
+def _listing(footprint: Footprint, directory: Any, pattern: str) -> str:
+    fixed = re.split(r"[*?[]", pattern)[0].rpartition("/")
+    start = os.path.join(os.fsdecode(directory), fixed[0] + fixed[1])
+    return f"{path_in(footprint, start)}\0{pattern.removeprefix(fixed[0] + fixed[1])}"
+
+
+def _is_globbing(frame: FrameType | None) -> bool:
+    """Return whether the code in a frame expands a pattern, which has been noted as a whole."""
+    while frame is not None and (module := str(frame.f_globals.get("__name__")).partition(".")[0]):
+        if module == "glob" or (module == "pathlib" and frame.f_code.co_name in ("glob", "rglob")):
+            return True
+        frame = frame.f_back if module in ("pathlib", "genericpath", "posixpath") else None
+    return False
+
+
+def _names_in_command(event: str, about: tuple[Any, ...]) -> list[str]:
+    """Return the words of a command line that may be paths, including parts of a shell command or of an option."""
+    words = [*map(os.fsdecode, about[:1] if event == "os.system" else about[1])]
+    directory = os.fsdecode(about[2] or "") if event == "subprocess.Popen" else ""
+    parts = [
+        part.strip("'\"") for word in words for part in re.findall(r"""'[^']*'|"[^"]*"|[^\s=<>|;&()'"]+""", word[:4096])
+    ]
+    names = [os.path.join(directory, each) for each in dict.fromkeys([*words, *parts]) if 0 < len(each) < 4096]
+    matches = [match for each in names if "*" in each for match in glob.glob(each)]
+    return [*names, *matches, *filter(None, map(shutil.which, parts[:1])), *filter(None, [directory])]
+
+
+def _wrap(watchers: dict[Any, Callable[[FrameType, Any], None]]) -> None:
+    """Replace functions that take a path, wherever a module has imported them, so that they call their watchers."""
+    wrappers = {id(function): _watched(function, watcher) for function, watcher in watchers.items()}
+    for abilities in (os.supports_fd, os.supports_dir_fd, os.supports_follow_symlinks):
+        abilities.update([wrappers[id(each)] for each in abilities if id(each) in wrappers])
+    for module_name, module in sys.modules.copy().items():
+        namespace = attributes_of(module)
+        for name in [function.__name__ for function in watchers] if module_name != "posix" else ():
+            if id(namespace.get(name)) in wrappers:
+                namespace[name] = wrappers[id(namespace[name])]
+
+
+def _watched(function: Callable[..., Any], watcher: Callable[[FrameType, Any], None]) -> Callable[..., Any]:
+    @functools.wraps(function)
+    def watched(*args: Any, **kwargs: Any) -> Any:
+        frame = sys._getframe(0).f_back
+        is_path = args and isinstance(args[0], str | bytes | os.PathLike) and kwargs.get("dir_fd") is None
+        if is_path and frame is not None and not str(frame.f_globals.get("__name__")).startswith(_OURS):
+            _noting(watcher, frame, args[0])
+        return function(*args, **kwargs)
+
+    watched.__module__ = "os" if function.__module__ == "posix" else function.__module__  # for pickle
+    return watched

@@ -1,0 +1,26 @@
+"""One audit hook for all listeners, because each further hook slows down functions such as `id` and `deepcopy`."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Iterable
+from typing import Any, Final
+
+Listener = Callable[[str, tuple[Any, ...]], None]
+
+_listeners: Final[dict[str, list[Listener]]] = {}
+
+
+def listen(events: Iterable[str], listener: Listener) -> None:
+    """Call `listener` for these audit events, until the process exits."""
+    listeners = _listeners  # The hook also runs while Python exits and clears this module's globals.
+
+    def hook(event: str, about: tuple[Any, ...]) -> None:
+        if event in listeners:
+            for each in listeners[event]:
+                each(event, about)
+
+    if not listeners:
+        sys.addaudithook(hook)
+    for event in events:
+        listeners.setdefault(event, []).append(listener)

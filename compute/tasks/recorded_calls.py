@@ -1,0 +1,122 @@
+"""Records the inputs of the calls whose results may be reused, and stores the records with their jobs."""
+
+from __future__ import annotations
+
+import logging
+import os
+import sys
+import threading
+from collections.abc import Sequence
+from contextlib import suppress
+from hashlib import sha256
+from pathlib import Path
+from typing import Any, Final
+
+from ...client.reuse.inputs import READ, UNKNOWN, Record, unseen_warning, with_trailer
+from ...peers.headers import RECORDED
+from ...peers.limits import SAVED_BYTES
+from ..inputs.origins import task_packages
+from ..inputs.recorder import Recorder
+from .current_job import Running
+from .programs import programs
+
+log = logging.getLogger("penstock")
+
+
+_recorders: list[Recorder] = []  # This process has at most one.
+_lock: Final = threading.Lock()
+
+
+def start_recorder(pool_directory: str) -> Recorder:
+    """Start watching this process, unless that has already happened, and return its recorder."""
+    with _lock:
+        if not _recorders:
+            _recorders.append(Recorder(os.path.join(pool_directory, "")))
+        return _recorders[0]
+
+
+def holds_old_inputs() -> bool:
+    """Return whether this process must be replaced, because a file whose contents it may have kept has changed."""
+    return any(each.is_stale() for each in _recorders)
+
+
+def recorded_call(running: Running | None) -> RecordedCall | None:
+    """Start recording the running call if it runs in a pool, and the result of one of its jobs may be reused."""
+    if running is not None and running.origin.pool_directory:
+        for job in running.metadata:
+            if job.headers and type(key := job.headers.get(RECORDED)) is str:
+                return RecordedCall(running, key)
+    return None
+
+
+class RecordedCall:
+    """The recording of a call. Call `begin` before the user's function, `finish` after it, and `close` in any case."""
+
+    __slots__ = ("_function", "_recorder", "_recording", "_running")
+
+    def __init__(self, running: Running, key: str) -> None:
+        self._running = running
+        self._recorder = _recorders[0] if _recorders else start_recorder(running.origin.pool_directory)
+        self._recording = self._recorder.open(key)
+
+    def close(self) -> None:
+        self._running.record_so_far = None
+        self._recorder.close(self._recording)
+
+    def begin(self, function: Any, arguments: Sequence[Any], package: str = "") -> None:
+        """Note the user's function and its arguments. `package` is the package of a task."""
+        recorder, running, self._function = self._recorder, self._running, function
+        if package:
+            task_packages.add(package)
+        if not recorder.project and (entered := programs.entered) is not None:
+            recorder.project, recorder.is_portable = entered.bundle.directory, entered.bundle.is_isolated
+        recorder.begin(self._recording, (function, programs.initializer), arguments)
+        running.record_so_far = self._record_so_far
+        if any(each.may_have_saved for each in running.metadata):
+            for earlier in filter(None, [job._saved.earlier_inputs() for job in running.jobs()]):
+                recorder.resume(self._recording, earlier)
+
+    def finish_pickled(self, result: bytes) -> bytes:
+        """Return a pickled result with the record appended."""
+        return with_trailer(result, self._record())
+
+    def finish(self, comm: Any = None) -> bytes:
+        """Return the record to pass to `store`. All ranks of a collective job must call this with their `comm`."""
+        if comm is not None and not sys.modules["mpi4py.MPI"].Is_finalized():
+            records = comm.gather(self._record())
+            if records is None:
+                return b""
+            for other in filter(None, records[1:]):
+                self._recorder.resume(self._recording, other)
+        return _fitted(self._record())
+
+    def store(self, record: bytes) -> None:
+        """Save a record with each job of the call."""
+        for job in self._running.jobs() if record else ():
+            if RECORDED in job._headers:
+                job._saved.keep_inputs(record, is_final=True)
+
+    def _record_so_far(self) -> bytes:
+        return _fitted(self._recorder.record(self._recording, is_final=False))
+
+    def _record(self) -> bytes:
+        record = self._recorder.record(self._recording)
+        if self._recording.is_incomplete:
+            self._warn_once()
+        return record
+
+    def _warn_once(self) -> None:
+        """Warn of unknown reads, unless a worker of this pool has already done so for the function."""
+        function = getattr(self._function, "func", self._function)
+        name = str(getattr(function, "__qualname__", type(function).__qualname__))
+        with suppress(FileExistsError):
+            digest = sha256(self._recording.key.encode()).hexdigest()[:16]
+            Path(self._running.origin.pool_directory, f"warned-{digest}").touch(exist_ok=False)
+            log.warning("%s", unseen_warning(name))
+
+
+def _fitted(record: bytes) -> bytes:
+    """Replace a record that is too large for a saved value with a record that lets the call run again."""
+    if len(record) <= SAVED_BYTES:
+        return record
+    return Record.unpack(record)._replace(inputs=((READ, "more files than a job can list", UNKNOWN),)).pack()

@@ -1,0 +1,258 @@
+"""Recorded inputs beyond plain files: compiled code, shared outputs, unknown reads, and reuse on a shared broker."""
+
+import shutil
+import subprocess
+import sys
+import sysconfig
+
+import pytest
+
+pytestmark = pytest.mark.slow
+needs_compiler = pytest.mark.skipif(not shutil.which("cc"), reason="there is no C compiler")
+on_linux = pytest.mark.skipif(sys.platform != "linux", reason="only Linux counts the reads of a process")
+
+DATA = {"data/0.csv": "1,2", "data/1.csv": "3,4", "data/2.csv": "5,6"}
+EXTENSION = """
+    #include <Python.h>
+    static PyObject *step(PyObject *self, PyObject *unused) { return PyLong_FromLong(STEP); }
+    static PyMethodDef methods[] = {{"step", step, METH_NOARGS}, {NULL}};
+    static PyModuleDef module = {PyModuleDef_HEAD_INIT, "kernel", NULL, -1, methods};
+    PyMODINIT_FUNC PyInit_kernel(void) { return PyModule_Create(&module); }
+"""
+C_READER = """
+    import ctypes
+    def first_byte(name):
+        libc, buffer = ctypes.CDLL(None), ctypes.create_string_buffer(100_000)
+        descriptor = libc.open(name.encode(), 0)
+        libc.read(descriptor, buffer, len(buffer)), libc.close(descriptor)
+        return buffer.raw[0]
+"""
+
+
+def build(study, name, source, step):
+    command = ["cc", "-shared", "-fPIC", f"-DSTEP={step}", "-I", sysconfig.get_path("include"), "-xc", "-", "-o", name]
+    subprocess.run(command, input=source, text=True, cwd=study.ours, check=True)
+    shutil.copy(study.ours / name, study.control)
+
+
+@needs_compiler
+@pytest.mark.parametrize(
+    ("source", "script"),
+    [
+        (EXTENSION, "def work(x):\n    import kernel\n    return x + kernel.step()\n"),
+        ("int step(void) { return STEP; }", "import model\ndef work(x): return model.shift(x)\n"),
+    ],
+    ids=["extension", "ctypes"],
+)
+def test_compiled_code_is_built_again(study, source, script):
+    model = "import ctypes\ndef shift(x):\n    return x + ctypes.CDLL('./kernel.so').step()"
+    build(study, "kernel.so", source, 1)
+    study.start(script, {"model.py": model})
+    build(study, "kernel.so", source, 2)
+    assert "kernel.so" in study.check(computed=3).stderr
+
+
+def test_a_progress_file_that_all_calls_overwrite_does_not_prevent_reuse(study):
+    study.start("""
+        from pathlib import Path
+
+        def work(i):
+            Path("progress.txt").write_text(str(i))
+    """)
+    study.remove("progress.txt")
+    study.check(computed=1)
+
+
+def test_calls_that_take_turns_at_one_output_make_it_again(study):
+    study.create("""
+        from pathlib import Path
+
+        def work(i):
+            Path("out.txt").write_text(str(i))
+
+        with Pool() as pool:
+            for i in range(2):
+                pool.submit(work, i).result()
+                print(Path("out.txt").read_text())
+    """)
+    study.check(computed=2)
+    study.check(computed=2)
+
+
+def test_a_cache_of_files_that_arguments_name_is_not_used_after_a_change(study):
+    script = """
+        from pathlib import Path
+        import loaders
+
+        def work(path, x):
+            return loaders.load(path) * x
+
+        with Pool() as pool:
+            for x in (1, 2):
+                Path("gain.txt").write_text(str(10 * x))
+                loaders.load.cache_clear()
+                print(pool.submit(work, "gain.txt", x).result())
+    """
+    loaders = "import functools, pathlib\n@functools.cache\ndef load(path): return int(pathlib.Path(path).read_text())"
+    study.start(script, {"loaders.py": loaders}, calls=2)
+
+
+@on_linux
+def test_a_read_by_c_code_is_traced_to_a_constant_or_causes_one_warning(study):
+    script = """
+        from reader import first_byte
+
+        def table(i):
+            return first_byte("table.bin")
+
+        def work(i):
+            return first_byte(f"{i}.bin")
+
+        with Pool(max_workers=2) as pool:
+            print(list(pool.map(table, range(3))))
+    """
+    study.start(script, {"reader.py": C_READER, **{f"{name}.bin": "a" * 50_000 for name in ("table", 0, 1, 2)}})
+    study.write("table.bin", "b" * 50_000)
+    study.check(computed=3)
+    study.edit("map(table", "map(work")
+    assert study.compare().warnings.count("files=") == 1
+    study.edit("max_workers=2", "max_workers=2, files=['*.bin']")
+    study.check(computed=3)
+
+
+def test_a_study_without_pickled_results_checks_files_too(study):
+    script = """
+        from pathlib import Path
+
+        def work(i):
+            return Path(f"data/{i}.csv").read_text()
+
+        with Pool(pickled_results=False) as pool:
+            print(list(pool.map(work, range(3))))
+    """
+    study.start(script, DATA)
+    study.write("data/1.csv", "7,8")
+    study.check(computed=1)
+
+
+def test_declared_files_are_not_opened_while_they_are_unchanged(study):
+    script = """
+        import sys
+        from pathlib import Path
+
+        def work(i):
+            return Path(f"data/{i}.csv").read_text()
+
+        opened = []
+        sys.addaudithook(lambda event, args: event == "open" and ".csv" in str(args[0]) and opened.append(args[0]))
+        with Pool(files=["data"]) as pool:
+            print(list(pool.map(work, range(3))))
+        Path("opened.log").write_text(str(len(opened)))
+    """
+    study.start(script, DATA)
+    assert (study.ours / "opened.log").read_text() == "0"
+    study.write("data/1.csv", "7,8")
+    study.check(computed=3)
+
+
+TASKS = """
+    import functools, os
+    from pathlib import Path
+    from penstock import task
+
+    @functools.cache
+    def unit():
+        return Path("unit.txt").read_text()
+
+    def read(i):
+        return Path(f"data/{i}.csv").read_text() + unit()
+
+    @task(queue=QUEUE, reuse=True)
+    def plain(i):
+        return read(i)
+
+    @task(queue=QUEUE, reuse=True, concurrency=4)
+    async def awaited(i):
+        return read(i)
+
+    @task(queue=QUEUE, reuse=True, concurrency=4)
+    def threaded(i):
+        return read(i)
+
+    @task(queue=QUEUE, reuse=True, batch=True)
+    def batch(jobs):
+        return [read(job["i"]) for job in jobs]
+
+    @task(queue=QUEUE, reuse=True)
+    def login():
+        return len(os.environ["LAB_LOGIN"])
+"""
+CALLS = {
+    "tasks": """
+        import lab, penstock
+        for task in (lab.plain, lab.awaited, lab.threaded, lab.batch):
+            print(task.submit_many(penstock.connect(), [{"i": i} for i in range(3)]).results(60))
+    """,
+    "executors": """
+        import lab, penstock
+        for options in ({}, {"pickled": True}, {"pickled_results": True}, {"bundle": True, "version": "1"}):
+            with penstock.Executor(queue=QUEUE, reuse=True, **options) as executor:
+                print(list(executor.map(lab.read, range(3))))
+    """,
+}
+
+
+@pytest.mark.parametrize("kind", CALLS)
+def test_a_shared_broker_reuses_results_only_while_their_files_are_unchanged(desk, kind):
+    for name, text in {**DATA, "unit.txt": "m", "lab.py": TASKS}.items():
+        desk.write(name, text)
+    desk.pool("--tasks", "lab", "--allow", "*")
+
+    def check(expected, counts):
+        done = desk.python(CALLS[kind])
+        assert done.stdout == f"{expected}\n" * 4
+        assert len(done.stderr.splitlines()) == 4, done.stderr
+        assert counts in done.stderr.splitlines()[0]
+        return done.stderr
+
+    check(["1,2m", "3,4m", "5,6m"], "0 reused, 3 to run")
+    assert check(["1,2m", "3,4m", "5,6m"], "3 reused").count("3 reused, 0 to run") == 4
+    desk.write("data/1.csv", "7,8")
+    check(["1,2m", "7,8m", "5,6m"], "2 reused, 1 to run (changed: data/1.csv)")
+    desk.write("unit.txt", "km")
+    check(["1,2km", "7,8km", "5,6km"], "0 reused, 3 to run (changed: unit.txt)")
+    assert check(["1,2km", "7,8km", "5,6km"], "3 reused").count("3 reused, 0 to run") == 4
+
+
+def test_a_variable_that_only_the_pool_has_causes_one_warning(desk):
+    desk.write("lab.py", TASKS)
+    desk.environment["LAB_LOGIN"] = "secret"
+    desk.pool("--tasks", "lab")
+    del desk.environment["LAB_LOGIN"]
+    script = """
+        import lab
+        jobs = [lab.login.enqueue() for _ in range(2)]
+        print(jobs[1].result(60), jobs[1].offset, jobs[1].describe().saved)
+    """
+    assert desk.python(script).stdout == "6 0 ()\n"
+    again = desk.python(script)
+    assert (again.stdout, again.stderr.count("cannot see the environment variable LAB_LOGIN")) == ("6 0 ()\n", 1)
+
+
+def test_the_files_of_all_ranks_of_a_collective_job_count(desk):
+    pytest.importorskip("mpi4py")
+    tasks = """
+        from pathlib import Path
+        from penstock import task
+
+        @task(queue=QUEUE, reuse=True, ranks=2)
+        def both(comm):
+            return comm.gather(Path(f"data/{comm.rank}.csv").read_text())
+    """
+    for name, text in {**DATA, "lab.py": tasks}.items():
+        desk.write(name, text)
+    desk.pool("--tasks", "lab", "--ranks=2")
+    script = "import lab; job = lab.both.enqueue(); print(job.offset, job.result(60))"
+    assert [desk.python(script).stdout for _ in range(2)] == ["0 ['1,2', '3,4']\n"] * 2
+    desk.write("data/1.csv", "7,8")
+    assert desk.python(script).stdout == "1 ['1,2', '7,8']\n"
