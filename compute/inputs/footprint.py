@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import os
+import stat
 import time
 from collections.abc import Iterable
 from itertools import chain, islice
@@ -51,6 +52,7 @@ class Footprint:
         self.explained: float = 0  # how many of the bytes that the process reads may come from known files
         self.hides_reads = False  # true if the call runs a command or maps files, so that no counter shows its reads
         self.has_command = False
+        self.extensions = 0  # the number of extension modules that the call has imported
         self.user_state: int | None = None  # a hash of the user's objects from before the first input
 
     def add(self, kind: int, path: str, is_kept: bool = False) -> None:
@@ -69,9 +71,11 @@ class Footprint:
         self.explain(path)
 
     def explain(self, path: str) -> None:
-        if (status := status_of(path)) is not None and not os.path.isdir(path):
-            is_stream = not os.path.isfile(path) or (not status.st_size and not is_data(path, self.directory))
-            self.explained += math.inf if is_stream else REREADS * status.st_size
+        """Allow for the bytes that the process may read from a path."""
+        if (status := status_of(path)) is not None and not stat.S_ISDIR(status.st_mode):
+            has_size = stat.S_ISREG(status.st_mode) and path.split("/")[1:2] not in (["proc"], ["sys"])
+            times = 1 if path.endswith((".py", ".pyc")) else REREADS
+            self.explained += times * status.st_size if has_size else math.inf
 
     def write(self, path: str) -> None:
         if is_data(path, self.directory):

@@ -49,8 +49,8 @@ class Findings:
         if cls in _CONTAINERS:
             return [*value]
         if issubclass(cls, ModuleType):
-            self.modules.add(str((namespace := attributes_of(value)).get("__name__")))
-            return _values_in(namespace) if follows_code and is_users(namespace) else ()
+            self.modules.add(str(attributes_of(value).get("__name__")))
+            return ()
         if cls is FunctionType or cls is BuiltinFunctionType or issubclass(cls, type):
             self.modules.add(str(value.__module__))
             if not _is_users_code(value):
@@ -69,12 +69,17 @@ class Findings:
         return [cls, *_referents(value)]
 
     def _used_by(self, function: FunctionType) -> Iterator[Any]:
-        namespace = function.__globals__
-        self.modules |= imports_of(function.__code__)
+        codes, imported = [*codes_in(function.__code__)], imports_of(function.__code__)
+        names = {name for code in codes for name in code.co_names if not name.startswith("__")}
+        self.modules |= imported
         yield from _attached(function)
-        for code in codes_in(function.__code__):
-            yield from (each for each in code.co_consts if type(each) is not CodeType)
-            yield from (namespace[name] for name in code.co_names if name in namespace and not name.startswith("__"))
+        yield from (each for code in codes for each in code.co_consts if type(each) is not CodeType)
+        namespaces = [function.__globals__, *filter(is_users, map(attributes_of, map(sys.modules.get, imported)))]
+        for namespace in namespaces:  # The loop appends the user's modules whose attributes the code may read.
+            for value in [namespace[name] for name in names if name in namespace]:
+                yield value
+                if is_users(inner := attributes_of(value)) and all(inner is not each for each in namespaces):
+                    namespaces.append(inner)
 
 
 def user_state() -> int:

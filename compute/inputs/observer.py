@@ -27,6 +27,7 @@ _EVENTS: Final = (
     "open", "os.rename", "os.link", "os.symlink", "os.remove", "os.rmdir", "os.mkdir", "shutil.rmtree", "os.listdir",
     "os.scandir", "glob.glob/2", "pathlib.Path.glob", "pathlib.Path.rglob", "tempfile.mkstemp", "tempfile.mkdtemp",
     "sqlite3.connect", "subprocess.Popen", "os.system", "os.posix_spawn", "ctypes.dlopen", "os.putenv", "os.unsetenv",
+    "import",
 )  # fmt: skip
 # The pool or the batch system sets these variables, or they differ in every session.
 _VOLATILE: Final = re.compile(
@@ -48,6 +49,7 @@ class Observer:
 
     def __init__(self, footprints: Callable[[bool], Sequence[Footprint]]) -> None:
         self.compiled: set[str] = set()
+        self.opens = 0  # how many files the process has opened
         self._footprints = footprints
         self._set: dict[str, tuple[str | None, str | None]] = {}  # what calls have set variables to, and from
         self._copying: tuple[int, int] | None = None  # the frame and instruction that copy the whole environment
@@ -69,6 +71,9 @@ class Observer:
             return
         if event == "open":
             self._opened(frame, about[0], about[2])
+        elif event == "import":
+            for footprint in self._footprints(False) if about[1] else ():
+                footprint.extensions += 1
         elif event == "ctypes.dlopen":
             if about[0] is not None and origin_of(frame) is not Origin.NOBODY:
                 self.compiled.add(os.path.abspath(os.fsdecode(about[0])))
@@ -86,7 +91,7 @@ class Observer:
             self._acted(frame, event, about)
 
     def _opened(self, frame: FrameType, name: Any, flags: int) -> None:
-        access = flags & os.O_ACCMODE
+        access, self.opens = flags & os.O_ACCMODE, self.opens + 1
         if access != os.O_WRONLY and get_native_id() != meter.thread_id:
             for footprint in self._footprints(False):
                 footprint.explain(os.fsdecode(name))

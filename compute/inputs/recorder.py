@@ -20,7 +20,9 @@ from typing import Any, Final
 
 from ...client.code.modules import own_path
 from ...client.reuse.inputs import (
+    DIRECTORY,
     LIBRARY,
+    MISSING,
     READ,
     UNKNOWN,
     VARIABLE,
@@ -41,14 +43,17 @@ from .origins import is_data
 BETWEEN_MAX: Final = 1_000  # the most inputs that are noted between two recorded calls
 CACHED_MAX: Final = 1_000
 FILLS_MAX: Final = 200  # A worker is renewed after this many calls have added inherited inputs, to keep records small.
-TINY_S: Final = 20e-6  # A shorter call cannot have read a file, so the kernel's counters are not consulted.
-COUNTED_S: Final = 0.001  # Tiny calls share one reading of the counters for this long.
+# Once this many calls of a function in a row have read nothing, the kernel's counters are not read after tiny calls.
+QUIET_CALLS: Final = 50
+TINY_S: Final = 200e-6
+COUNTED_S: Final = 0.004  # Tiny calls share one reading of the counters for this long.
 NOISE_BYTES: Final = 1024  # Libraries read a little from the system, such as the number of cores.
 WAKEUP_BYTES: Final = 16  # Threads wake each other with tiny reads.
-IMPORT_BYTES: Final = 16 << 10  # what C code may read for each module that is imported
+IMPORT_BYTES: Final = 32 << 10  # what an extension module and its shared libraries may read when they are loaded
 PATH_MAX: Final = 1024
 
-Counters = tuple[int, int, int]  # the bytes read, the number of reads, and the bytes written
+Counted = tuple[int, int, int]  # the bytes read, the number of reads, and the bytes written
+Counters = tuple[Counted, Counted]  # for the whole process, and for the meter's thread
 
 
 class Recording:
@@ -61,11 +66,11 @@ class Recording:
     earlier: Inputs | None = None  # the inputs of earlier attempts, whose checkpoint the call may continue from
     is_incomplete = False
     is_alone = True
+    is_recorded = False  # true once the final record exists
     began_s = 0.0
     modules: frozenset[str] = frozenset()
     strings: Iterable[str] = ()  # the strings in the function's constants and globals
     counters: Counters | None = None
-    loaded = 0  # the number of modules at the start
 
     def __init__(self, key: str) -> None:
         self.key = key
@@ -95,6 +100,8 @@ class Recorder:
         self._functions: dict[str, tuple[frozenset[str], set[str]]] = {}  # the modules and strings, by key
         self._usual: dict[tuple[str, frozenset[str], int], bytes] = {}  # the records of calls that use nothing new
         self._counted: tuple[float, Counters | None] = -math.inf, None
+        self._quiet: dict[str, int] = {}  # by key
+        self._latest = 0, 0  # the numbers of opened files and of modules when the counters were read
         self._lock = threading.RLock()
         self._observer = Observer(self._footprints)
 
@@ -112,6 +119,8 @@ class Recorder:
         """Stop recording. A call that has failed may have filled a cache too."""
         if recording.footprint is not None:
             self._inherit(recording.footprint)
+        if not recording.is_recorded:
+            self._counted = -math.inf, None
         self._open.remove(recording)
         _current.set(None)
 
@@ -125,7 +134,8 @@ class Recorder:
             self._between = None
             self._inherit(between)
         if (known := self._functions.get(recording.key)) is None:
-            self._functions = self._functions if len(self._functions) < CACHED_MAX else {}
+            if len(self._functions) >= CACHED_MAX:
+                self._functions, self._quiet = {}, {}
             found = Findings(functions, follows_code=True)
             known = self._functions[recording.key] = frozenset(found.modules), found.strings
         modules, recording.strings = known
@@ -133,15 +143,17 @@ class Recorder:
             given = Findings(arguments, follows_code=False)
             modules = modules.union(given.modules, Findings(given.code, follows_code=True).modules)
             self._name(recording, given.strings, are_arguments=True)
-        if (now_s := time.perf_counter()) - self._counted[0] > COUNTED_S or recording.footprint is not None:
+        is_next = self._latest == (latest := (self._observer.opens, len(sys.modules)))
+        if (now_s := time.perf_counter()) - self._counted[0] > COUNTED_S or not is_next:
+            self._latest = latest
             self._counted = now_s, _counters(is_start=True)
-        recording.modules, recording.counters, recording.loaded = modules, self._counted[1], len(sys.modules)
+        recording.modules, recording.counters = modules, self._counted[1]
         recording.began_s = time.perf_counter()
 
     def record(self, recording: Recording, is_final: bool = True) -> bytes:
         """Return the packed record of what a call has used so far, or b"" if that is nothing."""
-        written = math.inf
-        if recording.footprint is not None or time.perf_counter() - recording.began_s > TINY_S:
+        written, recording.is_recorded = math.inf, is_final
+        if recording.footprint is not None or not self._is_quiet(recording):
             written = self._explain_reads(recording)
         for other in [*self._open] if len(self._open) > 1 else ():
             if other is not recording and other.footprint is not None:
@@ -209,30 +221,49 @@ class Recorder:
                 footprint.guessed.add(path)
                 footprint.arguments.update([path] * are_arguments)
 
+    def _is_quiet(self, recording: Recording) -> bool:
+        """Return quickly whether the process has read nothing during a call."""
+        quiet = self._quiet.get(recording.key, 0)
+        if (quiet >= QUIET_CALLS and time.perf_counter() - recording.began_s < TINY_S) or recording.counters is None:
+            return True
+        (before, own), now = recording.counters, system.io_counters()
+        if now is None or now[0] - before[0] > NOISE_BYTES:
+            self._quiet[recording.key] = 0
+            return False
+        self._quiet[recording.key] = quiet + 1
+        self._counted = self._counted[0], (now, own)
+        return True
+
     def _explain_reads(self, recording: Recording) -> float:
         """Look for the sources of bytes that no known file explains. Return how many bytes the process has written."""
-        before, now = recording.counters, _counters(is_start=False)
+        before, now = _without_meter(recording.counters), _without_meter(_counters(is_start=False))
         self._counted, unexplained, written = (-math.inf, None), 0.0, math.inf
         # The counters belong to the process, so they say nothing about one of several concurrent calls.
         if before is not None and now is not None and recording.is_alone:
             allowed = NOISE_BYTES + WAKEUP_BYTES * (now[1] - before[1])
-            allowed += IMPORT_BYTES * max(0, len(sys.modules) - recording.loaded)
             unexplained, written = now[0] - before[0] - allowed, now[2] - before[2]
-        footprint = recording.footprint
         if unexplained > 0:  # A file that an earlier call has opened may still be open.
-            sizes = [state[0][0] for state in [*self._inherited.values()] if state[0]]
-            unexplained -= REREADS * sum(sizes) + (footprint.explained if footprint else 0)
-        if unexplained > 0 or (footprint is not None and footprint.hides_reads):
-            footprint = self._footprint(recording)
-            explained = footprint.explained
-            is_whole = footprint.add_directories()
-            if unexplained > footprint.explained - explained >= 0:
-                known = {*footprint.inputs}
-                self._name(recording, recording.strings)
-                is_whole = footprint.add_directories() and unexplained <= footprint.explained - explained
-                footprint.kept |= footprint.inputs.keys() - known  # It is too late to see whether the call keeps them.
-            recording.is_incomplete |= not is_whole and DECLARES_FILES not in recording.key
+            unexplained -= REREADS * sum(state[0][0] for state in [*self._inherited.values()] if state[0])
+        if unexplained > 0 or (recording.footprint is not None and recording.footprint.hides_reads):
+            is_found = self._find_sources(recording, unexplained)
+            recording.is_incomplete |= not is_found and DECLARES_FILES not in recording.key
         return written
+
+    def _find_sources(self, recording: Recording, read: float) -> bool:
+        """Note the files from which C code may have read, and return whether they explain `read` bytes."""
+        footprint = self._footprint(recording)
+        enough = read - IMPORT_BYTES * footprint.extensions
+        is_whole = footprint.add_directories() if enough > footprint.explained or footprint.hides_reads else True
+        has_files = any(
+            kind == READ and state[1] not in (MISSING, DIRECTORY) for (kind, _), state in footprint.inputs.items()
+        )
+        if (enough if has_files else read) > footprint.explained:
+            known = {*footprint.inputs}
+            self._name(recording, recording.strings)
+            if enough > footprint.explained:
+                is_whole = footprint.add_directories()
+            footprint.kept |= footprint.inputs.keys() - known  # It is too late to see whether the call keeps them.
+        return is_whole and enough <= footprint.explained
 
     def _inherit(self, footprint: Footprint) -> None:
         """Let later calls inherit the inputs that a call may have left in memory."""
@@ -294,11 +325,15 @@ def _host() -> str:
 
 
 def _counters(is_start: bool) -> Counters | None:
-    """Return what the process has read and written, without the meter's thread, or None if the system does not tell.
+    """Return what the process and the meter's thread have read and written, or None if the system does not tell.
 
     The order of the two readings ensures that a sample of the meter between them cannot look like a read of the call.
     """
     threads = (meter.thread_id, 0) if is_start else (0, meter.thread_id)
     counted = {thread: system.io_counters(thread) for thread in threads}
     whole, own = counted[0], counted[meter.thread_id] if meter.thread_id else (0, 0, 0)
-    return None if whole is None or own is None else (whole[0] - own[0], whole[1] - own[1], whole[2] - own[2])
+    return None if whole is None or own is None else (whole, own)
+
+
+def _without_meter(counters: Counters | None) -> list[int] | None:
+    return counters and [whole - own for whole, own in zip(*counters, strict=True)]

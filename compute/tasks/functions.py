@@ -167,11 +167,13 @@ def _call_loaded(load: Callable[[], tuple[Any, Any, Any]], final: bool, pickled_
                 raise FinalError from error  # a retry is pointless: every pool would load the same code
             raise
         programs.compare_state()
+        called = function
+        if running is not None and AS_TASK in running.headers:
+            called = as_task(function, running.headers[AS_TASK])
+        called = _with_pickled_result(called) if pickled_results else called
         if recorded is not None:
             recorded.begin(function, [*args, *kwargs.values()])
-        if running is not None and AS_TASK in running.headers:
-            function = as_task(function, running.headers[AS_TASK])
-        result = _call(_with_pickled_result(function) if pickled_results else function, args, kwargs, final)
+        result = _call(called, args, kwargs, final)
         if recorded is not None and pickled_results:
             return recorded.finish_pickled(result)
         if recorded is not None:

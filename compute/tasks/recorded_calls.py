@@ -9,6 +9,7 @@ import threading
 from collections.abc import Sequence
 from contextlib import suppress
 from hashlib import sha256
+from operator import attrgetter
 from pathlib import Path
 from typing import Any, Final
 
@@ -23,6 +24,7 @@ from .programs import programs
 log = logging.getLogger("penstock")
 
 
+_MAY_HAVE_SAVED: Final = attrgetter("may_have_saved")
 _recorders: list[Recorder] = []  # This process has at most one.
 _lock: Final = threading.Lock()
 
@@ -72,7 +74,7 @@ class RecordedCall:
             recorder.project, recorder.is_portable = entered.bundle.directory, entered.bundle.is_isolated
         recorder.begin(self._recording, (function, programs.initializer), arguments)
         running.record_so_far = self._record_so_far
-        if any(each.may_have_saved for each in running.metadata):
+        if True in map(_MAY_HAVE_SAVED, running.metadata):
             for earlier in filter(None, [job._saved.earlier_inputs() for job in running.jobs()]):
                 recorder.resume(self._recording, earlier)
 

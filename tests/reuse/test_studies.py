@@ -215,8 +215,8 @@ import os, sys, time, penstock
 
 def train(seed):
     job = penstock.current_job()
-    first = job.step("prepare", lambda: os.environ["RUN"])
-    job.save(runs := [*(job.saved or [seed]), os.environ["RUN"]])
+    first = job.step("prepare", lambda: os.environ["JOB_ID"])
+    job.save(runs := [*(job.saved or [seed]), os.environ["JOB_ID"]])
     open(f"saved-{seed}-{runs[-1]}", "w").close()
     if runs[-1] == "edit":
         os.utime("data.txt", ns=(0, 1))
@@ -232,7 +232,7 @@ with penstock.Executor.local("study", max_workers=2, files=["data.txt"], reuse=T
 def train(desk, run, program=TRAINING):
     """Run the program, and return its output. If `run` names a signal, send it once both calls have saved."""
     desk.write("study.py", program), desk.write("data.txt", "")
-    environment = {**desk.environment, "TMPDIR": str(desk.daemon.folder), "RUN": run}
+    environment = {**desk.environment, "TMPDIR": str(desk.daemon.folder), "JOB_ID": run}
     words = [sys.executable, "study.py"]
     with subprocess.Popen(words, cwd=desk.directory, env=environment, stdout=subprocess.PIPE, text=True) as process:
         try:
@@ -289,14 +289,14 @@ from pathlib import Path
 
 def read(how, program):
     job, data = penstock.current_job(), Path("data.txt")
-    if os.environ["RUN"] == "first":
+    if os.environ["JOB_ID"] == "first":
         data.write_text("edited")
         os.kill(int(os.environ[program]), 9)
     if how == "save":
         job.save(job.saved or data.read_text())
     text = job.step("read", data.read_text) if how == "step" else job.saved or data.read_text()
     Path("read").touch()
-    assert how == "return" or os.environ["RUN"] == "last"
+    assert how == "return" or os.environ["JOB_ID"] == "last"
     return text
 
 os.environ["PID"] = str(os.getpid())
@@ -319,7 +319,7 @@ import collections, os, numpy, penstock
 def call():
     job = penstock.current_job()
     found = job.seed, job.step_id("charge")
-    if os.environ["RUN"] == "1":
+    if os.environ["JOB_ID"] == "1":
         job.step("count", collections.Counter)
         job.step("grid", numpy.ones, (2, 2), order="F")
         job.save({"counts": [collections.Counter()]})
@@ -327,7 +327,7 @@ def call():
 
 seen = []
 for run in range(4):
-    os.environ["RUN"] = str(run)
+    os.environ["JOB_ID"] = str(run)
     with penstock.Executor.local("study", max_workers=1, reuse=run < 3) as executor:
         seen.append(executor.submit(call).exception().args)
 assert seen[0] == seen[1] == seen[2] and not {*seen[0]} & {*seen[3]}, seen
@@ -343,7 +343,7 @@ INTERRUPTED = """
 import os, signal, sys, time, penstock
 
 def call(x):
-    job, run = penstock.current_job(), os.environ["RUN"]
+    job, run = penstock.current_job(), os.environ["JOB_ID"]
     open(f"saved-{x}-{run}", "w").close()
     if run == "last":
         return job.saved
