@@ -10,6 +10,7 @@
 | `pickling`, `unpickling` | pickle a call so that the program's globals behave as in a process of its own |
 | `state` | gives workers what the program has changed in its modules and libraries |
 | `statements` | reads what the statements of the script have done to imported modules |
+| `digests` | computes digests of data that are the same in every process |
 | `constants` | recognizes functions that need not be pickled again |
 | `local_broker`, `study` | start the private broker of `Executor.local`, and lock the directory that keeps its data |
 """

@@ -5,7 +5,6 @@ Such a job has a fingerprint of the call as its deduplication id, so the broker 
 | module | what it does |
 |---|---|
 | `options` | checks the options `reuse` and `version` |
-| `values` | computes digests of data that are the same in every process |
 | `code` | finds everything that a function depends on, and computes a digest of each part |
 | `stored` | looks up the jobs with given fingerprints, and submits the missing jobs |
 | `earlier` | finds the results that Penstock 0.4.0 has stored |

@@ -24,10 +24,10 @@ from typing import Any, Final, NamedTuple
 
 from ..code import definitions, modules
 from ..code.constants import ATOMS, LOOK_UPS, names_in_strings, referenced
+from ..code.digests import Digester, Doubt, digest_of_atoms, hashed
 from ..code.modules import Source, Sources, attributes_of, codes_in
 from ..code.surroundings import imports_of, script
 from ..jobs import namesakes
-from .values import Digester, Doubt, digest_of_atoms, hashed
 
 # Code that uses one of these names can reach code or variables that nothing else names.
 _OPAQUE_BUILTINS: Final = frozenset({"eval", "exec", "globals", "__import__"})

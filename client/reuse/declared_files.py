@@ -29,7 +29,7 @@ class FileDigests:
 
     def parts(self, paths: Sequence[str], directory: str) -> dict[str, bytes]:
         """Return the part of a fingerprint for each file. Raises Doubt."""
-        parts, new = {}, {}
+        parts, new = {}, dict[str, list[Any]]()
         for path in paths:
             with doubting(label := f"the file {os.path.relpath(path, directory)}"):
                 status = os.stat(path)

@@ -15,6 +15,7 @@ from typing import Any
 from ...peers import values
 from ...peers.headers import RECORDED, REUSE, STUDY
 from ..code.calls import CallMaker, Made, Prepared
+from ..code.digests import Doubt, hashed
 from ..code.local_broker import LocalBroker
 from ..code.modules import stamp_of
 from ..code.surroundings import matching_files, named_variables, script
@@ -30,7 +31,6 @@ from .input_checks import Viewpoint
 from .reports import Tally
 from .stored import StoredResults, ids_of, with_options
 from .tasks import check_of, identify, record_key
-from .values import Doubt, hashed
 
 log = logging.getLogger("penstock")
 
@@ -70,7 +70,7 @@ class Reuser:
                 yield next(self.plan(target, function, prepared, [each], False, tally))._replace(is_fixed=False)
             return
         assert spec.reuse is not None
-        version = spec.reuse.version
+        age_ms, _, version = spec.reuse
         stamps = {path: stamp_of(path) for path in matching_files(self._files, self._directory)}
 
         def make(args: Sequence[Any], kwargs: Mapping[str, Any]) -> Made:
@@ -88,10 +88,10 @@ class Reuser:
             yield from (Planned(None, partial(make, *each), not is_lazy, why) for each in calls)
             return
         parts = with_options(parts, spec.options)
-        prefix, tally.changed = reader._run(stored.prepare(name, parts | newer, spec.reuse.age_ms))
+        prefix, tally.changed = reader._run(stored.prepare(name, parts | newer, age_ms))
         earlier = stored.earlier_prefix(parts)
         # A pool that calls the function by its name may run its own files, so it has to compare the code.
-        if not self._calls.is_pickled and spec.reuse.version is None:
+        if not self._calls.is_pickled and version is None:
             spec = spec.with_headers({REUSE: check_of(fingerprint)})
         if self._study is not None:  # The workers compare the files too, because this program may be killed.
             spec = spec.with_headers({STUDY: self._study.list_stamps(stamps.values()) if stamps else ""})

@@ -70,7 +70,7 @@ def unseen_warning(name: str) -> str:
     )
 
 
-def status_of(path: str) -> os.stat_result | None:
+def status_of(path: str | int) -> os.stat_result | None:
     try:
         return os.stat(path)
     except (OSError, ValueError):

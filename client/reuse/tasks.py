@@ -13,6 +13,7 @@ from typing import Any, Final
 from ...peers import values
 from ...peers.headers import LABELS, POSITIONAL, RECORDED, REUSE, TYPED
 from ...peers.reuse import DECLARES_FILES, VERSIONED
+from ..code.digests import Doubt
 from ..connection.steps import Steps
 from ..jobs.keeping import keep_together
 from ..jobs.spec import JobSpec
@@ -24,7 +25,6 @@ from .earlier import find_earlier
 from .input_checks import Viewpoint
 from .reports import Tally
 from .stored import StoredResults, Wanted, ids_of, job_id, missing, part_of, with_options
-from .values import Doubt
 
 # With one of these options, a job's result depends on other jobs, or the caller has chosen how to find equal jobs.
 _EXCLUDING: Final = ("after", "afters", "id", "ids", "once")

@@ -36,7 +36,7 @@ def libraries_of(names: frozenset[str], loaded: int) -> Inputs:
         if (LIBRARY, name := waiting.pop()) not in found and not name.startswith(_PACKAGE):
             # After an upgrade under a running worker, it is unknown which version the worker has imported.
             status = status_of(_installed()[name])
-            is_older = status is not None and status.st_mtime < _STARTED_S
+            is_older = status is not None and not _STARTED_S <= status.st_mtime <= time.time()
             found[LIBRARY, name] = (None, version_in(_installed()[name])) if is_older else UNKNOWN
             waiting += _imported_by(name, loaded)
     return found

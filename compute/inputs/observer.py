@@ -21,7 +21,7 @@ from ...client.reuse.inputs import LISTED, MEASURED, READ, TESTED, VARIABLE, dig
 from ..process.audit import listen
 from ..process.job_meter import meter
 from .footprint import Footprint
-from .origins import Origin, is_users, origin_of
+from .origins import Origin, is_resource, is_users, origin_of
 
 _EVENTS: Final = (
     "open", "os.rename", "os.link", "os.symlink", "os.remove", "os.rmdir", "os.mkdir", "shutil.rmtree", "os.listdir",
@@ -49,6 +49,7 @@ class Observer:
 
     def __init__(self, footprints: Callable[[bool], Sequence[Footprint]]) -> None:
         self.compiled: set[str] = set()
+        self.resources: set[str] = set()  # the data files of libraries and of the system that have been opened
         self.opens = 0  # how many files the process has opened
         self._footprints = footprints
         self._set: dict[str, tuple[str | None, str | None]] = {}  # what calls have set variables to, and from
@@ -95,6 +96,8 @@ class Observer:
         if access != os.O_WRONLY and get_native_id() != meter.thread_id:
             for footprint in self._footprints(False):
                 footprint.explain(os.fsdecode(name))
+            if not (path := os.fsdecode(name)).endswith((".py", ".pyc")) and is_resource(path):
+                self.resources.add(path)
         is_input = access != os.O_WRONLY and not flags & (os.O_TRUNC | os.O_EXCL)
         for footprint, is_kept in self._each(frame, is_input):
             path = path_in(footprint, name)

@@ -30,6 +30,7 @@ from ...client.reuse.inputs import (
     Record,
     is_unchanged,
     state_of,
+    status_of,
 )
 from ...peers.reuse import DECLARES_FILES, VERSIONED
 from ...peers.system import system
@@ -242,12 +243,18 @@ class Recorder:
         if before is not None and now is not None and recording.is_alone:
             allowed = NOISE_BYTES + WAKEUP_BYTES * (now[1] - before[1])
             unexplained, written = now[0] - before[0] - allowed, now[2] - before[2]
-        if unexplained > 0:  # A file that an earlier call has opened may still be open.
-            unexplained -= REREADS * sum(state[0][0] for state in [*self._inherited.values()] if state[0])
+        if unexplained > (0 if recording.footprint is None else recording.footprint.explained):
+            unexplained -= REREADS * self._size_of_open_files()
         if unexplained > 0 or (recording.footprint is not None and recording.footprint.hides_reads):
             is_found = self._find_sources(recording, unexplained)
             recording.is_incomplete |= not is_found and DECLARES_FILES not in recording.key
         return written
+
+    def _size_of_open_files(self) -> int:
+        """Return the size of the known files that are still open from earlier calls, such as the fonts of a plot."""
+        known = [*self._observer.resources, *(name for kind, name in [*self._inherited, *self._held] if kind == READ)]
+        held = {(it.st_dev, it.st_ino) for it in map(status_of, system.descriptors()) if it}
+        return sum(it.st_size for it in map(status_of, known) if it and (it.st_dev, it.st_ino) in held)
 
     def _find_sources(self, recording: Recording, read: float) -> bool:
         """Note the files from which C code may have read, and return whether they explain `read` bytes."""

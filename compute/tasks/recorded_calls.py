@@ -11,15 +11,17 @@ from contextlib import suppress
 from hashlib import sha256
 from operator import attrgetter
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from ...client.reuse.inputs import READ, UNKNOWN, Record, unseen_warning, with_trailer
 from ...peers.headers import RECORDED
 from ...peers.limits import SAVED_BYTES
 from ..inputs.origins import task_packages
-from ..inputs.recorder import Recorder
 from .current_job import Running
 from .programs import programs
+
+if TYPE_CHECKING:
+    from ..inputs.recorder import Recorder
 
 log = logging.getLogger("penstock")
 
@@ -31,6 +33,8 @@ _lock: Final = threading.Lock()
 
 def start_recorder(pool_directory: str) -> Recorder:
     """Start watching this process, unless that has already happened, and return its recorder."""
+    from ..inputs.recorder import Recorder  # Imported late to keep startup fast.
+
     with _lock:
         if not _recorders:
             _recorders.append(Recorder(os.path.join(pool_directory, "")))

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from ...client.code.digests import Doubt
 from ...client.connection import operations
 from ...client.reuse.code import Fingerprint, Scope, loaded_sources
 from ...client.reuse.tasks import check_of, fingerprint_of
-from ...client.reuse.values import Doubt
 from ...peers.headers import REUSE
 from ...peers.log_lines import NOTE
 from ...peers.reuse import OTHER_CODE

@@ -697,10 +697,11 @@ def task(
         reuse: `True`, or the greatest age of a result, such as `"30d"`. A call with the same arguments and the same
             code as an earlier call of yours then returns the earlier job, if that job has succeeded or is unfinished.
             The code is the syntax of your own modules that the function can reach, and the values of the globals that
-            it uses. Files, environment variables, library upgrades and unseeded randomness are not noticed. By default,
-            results are reused only by an executor that has `reuse` or a directory. `False` prevents that too.
-        version: With `reuse`, a string that stands for the code and the globals. Results are reused until you change
-            the string, whatever else you edit.
+            it uses. The call runs again if a file, an environment variable or a library that it has used has changed.
+            Remote data and unseeded randomness are not noticed. By default, results are reused only by an executor that
+            has `reuse` or a directory. `False` prevents that too.
+        version: With `reuse`, a string that stands for the code, the globals and the libraries. Results are reused
+            until you change the string, whatever code you edit.
         positional: How decorators below `@task` get a job's arguments. Set it if Penstock warns that it cannot tell.
             With `True`, positional arguments stay positional, and a job that has only named arguments passes them by
             position. With `False`, arguments are passed by name. With either value, a decorator may supply any

@@ -97,6 +97,14 @@ EXCLUDED = {
             "a consumer that waits for nothing counts as none, which is said in other words",
     },
     FOURTH: {
+        **{
+            f"tests/reuse/test_studies.py::test_{name}": "a changed variable invalidates a checkpoint"
+            for name in (
+                "calls_continue_from_their_checkpoints_over_several_runs",
+                "a_continued_call_keeps_its_seed_and_its_keys_and_changed_types_are_reported",
+                "a_call_that_saves_and_returns_early_is_continued",
+            )
+        },
         "tests/reuse/test_studies.py::test_the_benchmark_compares_reuse_with_reading_and_with_joblib":
             "the output of benchmarks is not promised",
     },

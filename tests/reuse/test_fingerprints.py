@@ -18,8 +18,8 @@ import numpy as np
 import pytest
 from kit.small_programs import SmallProgram
 
+from penstock.client.code.digests import Doubt
 from penstock.client.reuse.code import Fingerprint, Scope, loaded_sources
-from penstock.client.reuse.values import Doubt
 
 SCOPE = Scope(loaded_sources)
 KEYWORDS = [([], {"a": 1, "b": 2}), ([], {"b": 2, "a": 1})]
@@ -32,7 +32,7 @@ def digest(*args, **kwargs):
 def test_equal_arguments_have_one_fingerprint():
     matrix, shared = np.arange(6.0).reshape(2, 3), [1]
     pairs = [
-        ({"a": 1, "b": {2: [3]}}, dict(a=1, b={2: [3]})),
+        ({"a": shared, "b": shared}, {"a": [1], "b": [1]}),
         ({0, 8, 16}, {16, 8, 0}),
         (matrix, np.asfortranarray(matrix)),
         (matrix[:, ::2], matrix[:, ::2].copy()),

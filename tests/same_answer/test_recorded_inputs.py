@@ -120,6 +120,20 @@ def test_a_read_by_c_code_is_traced_to_a_constant_or_causes_one_warning(study):
     study.check(computed=3)
 
 
+def test_the_fonts_that_a_plot_keeps_open_cause_no_warning(study):
+    pytest.importorskip("matplotlib")
+    study.start("""
+        from matplotlib.figure import Figure
+
+        def work(i):
+            figure = Figure()
+            figure.subplots().set_title(f"$x^{i}$")
+            figure.savefig(f"{i}.png")
+    """)
+    study.remove("1.png")
+    study.check(computed=1)
+
+
 def test_a_study_without_pickled_results_checks_files_too(study):
     script = """
         from pathlib import Path

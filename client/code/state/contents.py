@@ -13,7 +13,7 @@ from hashlib import sha256
 from types import CellType, FunctionType, ModuleType
 from typing import Any, Final
 
-from ...reuse.values import Digester, hashed
+from ..digests import Digester, hashed
 from ..modules import attributes_of, codes_in, is_own
 from ..statements import MISSING, Key, has_identity, value_at
 

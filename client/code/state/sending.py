@@ -92,7 +92,7 @@ class StateSender:
             found = self._changes.values() if self._is_sent else ()
             parts = {_label(it, contents): contents.result for it, contents in found if it.counts_for(libraries)}
             for key, contents in reach.values.items() if reach.imports_late else ():
-                if not _varies(key, reach):
+                if not _varies(key):
                     parts[f"the imported value of {'.'.join(key[1:])} in {key[0]}"] = contents.result
             self._parts = (mark, self.digest), parts, frozenset(Reach(reach.remembering, (), True).names)
         return self._parts[1:]
@@ -166,7 +166,11 @@ class StateSender:
                 "calls on a shared pool see no command-line arguments in sys.argv: pass the values as arguments, "
                 "or write Executor(state=True) if the pool's users may see them"
             )
-        keys = [it for it in reach.values if is_own_module(it[0]) and not _varies(it, reach, assigned)]
+        keys = [
+            it
+            for it in reach.values
+            if is_own_module(it[0]) and it[-1] not in reach.written and (it in assigned or not _varies(it))
+        ]
         values = [[key, reach.values[key].result[:SHORT]] for key in keys]
         libraries = _with_implied(reach)
         for change, contents in self._changes.values():
@@ -256,10 +260,10 @@ def _assigned() -> set[Key]:
     return found
 
 
-def _varies(key: Key, reach: Reach, assigned: Iterable[Key] = ()) -> bool:
-    """Return whether a value differs between processes or runs without anyone having set it."""
+def _varies(key: Key) -> bool:
+    """Return whether a value differs between processes or runs, unless the script sets it."""
     found = assignments_in(key[0])
-    return key[-1] in reach.written or (key[1] in found.of_process | found.of_moment and key not in assigned)
+    return key[1] in found.of_process | found.of_moment
 
 
 def _with_implied(reach: Reach) -> set[str]:

@@ -17,9 +17,9 @@ from hashlib import sha256
 from types import FunctionType, MappingProxyType, ModuleType
 from typing import Any, Final, ForwardRef, NewType
 
-from ..code import definitions
-from ..code.constants import ATOMS, global_generator
 from ..jobs import namesakes
+from . import definitions
+from .constants import ATOMS, global_generator
 
 # Objects of these types cannot influence a result, or are documented as not noticed.
 _IGNORED: Final = (type(threading.Lock()), type(threading.RLock()), logging.Logger, type(os.environ))
