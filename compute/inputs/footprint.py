@@ -28,6 +28,7 @@ from ...client.reuse.inputs import (
 from .origins import is_data
 
 TREE_MAX: Final = 10_000  # A directory with more files is not recorded as a whole.
+VIRTUAL_BYTES: Final = 256 << 10  # The assumed size of a file of the kernel, which does not report one.
 REREADS: Final = 4  # A file explains the reading of this many times its size.
 
 Inputs = dict[tuple[int, str], State]  # by kind and name; all paths are absolute
@@ -73,9 +74,9 @@ class Footprint:
     def explain(self, path: str) -> None:
         """Allow for the bytes that the process may read from a path."""
         if (status := status_of(path)) is not None and not stat.S_ISDIR(status.st_mode):
-            has_size = stat.S_ISREG(status.st_mode) and path.split("/")[1:2] not in (["proc"], ["sys"])
+            size = VIRTUAL_BYTES if path.startswith(("/proc/", "/sys/")) else status.st_size
             times = 1 if path.endswith((".py", ".pyc")) else REREADS
-            self.explained += times * status.st_size if has_size else math.inf
+            self.explained += times * size if stat.S_ISREG(status.st_mode) else math.inf
 
     def write(self, path: str) -> None:
         if is_data(path, self.directory):

@@ -244,22 +244,22 @@ class Recorder:
             allowed = NOISE_BYTES + WAKEUP_BYTES * (now[1] - before[1])
             unexplained, written = now[0] - before[0] - allowed, now[2] - before[2]
         if unexplained > (0 if recording.footprint is None else recording.footprint.explained):
-            unexplained -= REREADS * self._size_of_open_files()
+            earlier = _still_open(name for kind, name in [*self._inherited, *self._held] if kind == READ)
+            unexplained -= REREADS * sum(earlier.values())
         if unexplained > 0 or (recording.footprint is not None and recording.footprint.hides_reads):
             is_found = self._find_sources(recording, unexplained)
             recording.is_incomplete |= not is_found and DECLARES_FILES not in recording.key
         return written
 
-    def _size_of_open_files(self) -> int:
-        """Return the size of the known files that are still open from earlier calls, such as the fonts of a plot."""
-        known = [*self._observer.resources, *(name for kind, name in [*self._inherited, *self._held] if kind == READ)]
-        held = {(it.st_dev, it.st_ino) for it in map(status_of, system.descriptors()) if it}
-        return sum(it.st_size for it in map(status_of, known) if it and (it.st_dev, it.st_ino) in held)
-
     def _find_sources(self, recording: Recording, read: float) -> bool:
         """Note the files from which C code may have read, and return whether they explain `read` bytes."""
         footprint = self._footprint(recording)
         enough = read - IMPORT_BYTES * footprint.extensions
+        if enough > footprint.explained and (resources := _still_open(self._observer.resources.copy())):
+            # A library may read its own open files any number of times, as Matplotlib does with fonts.
+            libraries = [f"-packages/{name}/" for _, name in libraries_of(recording.modules, len(sys.modules))]
+            is_own = any(name in path for name in libraries for path in resources)
+            enough = 0 if is_own else enough - REREADS * sum(resources.values())
         is_whole = footprint.add_directories() if enough > footprint.explained or footprint.hides_reads else True
         has_files = any(
             kind == READ and state[1] not in (MISSING, DIRECTORY) for (kind, _), state in footprint.inputs.items()
@@ -324,6 +324,12 @@ class Recorder:
         if self.is_portable and name.startswith(f"{self.project}\0"):
             return "." + name.removeprefix(self.project)
         return name.removeprefix(self.project + os.sep) if self.is_portable else name
+
+
+def _still_open(paths: Iterable[str]) -> dict[str, int]:
+    """Return the sizes of those files that this process has open, by path."""
+    held = {(it.st_dev, it.st_ino) for it in map(status_of, system.descriptors()) if it}
+    return {path: it.st_size for path in paths if (it := status_of(path)) and (it.st_dev, it.st_ino) in held}
 
 
 @lru_cache(maxsize=1)

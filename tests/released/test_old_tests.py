@@ -103,6 +103,7 @@ EXCLUDED = {
                 "calls_continue_from_their_checkpoints_over_several_runs",
                 "a_continued_call_keeps_its_seed_and_its_keys_and_changed_types_are_reported",
                 "a_call_that_saves_and_returns_early_is_continued",
+                "running_calls_can_save_or_return_after_an_interrupt",
             )
         },
         "tests/reuse/test_studies.py::test_the_benchmark_compares_reuse_with_reading_and_with_joblib":

@@ -123,12 +123,14 @@ def test_a_read_by_c_code_is_traced_to_a_constant_or_causes_one_warning(study):
 def test_the_fonts_that_a_plot_keeps_open_cause_no_warning(study):
     pytest.importorskip("matplotlib")
     study.start("""
+        import io
         from matplotlib.figure import Figure
 
         def work(i):
             figure = Figure()
             figure.subplots().set_title(f"$x^{i}$")
             figure.savefig(f"{i}.png")
+            figure.savefig(io.BytesIO(), format="pdf")
     """)
     study.remove("1.png")
     study.check(computed=1)
