@@ -18,6 +18,7 @@ from urllib.parse import unquote
 
 from ...client.code.modules import attributes_of
 from ...client.reuse.inputs import LISTED, MEASURED, READ, TESTED, VARIABLE, digest_of_variable
+from ...peers.system import system
 from ..process.audit import listen
 from ..process.job_meter import meter
 from .footprint import Footprint
@@ -93,7 +94,8 @@ class Observer:
 
     def _opened(self, frame: FrameType, name: Any, flags: int) -> None:
         access, self.opens = flags & os.O_ACCMODE, self.opens + 1
-        if access != os.O_WRONLY and get_native_id() != meter.thread_id:
+        is_measuring = get_native_id() == meter.thread_id or frame.f_globals is vars(system)
+        if access != os.O_WRONLY and not is_measuring:
             for footprint in self._footprints(False):
                 footprint.explain(os.fsdecode(name))
             if not (path := os.fsdecode(name)).endswith((".py", ".pyc")) and is_resource(path):
