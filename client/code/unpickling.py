@@ -41,7 +41,7 @@ class Namespace:
         self.fingerprints: dict[str, bytes] = {"__doc__": b""}
         self.sentinels: dict[int, object] = {}
         self.is_equal: dict[tuple[Key, bytes], bool] = {}  # the results of the comparisons of `imported`
-        self.orphans: dict[Key, Any] = {}  # the program's values for modules that the worker could not import
+        self.orphans: dict[Key, Any] = {}  # the program's imported objects that their modules do not hold here
         self.definitions: dict[str, Any] = {}  # the program's type aliases and `NewType` objects, by key
         _namespaces.add(self)
 

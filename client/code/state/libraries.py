@@ -55,8 +55,13 @@ def changes() -> Iterator[Change]:
 
 def _is_repeated(key: Key) -> bool:
     """Return whether a worker has to repeat a statement about this key, because nothing else covers it."""
-    package = key[0].partition(".")[0]
     if is_own_module(key[0]):  # Only an object that cannot be copied needs the statement.
         return len(key) > 2 and id(owner := value_at(key[:2])) in Contents(key[:2], owner, {}, True).kept
+    return not is_covered(key)
+
+
+def is_covered(key: Key) -> bool:
+    """Return whether a key of a library is covered by the settings, or must stay as it is in a worker."""
+    package = key[0].partition(".")[0]
     has_setting = package == "seaborn" or any(package == each.module for each in SETTINGS.values())
-    return package not in NOT_REPEATED and not (has_setting and COVERED.intersection(key[1:]))
+    return package in NOT_REPEATED or (has_setting and not COVERED.isdisjoint(key[1:]))

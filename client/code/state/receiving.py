@@ -191,7 +191,7 @@ class Receiver:
             raise _Unfilled(f"its {unfilled[0]} cannot be pickled")
         return copy
 
-    def _set(self, value: _Value) -> None:
+    def _set(self, value: _Value, is_assigned: bool = False) -> None:
         key, owner, own = value.key, value_at(value.key[:-1]), value_at(value.key)
         if key[0] not in sys.modules:
             with suppress(Exception):  # The call gets the error of the import if it needs this value.
@@ -206,6 +206,10 @@ class Receiver:
                 is_home and not value.is_replaced and update_in_place(own, copy, is_library, holds_data(type(own)))
             ):
                 return
+            if is_library and not is_assigned:  # The library's own code would still use its object in some places.
+                own, self._namespace.orphans[key] = self._namespace.orphans.get(key, own), copy
+                unpickling.replace_inside([vars(self._namespace.module)], {id(own): copy})
+                return
             setattr(owner, key[-1], copy)
             if is_home:
                 self._replaced[key] = own
@@ -217,7 +221,7 @@ class Receiver:
             args, kwargs = self._copy(_Value(key, digest, place), MISSING)
             getattr(value_at(key[:-1]), key[-1])(*args, **kwargs)
         elif Contents(key, value_at(key), {}).result != digest:
-            self._set(_Value(key, digest, place))
+            self._set(_Value(key, digest, place), is_assigned=True)
 
 
 class _Given:

@@ -20,7 +20,7 @@ from ..modules import imports_in, loaded_modules, sources_of
 from ..rows import LARGE_BYTES
 from ..statements import MISSING, Key, assigned_keys, called_keys, imported_modules, seeds_at_top_level, value_at
 from .contents import ABSENT, WATCHED_MAX, Contents, drivers, is_generator, is_importable, is_own_module
-from .libraries import CALL, SETTING, VALUE, Change, changes
+from .libraries import CALL, SETTING, VALUE, Change, changes, is_covered
 from .reach import Reach, assignments_in, reach_of, uses_of
 from .settings import NOT_REPEATED, SETTINGS
 
@@ -122,7 +122,7 @@ class StateSender:
         self._search_s = (now_s := time.monotonic()) + REST * (now_s - start_s)
 
     def _reach(self, assigned: set[Key]) -> Reach:
-        roots = [root for root in self._roots.values() if type(root) is not tuple or root[0] not in NOT_REPEATED]
+        roots = [root for root in self._roots.values() if type(root) is not tuple or not is_covered(root)]
         roots += [each for _, contents in self._changes.values() for each in contents.code] if self._is_sent else []
         reach = reach_of(roots, self.modules)
         if self._is_sent and assigned - reach.values.keys():  # A module may need these values while it is imported.
@@ -166,11 +166,8 @@ class StateSender:
                 "calls on a shared pool see no command-line arguments in sys.argv: pass the values as arguments, "
                 "or write Executor(state=True) if the pool's users may see them"
             )
-        keys = [
-            it
-            for it in reach.values
-            if is_own_module(it[0]) and it[-1] not in reach.written and (it in assigned or not _varies(it))
-        ]
+        keys = [it for it in reach.values if is_own_module(it[0]) and it[-1] not in reach.written]
+        keys = [it for it in keys if it in assigned or not _varies(it)]
         values = [[key, reach.values[key].result[:SHORT]] for key in keys]
         libraries = _with_implied(reach)
         for change, contents in self._changes.values():
