@@ -9,6 +9,7 @@
 | `calls`, `shared_values` | turn an executor's call into a job, and store large values once |
 | `pickling`, `unpickling` | pickle a call so that the program's globals behave as in a process of its own |
 | `state` | gives workers what the program has changed in its modules and libraries |
+| `imported` | sends the objects that the script has imported by their names |
 | `statements` | reads what the statements of the script have done to imported modules |
 | `digests` | computes digests of data that are the same in every process |
 | `constants` | recognizes functions that need not be pickled again |

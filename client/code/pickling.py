@@ -30,11 +30,12 @@ from ..jobs.spec import is_task
 from ..jobs.support import warn_once
 from . import definitions, reducers, unpickling
 from .constants import LOOK_UPS, global_generator, names_in_strings, referenced
+from .imported import digest_of_imported, own_or_copy
 from .modules import attributes_of, codes_in
 from .reducers import Reduced
 from .rows import LARGE_BYTES
-from .state.contents import Contents, is_importable
-from .statements import Key, has_identity, home_of
+from .state.contents import is_importable
+from .statements import has_identity, home_of
 from .surroundings import imports_of
 
 MAPPED_BYTES_MAX: Final = 256 << 20  # for a larger `numpy.memmap`, only the file name is sent, and not the contents
@@ -45,8 +46,6 @@ _CONTAINERS: Final = frozenset({list, tuple, dict, set, frozenset})
 _ATOMS: Final = frozenset({type(None), bool, int, float, complex})
 # Objects of these types are immutable or pickled by reference, so copying one into two pickles is harmless.
 _UNCHANGING: Final = (str, bytes, tuple, frozenset, type, Enum, ModuleType, CodeType, FunctionType, BuiltinFunctionType)
-
-_digests: dict[Key, tuple[bytes, bytes]] = {}  # the latest fingerprint and digest of each imported object
 
 
 class Pickled(NamedTuple):
@@ -136,18 +135,12 @@ class Findings:
             digest = None
             if not self.sends_state and home[0] != "sys":
                 with suppress(Exception):  # An object that cannot be pickled can only be the worker's own.
-                    digest = _digest_of_imported(home, self.fingerprint(value), value)
+                    digest = digest_of_imported(home, self.fingerprint(value), value)
             if digest is None:
                 self.roots[home] = home
             arguments = (None if digest is None else value), home, digest
             self._imported[id(value)] = Reduced(operator.call, (_IMPORTED, arguments))
         return self._imported[id(value)]
-
-
-def _digest_of_imported(home: Key, fingerprint: bytes, value: Any) -> bytes:
-    if _digests.get(home, (b"",))[0] != fingerprint:
-        _digests[home] = fingerprint, Contents(home, value, {}).result
-    return _digests[home][1]
 
 
 def dump_function(function: Any, findings: Findings) -> Pickled:
@@ -250,7 +243,7 @@ class _SmallFile(io.BytesIO):
 
 _GLOBALS: Final = Reduced(unpickling.current_globals)
 # An older pool lacks the function, and takes the copy.
-_IMPORTED: Final = Reduced(getattr, (unpickling, "imported", operator.itemgetter(0)))
+_IMPORTED: Final = Reduced(getattr, (sys.modules[__name__], own_or_copy.__name__, operator.itemgetter(0)))
 
 
 class _Pickler(reducers.Pickler):

@@ -23,7 +23,7 @@ from typing import Any
 
 from ...peers.errors import InvalidArgument
 from ..jobs import namesakes
-from .statements import MISSING, Key, value_at
+from .statements import Key
 
 SEARCHED_MAX = 100_000  # `replace_inside` gives up after searching this many objects
 
@@ -40,7 +40,7 @@ class Namespace:
         self.module.__spec__ = ModuleSpec("penstock.__main__", None)
         self.fingerprints: dict[str, bytes] = {"__doc__": b""}
         self.sentinels: dict[int, object] = {}
-        self.is_equal: dict[tuple[Key, bytes], bool] = {}  # the results of the comparisons of `imported`
+        self.is_equal: dict[tuple[Key, bytes], bool] = {}  # the results of the comparisons of `own_or_copy`
         self.orphans: dict[Key, Any] = {}  # the program's imported objects that their modules do not hold here
         self.definitions: dict[str, Any] = {}  # the program's type aliases and `NewType` objects, by key
         _namespaces.add(self)
@@ -79,6 +79,10 @@ class _Joiner(pickle.Unpickler):
 
     def persistent_load(self, pid: Any) -> Any:
         return self._parts[pid]
+
+
+def current_namespace() -> Namespace:
+    return _current.get()
 
 
 def current_globals() -> dict[str, Any]:
@@ -127,23 +131,6 @@ def set_function(function: FunctionType, state: tuple[Any, Any, Mapping[str, Any
     if function.__defaults__:
         function.__defaults__ = tuple(kept.get(id(value), value) for value in function.__defaults__)
     replace_inside([function.__kwdefaults__, *(value for name, value in used.items() if present[name] is value)], kept)
-
-
-def imported(arguments: tuple[Any, Key, bytes | None]) -> Any:
-    """Return the worker's own object for one that the script has imported, given as a copy, its key and its digest.
-
-    The copy is returned if the worker's object has another digest. Without a digest, there is no copy.
-    """
-    (copy, key, digest), namespace = arguments, _current.get()
-    if digest is None:
-        return namespace.orphans[key] if key in namespace.orphans else getattr(import_module(key[0]), key[1])
-    if (key, digest) not in namespace.is_equal:
-        from .state.contents import Contents  # imported here to keep the start of a worker fast
-
-        with suppress(Exception, SystemExit):  # The copy serves if this process cannot import the module.
-            import_module(key[0])
-        namespace.is_equal[key, digest] = Contents(key, value_at(key), {}).result == digest
-    return own if namespace.is_equal[key, digest] and (own := value_at(key)) is not MISSING else copy
 
 
 def make_function(code: CodeType, module: str, cells: int) -> FunctionType:

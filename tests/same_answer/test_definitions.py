@@ -66,7 +66,11 @@ def test_stored_results_get_the_local_classes_that_their_calls_use(study):
         main()
         main()
     """
-    study.start(script)
+    study.create(script)
+    for computed in (3, 0):
+        output = study.compare()
+        assert output.computed == computed
+        assert "was called again with the same arguments" in output.warnings
 
 
 def test_a_result_of_a_version_finds_its_class_by_name(study):
