@@ -51,7 +51,7 @@ class Observer:
     def __init__(self, footprints: Callable[[bool], Sequence[Footprint]]) -> None:
         self.compiled: set[str] = set()
         self.resources: set[str] = set()  # the data files of libraries and of the system that have been opened
-        self.opens = 0  # how many files the process has opened
+        self.opens = 0  # how many files the process has opened for reading
         self._footprints = footprints
         self._set: dict[str, tuple[str | None, str | None]] = {}  # what calls have set variables to, and from
         self._copying: tuple[int, int] | None = None  # the frame and instruction that copy the whole environment
@@ -93,7 +93,8 @@ class Observer:
             self._acted(frame, event, about)
 
     def _opened(self, frame: FrameType, name: Any, flags: int) -> None:
-        access, self.opens = flags & os.O_ACCMODE, self.opens + 1
+        access = flags & os.O_ACCMODE
+        self.opens += access != os.O_WRONLY
         is_measuring = get_native_id() == meter.thread_id or frame.f_globals is vars(system)
         if access != os.O_WRONLY and not is_measuring:
             for footprint in self._footprints(False):

@@ -47,7 +47,7 @@ FILLS_MAX: Final = 200  # A worker is renewed after this many calls have added i
 # Once this many calls of a function in a row have read nothing, the kernel's counters are not read after tiny calls.
 QUIET_CALLS: Final = 50
 TINY_S: Final = 200e-6
-COUNTED_S: Final = 0.004  # Tiny calls share one reading of the counters for this long.
+COUNTED_S: Final = 0.1  # Calls that follow each other share one reading of the counters for this long.
 NOISE_BYTES: Final = 1024  # Libraries read a little from the system, such as the number of cores.
 WAKEUP_BYTES: Final = 16  # Threads wake each other with tiny reads.
 IMPORT_BYTES: Final = 32 << 10  # what an extension module and its shared libraries may read when they are loaded
@@ -102,7 +102,8 @@ class Recorder:
         self._usual: dict[tuple[str, frozenset[str], int], bytes] = {}  # the records of calls that use nothing new
         self._counted: tuple[float, Counters | None] = -math.inf, None
         self._quiet: dict[str, int] = {}  # by key
-        self._latest = 0, 0  # the numbers of opened files and of modules when the counters were read
+        self._opens = 0  # how many files had been opened when the counters were read
+        self._has_recorded = False  # whether the latest frame of jobs had a recorded call
         self._lock = threading.RLock()
         self._observer = Observer(self._footprints)
 
@@ -144,12 +145,10 @@ class Recorder:
             given = Findings(arguments, follows_code=False)
             modules = modules.union(given.modules, Findings(given.code, follows_code=True).modules)
             self._name(recording, given.strings, are_arguments=True)
-        is_next = self._latest == (latest := (self._observer.opens, len(sys.modules)))
-        if (now_s := time.perf_counter()) - self._counted[0] > COUNTED_S or not is_next:
-            self._latest = latest
-            self._counted = now_s, _counters(is_start=True)
-        recording.modules, recording.counters = modules, self._counted[1]
-        recording.began_s = time.perf_counter()
+        recording.began_s = now_s = time.perf_counter()
+        if now_s - self._counted[0] > COUNTED_S or self._opens != self._observer.opens:
+            self._counted, self._opens = (now_s, _counters(is_start=True)), self._observer.opens
+        recording.modules, recording.counters, self._has_recorded = modules, self._counted[1], True
 
     def record(self, recording: Recording, is_final: bool = True) -> bytes:
         """Return the packed record of what a call has used so far, or b"" if that is nothing."""
@@ -187,7 +186,15 @@ class Recorder:
         recording.earlier, recording.is_incomplete = earlier, recording.is_incomplete or record.is_incomplete
 
     def is_stale(self) -> bool:
-        """Return whether this process should be replaced, because it may hold the old contents of a file."""
+        """Return whether this process should be replaced, because it may hold the old contents of a file.
+
+        Call this before each frame of jobs.
+        """
+        if not self._has_recorded:  # The reads of other jobs must not be taken for those of the next call.
+            self._counted = -math.inf, None
+        self._has_recorded = False
+        if not (self._inherited or self._compiled or self._held):
+            return False
         held = [*self._inherited.items(), *self._compiled.items(), *islice(reversed(self._held.items()), CACHED_MAX)]
         files = ((kind, name, state) for (kind, name), state in held if kind != VARIABLE)
         return self._is_spoiled or self._fills > FILLS_MAX or not all(is_unchanged(*each) for each in files)

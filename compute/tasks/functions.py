@@ -247,7 +247,8 @@ def _call(function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str
     try:
         result = function(*args, **kwargs)
         study = None if (running := running_call()) is None else running.headers.get(STUDY)
-        if running is not None and study is not None:
+        # A call that has never asked for its job cannot have seen `ending`.
+        if running is not None and study is not None and running._saved is not None:
             running.first_job()._saved.check_return(getattr(function, "__name__", "a call"))
     except Killed:
         raise

@@ -43,7 +43,7 @@ def start_recorder(pool_directory: str) -> Recorder:
 
 def holds_old_inputs() -> bool:
     """Return whether this process must be replaced, because a file whose contents it may have kept has changed."""
-    return any(each.is_stale() for each in _recorders)
+    return bool(_recorders) and _recorders[0].is_stale()
 
 
 def recorded_call(running: Running | None) -> RecordedCall | None:
