@@ -52,7 +52,7 @@ class Record(NamedTuple):
 
 
 def with_trailer(pickled: bytes, record: bytes) -> bytes:
-    return b"".join((pickled, record, len(record).to_bytes(4, "big"), _END)) if record else pickled
+    return b"".join((pickled, record, len(record).to_bytes(4, "big"), _END))
 
 
 def trailer_of(result: bytes) -> bytes:

@@ -124,7 +124,6 @@ class Recorder:
         if not recording.is_recorded:
             self._counted = -math.inf, None
         self._open.remove(recording)
-        _current.set(None)
 
     def begin(self, recording: Recording, functions: Sequence[Any], arguments: Sequence[Any]) -> None:
         """Note the arguments of a call that is about to start, and its function together with the initializer."""

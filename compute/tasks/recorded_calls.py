@@ -84,7 +84,7 @@ class RecordedCall:
 
     def finish_pickled(self, result: bytes) -> bytes:
         """Return a pickled result with the record appended."""
-        return with_trailer(result, self._record())
+        return with_trailer(result, record) if (record := self._record()) else result
 
     def finish(self, comm: Any = None) -> bytes:
         """Return the record to pass to `store`. All ranks of a collective job must call this with their `comm`."""
