@@ -75,7 +75,7 @@ def _is_imported(value: Any) -> bool:
 def _names_in(code: CodeType) -> tuple[str, ...] | None:
     """Return the names that this code may use as globals, or None if it may look up names dynamically (`eval`)."""
     names = {name for each in codes_in(code) for name in each.co_names}
-    return None if names & LOOK_UPS else tuple(names)
+    return None if names & LOOK_UPS or {"modules", "__name__"} <= names else tuple(names)
 
 
 @lru_cache(maxsize=1_000)

@@ -23,14 +23,24 @@ def digest_of_imported(home: Key, fingerprint: bytes, value: Any) -> bytes:
     return _digests[home][1]
 
 
-def own_or_copy(arguments: tuple[Any, Key, bytes | None]) -> Any:
+def version_of_part(home: Key, value: Any) -> bytes:
+    """Return bytes that change when a worker replaces a part of a module's value. A whole value needs none."""
+    if len(home) <= 2:
+        return b""
+    return Contents(home, value, {}).result + Contents(home[:2], value_at(home[:2]), {}, is_rough=True).result
+
+
+def own_or_copy(arguments: tuple[Any, Key, bytes | None, bytes]) -> Any:
     """Return the worker's own object for an imported object, which is given as a copy, its key and its digest.
 
-    The copy is returned if the worker's object has another digest. Without a digest, there is no copy.
+    The copy is returned if the worker's object has another digest. Without a digest, there is no copy. The last
+    argument only changes the fingerprint of the global, so that the worker looks the object up again.
     """
-    (copy, key, digest), namespace = arguments, current_namespace()
+    (copy, key, digest, _), namespace = arguments, current_namespace()
     if digest is None:
-        return namespace.orphans[key] if key in namespace.orphans else getattr(import_module(key[0]), key[1])
+        if key not in namespace.orphans and (import_module(key[0]) and value_at(key, True)) is MISSING:
+            raise LookupError(f"the call uses {'.'.join(key)}, which the worker lacks")
+        return namespace.orphans[key] if key in namespace.orphans else value_at(key)
     if (key, digest) not in namespace.is_equal:
         with suppress(Exception, SystemExit):  # The copy serves if this process cannot import the module.
             import_module(key[0])

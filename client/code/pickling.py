@@ -18,7 +18,7 @@ import os
 import pickle
 import pkgutil
 import sys
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from enum import Enum
 from hashlib import sha256
@@ -30,7 +30,7 @@ from ..jobs.spec import is_task
 from ..jobs.support import warn_once
 from . import definitions, reducers, unpickling
 from .constants import LOOK_UPS, global_generator, names_in_strings, referenced
-from .imported import digest_of_imported, own_or_copy
+from .imported import digest_of_imported, own_or_copy, version_of_part
 from .modules import attributes_of, codes_in
 from .reducers import Reduced
 from .rows import LARGE_BYTES
@@ -82,6 +82,7 @@ class Findings:
         # maps the `id` of a value to the mutable globals nested in that value, by name
         self._inside: dict[int, dict[str, Any]] = {}
         self._fingerprints: dict[int, tuple[object, bytes]] = {}
+        self._is_trying = False
         self._imported: dict[int, Reduced] = {}
 
     def fingerprint(self, value: object) -> bytes:
@@ -115,7 +116,8 @@ class Findings:
             with suppress(Exception):  # the word may not name a picklable global
                 self.fingerprint(self.main[name])
                 found[name] = self.main[name]
-        found = {name: self.imported(value) for name, value in found.items()}
+        found |= self._looked_up(function.__code__)
+        found = {name: self.imported(_as_view(value, found.values())) for name, value in found.items()}
         for name, value in [*found.items()]:
             try:
                 self.fingerprint(value)
@@ -123,6 +125,20 @@ class Findings:
                 raise pickle.PicklingError(f"{function.__name__} uses the global {name}: {error}") from error
             found |= {name: self.imported(each) for name, each in self._inside.get(id(value), {}).items()}
         return found, {name: self.fingerprint(value) for name, value in found.items()}
+
+    def _looked_up(self, code: CodeType) -> dict[str, Any]:
+        """Return the script's definitions and constants if a function may look them up by a computed name."""
+        names = {name for each in codes_in(code) for name in each.co_names}
+        if not self.sends_state or self._is_trying or not ("globals" in names or {"modules", "__name__"} <= names):
+            return {}
+        found, trial = {}, Findings(sends_state=True)
+        trial._is_trying = True
+        for name, value in self.main.copy().items():
+            if not name.startswith("_") and not has_identity(value) and not isinstance(value, ModuleType):
+                with suppress(Exception):  # Another function may use a global that cannot be pickled.
+                    dump(value, trial)
+                    found[name] = value
+        return found
 
     def imported(self, value: Any) -> Any:
         """Return a stand-in that unpickles as the worker's own object if the script has imported `value`.
@@ -138,9 +154,19 @@ class Findings:
                     digest = digest_of_imported(home, self.fingerprint(value), value)
             if digest is None:
                 self.roots[home] = home
-            arguments = (None if digest is None else value), home, digest
+            arguments = (None if digest is None else value), home, digest, version_of_part(home, value)
             self._imported[id(value)] = Reduced(operator.call, (_IMPORTED, arguments))
         return self._imported[id(value)]
+
+
+def _as_view(value: Any, others: Iterable[Any]) -> Any:
+    """Return a stand-in that unpickles as a view if `value` is a NumPy view of one of the other values."""
+    numpy = sys.modules.get("numpy")
+    if numpy is None or type(value) is not numpy.ndarray or not any(value.base is each for each in others):
+        return value
+    if type(base := value.base) is not numpy.ndarray or base.dtype.hasobject or not base.flags.c_contiguous:
+        return value
+    return Reduced(numpy.ndarray, (value.shape, value.dtype, base, value.ctypes.data - base.ctypes.data, value.strides))
 
 
 def dump_function(function: Any, findings: Findings) -> Pickled:
@@ -270,6 +296,8 @@ class _Pickler(reducers.Pickler):
                 return imported.__reduce__()
         if issubclass(kind, type | ModuleType):
             findings.roots[id(obj)] = obj
+        elif kind.__name__ == "CPUDispatcher":  # Numba pickles the function itself.
+            findings.roots[id(obj.py_func.__code__)] = obj.py_func
         if kind is FunctionType:
             return self._function(obj)
         if kind is CodeType:
@@ -318,6 +346,10 @@ class _Pickler(reducers.Pickler):
         if reduced is NotImplemented or len(reduced) < 6:
             return reduced
         make, arguments, state, _, _, set_state = reduced
+        if issubclass(cls, Enum):  # cloudpickle drops the attributes that `__init__` has given the members.
+            own = {each: {name: it for name, it in vars(each).items() if name[-1] != "_"} for each in cls}
+            updates = [Reduced(dict.update, (Reduced(vars, (each,)), found)) for each, found in own.items() if found]
+            state[0].update({"__penstock_members__": updates} if updates else {})
         key = unpickling.key_of(cls)
         state = set_state, state, key, self._findings.fingerprint(cls)
         return unpickling.make_class, (key, make, arguments), state, None, None, unpickling.set_class

@@ -12,7 +12,7 @@ import sys
 import threading
 from collections.abc import Iterator
 from contextlib import suppress
-from functools import lru_cache
+from functools import cache, lru_cache
 from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
@@ -20,20 +20,28 @@ from .constants import ATOMS
 from .modules import attributes_of, loaded_modules
 from .surroundings import script
 
-Key = tuple[str, ...]  # the name of a module, followed by the names of the attributes that lead to a value
+Key = tuple[str, ...]  # the name of a module, followed by the attributes or items, such as "[0]", that lead to a value
 MISSING: Final[Any] = object()
 # Objects of these types are pickled by name, or their identity does not matter.
 WITHOUT_HOME: Final = (*ATOMS, tuple, frozenset, range, type, ModuleType, FunctionType, BuiltinFunctionType)
-_SETTER: Final = re.compile(r"(set|register|enable|disable)(_\w+|[A-Z]\w+)?|use|update|configure|define|\w*seed\w*")
+_SETTER: Final = re.compile(
+    r"(set(?!p$|attr$)|enable|disable|add_)\w*|\w*(register|seed)\w*|use|update|configure|define|install|listen(s_for)?"
+)
+CALLED: Final = "()"  # In a key, this step stands for the result of a cached function without arguments.
+CACHE: Final = type(cache(len))
 _SCOPES: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef, ast.Lambda)
 
 
 class Call(NamedTuple):
-    """A statement that only calls a function. `is_certain` is false if it is in a branch or a loop."""
+    """A statement that only calls a function. `is_certain` is false if it is in a branch or a loop.
+
+    If the call makes a decorator, `decorated` is the name of the function or class below it.
+    """
 
     names: Key
     node: ast.Call
     is_certain: bool
+    decorated: str = ""
 
 
 class _Facts(NamedTuple):
@@ -42,6 +50,7 @@ class _Facts(NamedTuple):
     assigned: list[Key]  # the dotted names that are assigned to, such as `config.K`
     called: list[Key]
     setters: list[Call]
+    aliases: dict[str, Key]  # the globals that are assigned a part of something, as in `solver = config.RUN["solver"]`
 
 
 def has_identity(value: object) -> bool:
@@ -49,7 +58,7 @@ def has_identity(value: object) -> bool:
     return not issubclass(type(value), WITHOUT_HOME)
 
 
-def value_at(key: Key) -> Any:
+def value_at(key: Key, fills_caches: bool = False) -> Any:
     """Return the value with this key, or MISSING. An attribute that a class inherits counts as missing."""
     value = sys.modules.get(key[0], MISSING)
     for name in key[1:]:
@@ -57,16 +66,24 @@ def value_at(key: Key) -> Any:
             value = (attributes_of(value) or vars(value)).get(name, MISSING)
         elif value is not MISSING:
             try:
-                value = getattr(value, name)
+                if name == CALLED:
+                    is_cached = type(value) is CACHE and (fills_caches or value.cache_info().currsize)
+                    value = value() if is_cached else MISSING
+                else:
+                    value = value[ast.literal_eval(name)[0]] if name[0] == "[" else getattr(value, name)
             except Exception:  # A property can raise anything.
                 return MISSING
     return value
 
 
-def home_of(value: object) -> Key | None:
+def home_of(value: object, depth: int = 0) -> Key | None:
     """Return the module and the name from which the script has imported an object, or None if it has not."""
     key = _homes(len(sys.modules), len(_cells())).get(id(value))
-    return key if key is not None and value_at(key) is value else None
+    if key is None and _aliases(len(_cells())):
+        main = attributes_of(sys.modules["__main__"])
+        found = (names for name, names in _aliases(len(_cells())).items() if main.get(name, MISSING) is value)
+        key = next((key_of(names, depth + 1) for names in found if main.get(names[0]) is not value and depth < 5), None)
+    return key if key is not None and key[0] != "__main__" and value_at(key) is value else None
 
 
 def assigned_keys() -> list[Key]:
@@ -104,23 +121,26 @@ def imported_modules() -> tuple[list[str], set[str]]:
     return [*dict.fromkeys(imported)], unused
 
 
-def arguments_of(call: Call) -> tuple[list[Any], dict[str, Any]] | None:
-    """Return the arguments of a call if they are literals or imported things, and otherwise None."""
+def arguments_of(call: Call) -> tuple[list[Any], dict[str, Any], list[Any]] | None:
+    """Return the arguments and keywords of a call, and a list with what it decorates, or None if these are unknown.
 
-    def evaluate(node: ast.expr) -> Any:
-        if not (names := dotted(node)):
-            return ast.literal_eval(node)
-        if (value := value_at(("__main__", *names))) is MISSING:
-            raise ValueError(names)
-        return value
-
-    with suppress(ValueError, TypeError):
-        if call.is_certain and all(each.arg for each in call.node.keywords):
-            return [*map(evaluate, call.node.args)], {str(it.arg): evaluate(it.value) for it in call.node.keywords}
+    Arguments are evaluated again, which is only harmless if they call nothing.
+    """
+    main, node = attributes_of(sys.modules["__main__"]), call.node
+    parts = [*node.args, *(each.value for each in node.keywords)]
+    decorated = [main.get(call.decorated)] if call.decorated else []
+    has_calls = any(isinstance(it, ast.Call | ast.NamedExpr) for it in top_level(ast.List(parts, ast.Load())))
+    if not call.is_certain or has_calls or any(getattr(it, "__name__", "") != call.decorated for it in decorated):
+        return None
+    gather = ast.Call(
+        ast.parse("lambda *args, **keywords: ([*args], keywords)", mode="eval").body, node.args, node.keywords
+    )
+    with suppress(Exception):  # A name may have been deleted since.
+        return *eval(compile(ast.fix_missing_locations(ast.Expression(gather)), "<script>", "eval"), main), decorated
     return None
 
 
-def key_of(names: Key) -> Key | None:
+def key_of(names: Key, depth: int = 0) -> Key | None:
     """Return the key for a dotted name of the script, or None if the name does not start at something imported."""
     root = value_at(("__main__", names[0]))
     key: Key | None = None
@@ -129,7 +149,9 @@ def key_of(names: Key) -> Key | None:
     elif isinstance(root, type | FunctionType | BuiltinFunctionType):
         key = (str(root.__module__), *root.__qualname__.split("."))
     if key is None or value_at(key) is not root:
-        key = home_of(root)
+        key = home_of(root, depth)
+    if type(root) is CACHE and names[1:2] == (CALLED,):
+        return str(root.__module__), root.__qualname__, *names[1:]
     if key is None or key[0] == "__main__":
         return None
     for name in names[1:-1]:
@@ -139,10 +161,26 @@ def key_of(names: Key) -> Key | None:
 
 
 def dotted(node: ast.AST) -> Key:
-    """Return the names in an expression such as `a.b.c`, or nothing for another expression."""
-    if isinstance(node, ast.Attribute):
-        return (*names, node.attr) if (names := dotted(node.value)) else ()
-    return (node.id,) if isinstance(node, ast.Name) else ()
+    """Return the steps of an expression such as `a.b["c"].d()`, or nothing for another expression."""
+    match node:
+        case ast.Name(name):
+            return (name,)
+        case ast.Attribute(inner, step):
+            pass
+        case ast.Subscript(inner, ast.Constant(item)):
+            step = repr([item])
+        case ast.Call(inner, [], []):
+            step = CALLED
+        case _:
+            return ()
+    return (*names, step) if (names := dotted(inner)) else ()
+
+
+def pairs_in(target: ast.expr, value: ast.expr) -> list[tuple[ast.expr, ast.expr]]:
+    """Return the targets of an assignment with their values. `a, b = 1, 2` has two."""
+    if isinstance(target, ast.Tuple) and isinstance(value, ast.Tuple) and len(target.elts) == len(value.elts):
+        return [*zip(target.elts, value.elts, strict=True)]
+    return [(target, value)]
 
 
 def top_level(node: ast.AST) -> Iterator[ast.AST]:
@@ -161,6 +199,11 @@ def _homes(modules: int, cells: int) -> dict[int, Key]:
             if has_identity(value) and not attribute.startswith("__"):
                 homes.setdefault(id(value), (name, attribute))
     return homes
+
+
+@lru_cache(maxsize=1)
+def _aliases(cells: int) -> dict[str, Key]:
+    return {name: names for facts in _all_facts() for name, names in facts.aliases.items()}
 
 
 def _cells() -> list[str]:
@@ -184,7 +227,7 @@ def _current_line() -> int:
 
 @lru_cache(maxsize=10_000)
 def _facts(text: str | bytes) -> _Facts:
-    facts = _Facts([], [], [], [], [])
+    facts = _Facts([], [], [], [], [], {})
     try:
         tree = ast.parse(text)
     except (SyntaxError, ValueError):  # A cell with a mistake has not run.
@@ -202,11 +245,18 @@ def _facts(text: str | bytes) -> _Facts:
                 facts.unused.extend(f"{module}.{it.name}" for it in aliases if (it.asname or it.name) not in used)
             case ast.Expr(ast.Call(function) as call) if (names := dotted(function)) and _SETTER.fullmatch(names[-1]):
                 facts.setters.append(Call(names, call, id(node) in certain))
+            case ast.Assign([target], value):
+                found = ((it.id, dotted(source)) for it, source in pairs_in(target, value) if isinstance(it, ast.Name))
+                facts.aliases.update((name, names) for name, names in found if len(names) > 1)
+    for node in (it for it in ast.walk(tree) if isinstance(it, ast.FunctionDef | ast.ClassDef) and id(it) in certain):
+        for call in (it for it in node.decorator_list if isinstance(it, ast.Call)):
+            if (names := dotted(call.func)) and _SETTER.fullmatch(names[-1]):
+                facts.setters.append(Call(names, call, True, node.name))
     for node in ast.walk(tree):  # The values are read later, so it does not matter whether a statement has run.
         if isinstance(node, ast.Call):
             facts.called.extend(filter(None, [dotted(node.func)]))
         elif isinstance(node, ast.Attribute | ast.Subscript) and not isinstance(node.ctx, ast.Load):
-            while isinstance(node, ast.Subscript):
+            while isinstance(node, ast.Subscript):  # The whole container is compared, instead of one item.
                 node = node.value
             facts.assigned.extend(filter(None, [dotted(node)]))
     return facts

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import socket
 from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 from typing import Any, Final
 
@@ -46,6 +47,10 @@ class ProgramStates:
             self._receiver.take(described)
             keep()
         self._taken = header
+
+    def initializing(self) -> AbstractContextManager[None]:
+        """Return the context in which the executor's initializer runs."""
+        return nullcontext() if self._receiver is None else self._receiver.initializing()
 
     def check(self, running: Running, header: str, fetch: Fetch, may_see_libraries: bool) -> None:
         """Warn about the values that differ from the program's, and keep the job's result from being reused."""

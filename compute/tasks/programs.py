@@ -160,7 +160,8 @@ class Programs:
             return None
         initializer = self.initializer = unpickling.load(values.unpack(packed), space, fetch)
         try:
-            initializer()
+            with self._states.initializing():
+                initializer()
         except BaseException as error:
             return error
         if self.entered is not None:

@@ -9,6 +9,7 @@ worker names them in a warning.
 | `contents` | computes the digest of one value, and finds the parts of it that cannot travel |
 | `reach` | finds the values that some functions can reach |
 | `settings` | reads and restores the settings of Python and of common libraries |
+| `loggers` | does the same for the configuration of logging |
 | `libraries` | lists what the script has done to libraries, including those settings |
 | `imports` | runs a function as soon as a module has been imported |
 | `packing` | pickles one value, without the parts that a worker has itself |

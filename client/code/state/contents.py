@@ -2,24 +2,24 @@
 
 from __future__ import annotations
 
-import functools
 import io
 import logging
 import pickle
+import re
 import sys
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
+from functools import lru_cache
 from hashlib import sha256
-from types import CellType, FunctionType, ModuleType
+from types import CellType, CodeType, FunctionType, ModuleType
 from typing import Any, Final
 
 from ..digests import Digester, hashed
-from ..modules import attributes_of, codes_in, is_own
-from ..statements import MISSING, Key, has_identity, value_at
+from ..modules import attributes_of, codes_in, is_own, sources_of
+from ..statements import CACHE, MISSING, Key, has_identity, value_at
 
 ABSENT: Final = b""  # the digest of a name that has no value
 WATCHED_MAX: Final = 2_000  # Larger containers are too slow to compare for each call.
-CACHE: Final = type(functools.cache(len))
 CONTAINERS: Final = (dict, list, set)
 _GENERATORS: Final = frozenset({"Random", "SystemRandom", "RandomState", "Generator"})
 # The classes of these packages hold only the user's data, so a part that cannot be pickled does not spoil the rest.
@@ -179,7 +179,15 @@ class Contents(Digester):
         if module == "__main__" or code.co_name in ("<lambda>", "_"):
             constants = ([it for it in each.co_consts if type(it) is not type(code)] for each in codes_in(code))
             parts += [[(each.co_code, each.co_names) for each in codes_in(code)], *constants]
-        return self.of_all(f"{module}:{code.co_qualname}", vars(value), *parts)
+        return self.of_all(f"{module}:{code.co_qualname} {_rank(str(module), code)}", vars(value), *parts)
+
+
+@lru_cache(maxsize=10_000)
+def _rank(module: str, code: CodeType) -> int:
+    """Return how many functions of the same name precede a function in its file, as in the branches of an `if`."""
+    source = sources_of({module: sys.modules[module]}).get(module) if is_own_module(module) else None
+    lines = source.text.splitlines()[: code.co_firstlineno - 1] if source is not None else []
+    return len(re.findall(rb"\bdef +%s\(" % re.escape(code.co_name.encode()), b"\n".join(lines)))
 
 
 def _attributes(value: object) -> list[Any]:

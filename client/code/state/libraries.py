@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import ast
+import sys
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
-from ..statements import MISSING, Key, arguments_of, assigned_keys, setter_calls, value_at
+from ...jobs.support import warn_once
+from ..statements import CALLED, MISSING, Key, arguments_of, assigned_keys, setter_calls, value_at
 from .contents import Contents, is_own_module
 from .settings import COVERED, NOT_REPEATED, SETTINGS, current_settings
 
@@ -31,7 +33,7 @@ class Change(NamedTuple):
     def counts_for(self, libraries: set[str]) -> bool:
         """Return whether the change can alter a result of code that uses these libraries."""
         if self.kind != SETTING:
-            return self.package in libraries
+            return self.package in libraries or is_own_module(self.key[0]) or self.package in sys.stdlib_module_names
         setting = SETTINGS[self.name]
         if not setting.shows or (setting.default is not None and self.value == setting.default):
             return False
@@ -47,14 +49,19 @@ def changes() -> Iterator[Change]:
             text = f"the call of {ast.unparse(call.node.func)}" + (f" in line {number}" if number else "")
             yield Change(CALL, text, key, arguments_of(call) or MISSING)
     for key in assigned_keys():
-        if _is_repeated(key) and not is_own_module(key[0]):
-            yield Change(VALUE, ".".join(key), key, value_at(key))
+        name = ".".join(key).replace(".()", "()").replace(".[", "[").removeprefix("__main__.")
+        if key[0] == "__main__":
+            warn_once(f"workers fill their own caches, so they do not see the change to {name}: use a global instead")
+        elif _is_repeated(key) and (CALLED not in key or value_at(key) is not MISSING):
+            yield Change(VALUE, name, key, value_at(key))
     for name, value in current_settings():
         yield Change(SETTING, name, (SETTINGS[name].module,), value)
 
 
 def _is_repeated(key: Key) -> bool:
     """Return whether a worker has to repeat a statement about this key, because nothing else covers it."""
+    if CALLED in key or key[0] == "__main__":
+        return key[0] != "__main__"
     if is_own_module(key[0]):  # Only an object that cannot be copied needs the statement.
         return len(key) > 2 and id(owner := value_at(key[:2])) in Contents(key[:2], owner, {}, True).kept
     return not is_covered(key)

@@ -19,7 +19,8 @@ from ..constants import global_generator
 from ..modules import attributes_of
 from ..pickling import Findings, Pickled, _Pickler, with_own_globals
 from ..reducers import Reduced
-from .contents import CACHE, Contents, dispatch_table, is_generator, is_importable, is_own_module, key_by_name
+from ..statements import CACHE
+from .contents import Contents, dispatch_table, is_generator, is_importable, is_own_module, key_by_name
 
 _STREAMS: Final = ("stdin", "stdout", "stderr")
 _LOCKS: Final[dict[type, Callable[[], object]]] = {

@@ -20,10 +20,9 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
 from ..modules import attributes_of, codes_in, imports_in, loaded_modules, reachable, sources_of
-from ..statements import MISSING, Key, dotted, has_identity, top_level, value_at
+from ..statements import CACHE, MISSING, Key, dotted, has_identity, pairs_in, top_level, value_at
 from ..surroundings import imports_of
 from .contents import (
-    CACHE,
     CONTAINERS,
     Contents,
     cell_value,
@@ -146,7 +145,8 @@ class Reach:
             known = namespace.keys() | assignments_in(module).names
             self._waiting += [(module, name) for name in sorted(names & known) if not name.startswith("__")]
         else:  # The function travels with its globals, so only the code among them has to be followed.
-            found = (namespace.get(name) for name in sorted(uses.globals))
+            found = [namespace.get(name) for name in sorted(uses.globals)]
+            found += [it.py_func for it in found if type(it).__name__ == "CPUDispatcher"]  # type: ignore[union-attr]
             self._waiting += [it for it in found if issubclass(type(it), (type, ModuleType, FunctionType, CACHE))]
         if imported := imports_of(function.__code__):
             self._add_imports(imported, {part for name in uses.names for part in name.split(".")})
@@ -230,19 +230,13 @@ def _assignments(module: str, *identity: int) -> Assignments:
         for node in top_level(ast.parse(source.text if source else b"")):
             if isinstance(node, ast.Assign | ast.AnnAssign) and node.value is not None:
                 targets = node.targets if isinstance(node, ast.Assign) else [node.target]
-                for target, value in (pair for each in targets for pair in _pairs(each, node.value)):
+                for target, value in (pair for each in targets for pair in pairs_in(each, node.value)):
                     stored = {it.id for it in ast.walk(target) if isinstance(it, ast.Name)}
                     stored = set() if isinstance(target, ast.Attribute | ast.Subscript) else stored
                     names |= stored
                     for found, pattern in ((of_process, _OF_PROCESS), (of_moment, _OF_MOMENT)):
                         found.update(stored if _depends(value, found, pattern) else ())
     return Assignments(frozenset(names), frozenset(of_process), frozenset(of_moment))
-
-
-def _pairs(target: ast.expr, value: ast.expr) -> list[tuple[ast.expr, ast.expr]]:
-    if isinstance(target, ast.Tuple) and isinstance(value, ast.Tuple) and len(target.elts) == len(value.elts):
-        return [*zip(target.elts, value.elts, strict=True)]
-    return [(target, value)]
 
 
 def _depends(value: ast.expr, names: Collection[str], functions: re.Pattern[str]) -> bool:

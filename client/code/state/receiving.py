@@ -6,8 +6,8 @@ import os
 import pickle
 import sys
 import time
-from collections.abc import Callable, Mapping
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from functools import lru_cache, partial
 from importlib import import_module
 from typing import Any, Final, NamedTuple
@@ -88,17 +88,22 @@ class Receiver:
         self._waiting: dict[Key, _Value] = {}
         self._replaced: dict[Key, Any] = {}  # the earlier objects of the keys that have a new one
         self._is_first: bool | None = None
+        self._values: dict[Key, _Value] = {}  # the latest description of each value
+        self._initialized: set[Key] = set()
 
     def take(self, described: Mapping[str, Any]) -> None:
         self._take_surroundings(described)
         values = {each[0]: _Value(*each) for each in described["values"]}
         new = {key: it for key, it in values.items() if self._taken.get(key) != it.digest}
+        self._take_changes([it for it in described["changes"] if it[0] == "call" and it[2][0].startswith("django")])
         for name in (*described["modules"], *described["plugins"]):
             if name not in sys.modules:
                 self._import(name, [it for it in new.values() if it.is_replaced and it.key[0] == name])
+        # The settings come before the values, because a constant such as `mpmath.pi` follows them.
+        self._take_changes([it for it in described["changes"] if it[0] == "setting"])
         self._homes = homes_in(described["modules"])
         self._taken |= {key: it.digest for key, it in new.items()}
-        self._waiting = {key: it for key, it in new.items() if self._differs(it)}
+        self._waiting = {key: it for key, it in new.items() if key not in self._initialized and self._differs(it)}
         for _ in range(3):  # A value that refers to a replaced object is taken again.
             self._replaced = {}
             while self._waiting:
@@ -106,16 +111,32 @@ class Receiver:
             aliases = {id(old): value_at(key) for key, old in self._replaced.items()}
             unpickling.replace_inside([vars(self._namespace.module)] if aliases else [], aliases)
             self._waiting = {key: it for key, it in values.items() if self._replaced.keys() & it.references}
+        self._values |= values
         if self._is_new("subclasses", place := described["subclasses"]):
             self._guarded("the subclasses", lambda: self._taken.update(classes=self._load(place)))
-        for kind, name, key, digest, place in described["changes"]:
-            if self._is_new(name, digest):
-                when_imported(
-                    key[0], partial(self._guarded, name, partial(self._repeat, kind, name, key, digest, place))
-                )
+        self._take_changes(described["changes"])
         for module, restore, state in described.get("seeds", ()):
             if self._is_new((module, restore), True) and self._may_seed():
                 getattr(import_module(module), restore)(pickle.loads(state))
+
+    @contextmanager
+    def initializing(self) -> Iterator[None]:
+        """Note the values that the initializer changes in this block. They override the program's values for good."""
+        before = self._own_digests()
+        yield
+        self._initialized = {key for key, digest in self._own_digests().items() if digest != before[key]}
+
+    def _own_digests(self) -> dict[Key, bytes]:
+        return {key: Contents(key, value_at(key), self._homes, is_rough=True).result for key in self._values}
+
+    def _take_changes(self, changes: Iterable[tuple[str, str, Key, bytes, Any]]) -> None:
+        for kind, name, key, digest, place in changes:
+            if self._is_new(name, digest):
+                repeat = partial(self._guarded, name, partial(self._repeat, kind, name, key, digest, place))
+                # Django must be set up before models are imported, and other code uses Python's modules unseen.
+                if kind != "setting" and key[0].partition(".")[0] in ("django", *sys.stdlib_module_names):
+                    self._import(key[0], [])
+                when_imported(key[0], repeat)
 
     def _is_new(self, name: object, version: object) -> bool:
         is_new, self._taken[name] = self._taken.get(name) != version, version
@@ -192,7 +213,7 @@ class Receiver:
         return copy
 
     def _set(self, value: _Value, is_assigned: bool = False) -> None:
-        key, owner, own = value.key, value_at(value.key[:-1]), value_at(value.key)
+        key, owner, own = value.key, value_at(value.key[:-1], True), value_at(value.key, True)
         if key[0] not in sys.modules:
             with suppress(Exception):  # The call gets the error of the import if it needs this value.
                 self._namespace.orphans[key] = self._copy(value, own)
@@ -201,6 +222,8 @@ class Receiver:
                 delattr(owner, key[-1])
         else:
             copy, is_library = self._copy(value, own), not is_own_module(key[0])
+            if value.is_cache and key in self._values and self._joins(value, own, copy):
+                return
             is_home = self._homes.get(id(own), key) == key and not any(copy is value_at(it) for it in value.references)
             if copy is own or (
                 is_home and not value.is_replaced and update_in_place(own, copy, is_library, holds_data(type(own)))
@@ -214,13 +237,30 @@ class Receiver:
             if is_home:
                 self._replaced[key] = own
 
+    def _joins(self, value: _Value, own: Any, copy: Any) -> bool:
+        """Handle a value that both the calls and the program change, and return whether nothing is left to do.
+
+        A dictionary takes only the items that the program has changed. A list or a set stays as the calls have left it,
+        unless the program assigns to it.
+        """
+        if not (isinstance(own, dict) and isinstance(copy, dict)) or value.is_replaced:
+            return isinstance(own, list | set) and not value.is_replaced
+        earlier = self._values[value.key]
+        before = {} if earlier.digest == ABSENT else self._copy(earlier, own)
+        for name in {**before, **copy} if isinstance(before, dict) else ():
+            if Contents((), before.get(name, MISSING), {}).result != Contents((), copy.get(name, MISSING), {}).result:
+                own.update({name: copy[name]}) if name in copy else own.pop(name, None)
+        return isinstance(before, dict)
+
     def _repeat(self, kind: str, name: str, key: Key, digest: bytes, place: Any) -> None:
         if kind == "setting":
             SETTINGS[name].restore(sys.modules[key[0]], self._load(place))
         elif kind == "call":
-            args, kwargs = self._copy(_Value(key, digest, place), MISSING)
-            getattr(value_at(key[:-1]), key[-1])(*args, **kwargs)
-        elif Contents(key, value_at(key), {}).result != digest:
+            args, kwargs, decorated = self._copy(_Value(key, digest, place), MISSING)
+            result = getattr(value_at(key[:-1], True), key[-1])(*args, **kwargs)
+            for each in decorated:
+                result(each)
+        elif Contents(key, value_at(key, True), {}).result != digest:
             self._set(_Value(key, digest, place), is_assigned=True)
 
 

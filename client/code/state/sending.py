@@ -18,8 +18,18 @@ import msgpack
 from ...jobs.support import warn_once
 from ..modules import imports_in, loaded_modules, sources_of
 from ..rows import LARGE_BYTES
-from ..statements import MISSING, Key, assigned_keys, called_keys, imported_modules, seeds_at_top_level, value_at
-from .contents import ABSENT, WATCHED_MAX, Contents, drivers, is_generator, is_importable, is_own_module
+from ..statements import (
+    CALLED,
+    MISSING,
+    Key,
+    assigned_keys,
+    called_keys,
+    imported_modules,
+    seeds_at_top_level,
+    setter_calls,
+    value_at,
+)
+from .contents import ABSENT, WATCHED_MAX, Contents, drivers, homes_in, is_generator, is_importable, is_own_module
 from .libraries import CALL, SETTING, VALUE, Change, changes, is_covered
 from .reach import Reach, assignments_in, reach_of, uses_of
 from .settings import NOT_REPEATED, SETTINGS
@@ -105,10 +115,12 @@ class StateSender:
 
     def _search(self) -> None:
         start_s = time.monotonic()
-        self._find_changes()
         assigned = _assigned()
-        reach = self._reach(assigned)
-        self.modules = reach.modules
+        for _ in range(2):  # The arguments of setters refer to the objects of the reached modules.
+            self._find_changes()
+            modules, self.modules = self.modules, (reach := self._reach(assigned)).modules
+            if modules == self.modules or not any(it.kind == CALL for it, _ in self._changes.values()):
+                break
         described = self._with_values(reach, assigned) if self._is_sent else self._with_digests(reach, assigned)
         if self._unstored:
             digest = self._store(msgpack.packb([packed for _, packed in self._unstored]))
@@ -122,7 +134,8 @@ class StateSender:
         self._search_s = (now_s := time.monotonic()) + REST * (now_s - start_s)
 
     def _reach(self, assigned: set[Key]) -> Reach:
-        roots = [root for root in self._roots.values() if type(root) is not tuple or not is_covered(root)]
+        roots = [it[:2] if type(it) is tuple else it for it in self._roots.values()]
+        roots = [root for root in roots if type(root) is not tuple or not is_covered(root)]
         roots += [each for _, contents in self._changes.values() for each in contents.code] if self._is_sent else []
         reach = reach_of(roots, self.modules)
         if self._is_sent and assigned - reach.values.keys():  # A module may need these values while it is imported.
@@ -136,11 +149,11 @@ class StateSender:
     def _find_changes(self) -> None:
         before, self._changes = self._changes, {}
         for change in changes():
-            contents = None
+            contents, homes = None, homes_in(self.modules) if change.kind == CALL else {}
             with suppress(Exception):  # Comparing values can raise anything.
                 if change.kind == SETTING and before[change.name][0].value == change.value:
                     contents = before[change.name][1]
-            self._changes[change.name] = change, contents or Contents(change.key, change.value, {})
+            self._changes[change.name] = change, contents or Contents(change.key, change.value, homes)
 
     def _watch(self, reach: Reach) -> None:
         """Copy the small containers, so that one comparison finds most changes."""
@@ -170,8 +183,12 @@ class StateSender:
         keys = [it for it in keys if it in assigned or not _varies(it)]
         values = [[key, reach.values[key].result[:SHORT]] for key in keys]
         libraries = _with_implied(reach)
+        configured = {key[0].partition(".")[0] for key in (*assigned_keys(), *(key for key, _ in setter_calls()))}
         for change, contents in self._changes.values():
-            is_compared = change.kind == VALUE or (change.kind == SETTING and SETTINGS[change.name].decides)
+            if (change.kind == CALL or CALLED in change.key) and change.package in {*libraries, *reach.modules}:
+                warn_once(f"a shared pool does not repeat {change.name}: use an initializer, or Executor(state=True)")
+            is_set = change.kind == SETTING and (SETTINGS[change.name].decides or change.package in configured)
+            is_compared = is_set or (change.kind == VALUE and CALLED not in change.key)
             if is_compared and change.counts_for(libraries):
                 values.append([change.key if change.kind == VALUE else change.name, contents.result[:SHORT]])
         return {"digests": values, "modules": reach.modules, "reuses": self.reuses} if values else {}
@@ -210,7 +227,7 @@ class StateSender:
         for name, (change, contents) in self._changes.items():
             if change.kind != CALL or change.value is not MISSING:
                 yield [change.kind, name, change.key, contents.result, self._pickle(name, contents)]
-            elif change.package in reach.libraries or change.key[0] in reach.modules:
+            elif change.package in _with_implied(reach) or change.key[0] in reach.modules:
                 warn_once(f"the workers do not repeat {name}: if the calls need it, move it into an initializer")
 
     def _pickle(self, name: object, contents: Contents) -> Any:
@@ -265,8 +282,10 @@ def _varies(key: Key) -> bool:
 
 def _with_implied(reach: Reach) -> set[str]:
     """Return the libraries that the reached code uses, with those that these libraries are known to use for it."""
+    sources = sources_of({name: sys.modules[name] for name in reach.modules if is_own_module(name)})
+    imported = {name for source in sources.values() for name in imports_in(source.text)}
     plots = "seaborn" in reach.libraries or not reach.names.isdisjoint({"plot", "hist", "savefig"})
-    return reach.libraries | ({"matplotlib"} if plots else set())
+    return reach.libraries | imported | ({"matplotlib"} if plots else set())
 
 
 def _plugins() -> list[str]:

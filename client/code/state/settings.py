@@ -9,6 +9,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from ..statements import value_at
+from . import loggers
 from .contents import key_by_name
 from .imports import when_imported
 
@@ -93,6 +94,10 @@ def _plot_backend(matplotlib: Any) -> str | None:
     return backend if str(backend).lower() in ("agg", "cairo", "pdf", "pgf", "ps", "svg") else None
 
 
+def _restore_precisions(mpmath: Any, bits: tuple[int, int]) -> None:
+    mpmath.mp.prec, mpmath.iv.prec = bits
+
+
 def _torch_settings(torch: Any) -> tuple[Any, ...]:
     is_deterministic = torch.are_deterministic_algorithms_enabled()
     return torch.get_default_dtype(), torch.is_grad_enabled(), is_deterministic, torch.get_float32_matmul_precision()
@@ -121,7 +126,7 @@ SETTINGS: Final[dict[str, Setting]] = {
         lambda it, found: it.set_printoptions(**found),
     ),
     "the precision of mpmath": Setting(
-        "mpmath", lambda it: it.mp.prec, lambda it, bits: setattr(it.mp, "prec", bits), True, True, 53
+        "mpmath", lambda it: (it.mp.prec, it.iv.prec), _restore_precisions, True, True, (53, 53)
     ),
     "the options of pandas": Setting("pandas", _pandas_options, _restore_pandas, default={}),
     "the rcParams of Matplotlib": Setting("matplotlib", _plot_parameters, _restore_plot_parameters, default={}),
@@ -139,16 +144,18 @@ SETTINGS: Final[dict[str, Setting]] = {
     "the recursion limit": Setting(  # The worker's own functions are on the stack too.
         "sys", lambda it: it.getrecursionlimit(), lambda it, limit: it.setrecursionlimit(max(limit, 1_000)), False
     ),
+    "the configuration of logging": Setting("logging", loggers.configuration, loggers.configure, False),
     "the warning filters": Setting("warnings", _filters, _restore_filters, False),
 }  # fmt: skip
 # What the script does to these modules is covered by the settings above, or must not be repeated in a worker.
 NOT_REPEATED: Final = frozenset({
-    "sys", "os", "posix", "builtins", "warnings", "logging", "multiprocessing", "signal", "atexit", "faulthandler",
+    "sys", "os", "posix", "warnings", "logging", "multiprocessing", "signal", "atexit", "faulthandler",
     "locale", "socket", "random", "resource", "asyncio", "threading", "decimal", "penstock", "IPython", "setproctitle",
 })  # fmt: skip
 COVERED: Final = frozenset({
-    "rcParams", "options", "mp", "use", "set_option", "set_printoptions", "set_config", "set_num_threads", "set_state",
-    "set_default_dtype", "set_grad_enabled", "set_theme", "set_style", "set_context", "set_palette", "set", "set_cmap",
+    "rcParams", "options", "mp", "iv", "use", "set_option", "set_printoptions", "set_config", "set_num_threads",
+    "set_state", "set_default_dtype", "set_grad_enabled", "set_theme", "set_style", "set_context", "set_palette", "set",
+    "set_cmap",
 })  # fmt: skip
 
 

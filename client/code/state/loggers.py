@@ -1,0 +1,61 @@
+"""Reads and restores the levels of loggers, and their handlers for files and for the standard streams."""
+
+from __future__ import annotations
+
+import logging
+import os
+import sys
+from functools import partial
+from typing import Any
+
+from .contents import is_own_module
+from .imports import when_imported
+
+# The names of the levels, and for each logger its name, its library, its level, `propagate` and its handlers.
+Configuration = tuple[dict[str, int], list[tuple[str, str, int, bool, list[tuple[Any, ...]]]]]
+
+
+def configuration(module: object) -> Configuration:
+    """Describe the loggers that differ from a new logger. A library adds its own handlers when it is imported."""
+    found = []
+    for name, logger in [("", logging.root), *logging.root.manager.loggerDict.copy().items()]:
+        package = name.partition(".")[0]
+        if isinstance(logger, logging.Logger) and package != "penstock":
+            is_users = package == "__main__" or package not in sys.modules or is_own_module(package)
+            described = [(_target(it), it.level, it.formatter, [*it.filters]) for it in logger.handlers if is_users]
+            handlers = [each for each in described if each[0] is not None]
+            if handlers or logger.level != (0 if name else logging.WARNING):
+                found.append((name, "logging" if is_users else package, logger.level, logger.propagate, handlers))
+    return logging.getLevelNamesMapping(), found
+
+
+def configure(module: object, found: Configuration) -> None:
+    for name in found[0].keys() - logging.getLevelNamesMapping().keys():
+        logging.addLevelName(found[0][name], name)
+    for each in found[1]:  # A library may have to create its logger itself, with a class of its own.
+        when_imported(each[1], partial(_configure_logger, each[0], *each[2:]))
+
+
+def _configure_logger(name: str, level: int, propagates: bool, handlers: list[tuple[Any, ...]]) -> None:
+    logger = logging.getLogger(name)
+    logger.setLevel(level)
+    handlers = [each for each in handlers if type(each[0]) is str or os.path.isdir(os.path.dirname(each[0][0]))]
+    if handlers:
+        logger.propagate, logger.handlers = propagates, [it for it in logger.handlers if _target(it) is None]
+    for target, own_level, formatter, filters in handlers:
+        handler: logging.Handler
+        if type(target) is str:
+            handler = logging.StreamHandler(getattr(sys, target))
+        else:  # Only the program may empty or rotate the file.
+            handler = logging.FileHandler(target[0], encoding=target[1], delay=True)
+        handler.level, handler.formatter, handler.filters = own_level, formatter, filters
+        logger.addHandler(handler)
+
+
+def _target(handler: logging.Handler) -> str | tuple[str, str | None] | None:
+    """Return the name of a standard stream, or the path and the encoding of a file, or None for other handlers."""
+    if isinstance(handler, logging.FileHandler) and type(handler).__module__ in ("logging", "logging.handlers"):
+        return handler.baseFilename, handler.encoding
+    if type(handler) is logging.StreamHandler:
+        return next((name for name in ("stderr", "stdout") if handler.stream is getattr(sys, name)), None)
+    return None
