@@ -15,19 +15,7 @@ from ...client.jobs.functions import EVERYTHING, PYTHON, VERSIONED_CALL, appendi
 from ...peers import values, wire
 from ...peers.bundles import reference_in
 from ...peers.errors import NotFound, PermissionDenied
-from ...peers.headers import (
-    BUNDLED,
-    CALL,
-    COMMAND,
-    FIRST_JOB,
-    FUNCTION,
-    PICKLED,
-    RECORDED,
-    REUSE,
-    TARGET,
-    TASK,
-    pool_option,
-)
+from ...peers.headers import BUNDLED, CALL, COMMAND, FIRST_JOB, FUNCTION, PICKLED, REUSE, TARGET, TASK, pool_option
 from ...peers.log_lines import STDERR
 from ..process.lone_mpi import lone_mpi
 from ..rank.calling import Calling, arguments_of, checked_arguments
@@ -146,7 +134,7 @@ def _fetch(job: Job[Any]) -> tuple[Mapping[str, Any], bytes, dict[str, Any]]:
         )
         raise NotFound(f"the arguments of job {job.id} are no longer kept", hint)
     (body,), headers = wire.unpack_payload(answer.data)
-    own = {name: value for name, value in ((headers or [None])[0] or {}).items() if name not in (REUSE, RECORDED)}
+    own = {name: value for name, value in ((headers or [None])[0] or {}).items() if name != REUSE}
     return answer.body, body, {**own, FIRST_JOB: job.id}  # With FIRST_JOB, the job finds the steps that it has saved.
 
 

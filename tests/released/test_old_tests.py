@@ -98,12 +98,14 @@ EXCLUDED = {
     },
     FOURTH: {
         **{
-            f"tests/reuse/test_studies.py::test_{name}": "a changed variable invalidates a checkpoint"
+            f"tests/reuse/test_studies.py::test_{name}": "a variable that a call has read counts now"
             for name in (
                 "calls_continue_from_their_checkpoints_over_several_runs",
                 "a_continued_call_keeps_its_seed_and_its_keys_and_changed_types_are_reported",
                 "a_call_that_saves_and_returns_early_is_continued",
                 "running_calls_can_save_or_return_after_an_interrupt",
+                "a_call_or_step_without_a_checkpoint_that_returns_early_runs_again",
+                "a_step_that_stops_early_is_not_saved_even_as_a_failure",
             )
         },
         "tests/reuse/test_studies.py::test_the_benchmark_compares_reuse_with_reading_and_with_joblib":
