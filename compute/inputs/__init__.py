@@ -4,6 +4,7 @@
 |---|---|
 | `origins` | tells the user's code and files from those of libraries, the system and Penstock |
 | `observer` | turns audit events, calls of `os.stat` and reads of `os.environ` into notes |
+| `commands` | finds the files and variables that a subprocess may use |
 | `footprint` | collects the notes of one call |
 | `objects` | searches the user's objects for paths and libraries, and notices when they change |
 | `libraries` | finds the distributions and the compiled code behind modules |

@@ -42,13 +42,20 @@ def libraries_of(names: frozenset[str], loaded: int) -> Inputs:
     return found
 
 
-def compiled_files(directories: Collection[str]) -> dict[str, bool]:
-    """Return the user's extension modules, and the loaded shared libraries in these directories.
+def compiled_files(directories: Collection[str], has_sources: bool) -> dict[str, bool]:
+    """Return the user's code that no fingerprint covers, and the loaded shared libraries in these directories.
 
-    The value for each path says whether the file has been replaced since this process loaded it.
+    That code is in extension modules, and in modules that were not sent, such as one that a pickle has named. The
+    value for each path says whether the file has been replaced since this process loaded it. `has_sources` means that
+    the program has sent its modules.
     """
     paths = ((name, attributes_of(module).get("__file__")) for name, module in sys.modules.copy().items())
-    found = {path: False for name, path in paths if isinstance(path, str) and modules.is_own_extension(name, path)}
+    found = {
+        path: False
+        for name, path in paths
+        if isinstance(path, str) and name not in modules.frozen
+        if modules.is_own_extension(name, path) or (has_sources and modules.is_own(name, path, ""))
+    }
     inside = tuple(os.path.join(each, "") for each in directories if each != "/")
     for mapped in system.open_paths(os.getpid()):
         path = mapped.removesuffix(" (deleted)")

@@ -7,7 +7,6 @@ import glob
 import math
 import os
 import re
-import shutil
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
@@ -21,6 +20,7 @@ from ...client.reuse.inputs import LISTED, MEASURED, READ, TESTED, VARIABLE, dig
 from ...peers.system import system
 from ..process.audit import listen
 from ..process.job_meter import meter
+from .commands import used_by_command
 from .footprint import Footprint
 from .origins import Origin, is_resource, is_users, origin_of
 
@@ -141,7 +141,9 @@ class Observer:
                 footprint.explained = math.inf
             else:
                 footprint.explained, footprint.hides_reads, footprint.has_command = math.inf, True, True
-                for name in _names_in_command(event, about):
+                names, variables = used_by_command(event, about)
+                self._note_variables(frame, variables)
+                for name in names:
                     footprint.name(path := path_in(footprint, name), is_kept)
                     footprint.guessed.add(path)
 
@@ -192,6 +194,9 @@ class Observer:
         if name is None:
             self._copying = id(frame), frame.f_lasti
             names = [each for each in frame.f_code.co_consts if isinstance(each, str) and each.isupper()]
+        self._note_variables(frame, names)
+
+    def _note_variables(self, frame: FrameType, names: Sequence[str | None]) -> None:
         for each in names:
             if isinstance(each, str) and not _VOLATILE.match(each):
                 for footprint, is_kept in self._each(frame):
@@ -243,18 +248,6 @@ def _is_globbing(frame: FrameType | None) -> bool:
             return True
         frame = frame.f_back if module in ("pathlib", "genericpath", "posixpath") else None
     return False
-
-
-def _names_in_command(event: str, about: tuple[Any, ...]) -> list[str]:
-    """Return the words of a command line that may be paths, including parts of a shell command or of an option."""
-    words = [*map(os.fsdecode, about[:1] if event == "os.system" else about[1])]
-    directory = os.fsdecode(about[2] or "") if event == "subprocess.Popen" else ""
-    parts = [
-        part.strip("'\"") for word in words for part in re.findall(r"""'[^']*'|"[^"]*"|[^\s=<>|;&()'"]+""", word[:4096])
-    ]
-    names = [os.path.join(directory, each) for each in dict.fromkeys([*words, *parts]) if 0 < len(each) < 4096]
-    matches = [match for each in names if "*" in each for match in glob.glob(each)]
-    return [*names, *matches, *filter(None, map(shutil.which, parts[:1])), *filter(None, [directory])]
 
 
 def _wrap(watchers: dict[Any, Callable[[FrameType, Any], None]]) -> None:

@@ -300,7 +300,9 @@ class Recorder:
 
     def _scan_compiled(self) -> None:
         directory = self.project or os.getcwd()
-        found = dict.fromkeys(self._observer.compiled.copy(), False) | compiled_files([directory, *own_path()])
+        found = dict.fromkeys(self._observer.compiled.copy(), False) | compiled_files(
+            [directory, *own_path()], bool(self.project)
+        )
         with self._lock:
             for path, is_replaced in found.items():
                 if (READ, path) not in self._compiled and is_data(path, directory) and os.path.isfile(path):

@@ -272,3 +272,39 @@ def test_the_files_of_all_ranks_of_a_collective_job_count(desk):
     assert [desk.python(script).stdout for _ in range(2)] == ["0 ['1,2', '3,4']\n"] * 2
     desk.write("data/1.csv", "7,8")
     assert desk.python(script).stdout == "1 ['1,2', '7,8']\n"
+
+
+def test_the_script_of_a_subprocess_names_files_modules_and_variables(study):
+    script = """
+        import subprocess, sys
+
+        def work(x):
+            return subprocess.check_output([sys.executable, "solver.py", str(x)], text=True)
+    """
+    solver = """
+        import os, sys
+        import units
+        print(sys.argv[1], open("input/mesh.txt").read(), units.SCALE, os.environ["LAB_MODE"])
+    """
+    study.environment["LAB_MODE"] = "fast"
+    study.start(script, {"solver.py": solver, "units.py": "SCALE = 1", "input/mesh.txt": "coarse"})
+    study.write("input/mesh.txt", "fine")
+    study.check(computed=3)
+    study.write("units.py", "SCALE = 1000")
+    study.check(computed=3)
+    study.environment["LAB_MODE"] = "exact"
+    study.check(computed=3)
+
+
+def test_a_module_that_only_a_pickle_names_is_edited(study):
+    script = """
+        import pickle
+        from pathlib import Path
+
+        def work(x):
+            return pickle.loads(Path("model.pickle").read_bytes())().predict(x)
+    """
+    files = {"models.py": "class Model:\n    def predict(self, x): return 2 * x", "model.pickle": "cmodels\nModel\n."}
+    study.start(script, files)
+    study.edit("2 * x", "30 * x", "models.py")
+    study.check(computed=3)

@@ -26,6 +26,27 @@ def test_only_new_calls_run_in_a_kept_study(version: str, tmp_path: Path, monkey
     assert keep_study.run(tmp_path / "moved", 4) == (HEIGHTS, again + NEW_CALLS)
 
 
+def test_old_results_cause_one_warning_until_they_are_computed_again(version, tmp_path, capfd, monkeypatch):
+    def edit(old, new):
+        assert old in (text := (project / "throws.py").read_text())
+        (project / "throws.py").write_text(text.replace(old, new))
+
+    written = keep_study.unpack(version, project := tmp_path / "moved")
+    set_date(written["at_ms"] + 86_400_000, tmp_path, monkeypatch)
+    assert "by_version 0" not in keep_study.run(project, 3)[1]
+    warning = capfd.readouterr().err
+    assert (warning.count("from Penstock 0.4.0"), warning.count("reuse=False")) == (1, 1)
+    edit("speeds, options)", "speeds, options, reuse=False)")
+    assert len(keep_study.run(project, 3)[1]) == 6
+    edit(", reuse=False", "")
+    assert keep_study.run(project, 3)[1] == []
+    # The old results do not return for calls that only 0.4.0 would have taken for the same.
+    edit('{"tags": {"a", "b"}, ', "{")
+    edit("}] *", ', "tags": {"a", "b"}}] *')
+    assert len(keep_study.run(project, 3)[1]) == 6
+    assert "0.4.0" not in capfd.readouterr().err
+
+
 @pytest.mark.long
 def test_only_new_calls_run_in_a_study_that_a_release_writes_with_this_python(version: str, tmp_path: Path) -> None:
     keep_study.write(unpack_release(tmp_path / "old", version), tmp_path / "project")

@@ -1,0 +1,59 @@
+"""Finds the files and environment variables that a subprocess may use. No hook sees into the subprocess itself."""
+
+from __future__ import annotations
+
+import glob
+import os
+import re
+import shutil
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any, Final
+
+from .origins import is_data
+
+SCRIPT_BYTES: Final = 256 << 10
+SCRIPTS_MAX: Final = 50
+# The files with these endings are scripts or settings, whose text may name further files.
+_SCRIPTS: Final = re.compile(r"\.((ba)?sh|py|[rR]|jl|m|pl|awk|gp|tex|inp?|nml|cfg|conf|ini|toml|ya?ml)$")
+_IMPORT: Final = re.compile(r"^\s*(?:from|import)\s+([\w.]+)", re.MULTILINE)
+_VARIABLE: Final = re.compile(r"""\$\{?([A-Z]\w+)|(?:environ|environ\.get|getenv|ENV)\s*[(\[{]\s*["'](\w+)""")
+
+
+def used_by_command(event: str, about: tuple[Any, ...]) -> tuple[list[str], list[str]]:
+    """Return the possible paths and variables in the command line of an audit event, and in its scripts."""
+    words = [*map(os.fsdecode, about[:1] if event == "os.system" else about[1])]
+    directory = os.fsdecode(about[2] or "") if event == "subprocess.Popen" else ""
+    parts = [
+        part.strip("'\"") for word in words for part in re.findall(r"""'[^']*'|"[^"]*"|[^\s=<>|;&()'"]+""", word[:4096])
+    ]
+    names = [os.path.join(directory, each) for each in dict.fromkeys([*words, *parts]) if 0 < len(each) < 4096]
+    names += [match for each in names if "*" in each for match in glob.glob(each)]
+    names += filter(None, map(shutil.which, parts[:1]))
+    texts, seen = [*words], {*names}
+    for name in names:  # The list grows while the scripts are read.
+        if len(texts) - len(words) < SCRIPTS_MAX and (text := _script(name)):
+            texts.append(text)
+            names += (new := [each for each in _files_in(text, [directory, os.path.dirname(name)]) if each not in seen])
+            seen.update(new)
+    variables = {"".join(groups) for text in texts for groups in _VARIABLE.findall(text)}
+    return [*names, *filter(None, [directory])], sorted(variables)
+
+
+def _script(name: str) -> str:
+    """Return the text of one of the user's scripts, or "" for any other path."""
+    with suppress(OSError, ValueError):
+        is_small = os.path.isfile(name) and os.path.getsize(name) <= SCRIPT_BYTES
+        if is_small and is_data(os.path.abspath(name), os.getcwd()):
+            with open(name, "rb") as file:
+                if (start := file.read(2)) == b"#!" or _SCRIPTS.search(name):
+                    return os.fsdecode(start + file.read())
+    return ""
+
+
+def _files_in(text: str, directories: Sequence[str]) -> list[str]:
+    """Return the existing files that a script names or imports."""
+    modules = (name.replace(".", "/") + ending for name in _IMPORT.findall(text) for ending in (".py", "/__init__.py"))
+    words = dict.fromkeys([*re.findall(r"[\w./-]*[./][A-Za-z][\w./-]*", text), *modules])
+    paths = dict.fromkeys(os.path.join(directory, word) for word in words for directory in directories)
+    return [*filter(os.path.isfile, paths)]
