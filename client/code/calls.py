@@ -299,11 +299,13 @@ class CallMaker:
             self.state.update(findings.roots)
         used += [] if prepared is None else prepared.used
         self._values.hold(used)
-        body = {
+        body: dict[str, Any] = {
             "function": self._values.pack(pickled, used) if prepared is None else prepared.packed,
             "arguments": self._values.pack(arguments, used),
             "namespace": self._namespace,
         }
+        if self._wishes.sends_state and not options.is_local:
+            body["state"] = True  # A pool of 0.4.0 would ignore the header, but it refuses this argument.
         task = VERSIONED_CALL if findings.has_code or self.state.has_code else CALL
         needs_new_pool = pickled.is_large or arguments.is_large or findings.has_cache
         if task in self._runs or self._wishes.is_isolated or needs_new_pool:

@@ -149,8 +149,10 @@ def _call_pickled(call: bytes, final: bool = False, pickled_results: bool = Fals
 
 
 def _call_of_bundle(
-    function: Any, arguments: Any, namespace: str, final: bool = False, pickled_results: bool = False
-) -> Any:
+    function: Any, arguments: Any, namespace: str, final: bool = False, pickled_results: bool = False,
+    state: bool = False,
+) -> Any:  # fmt: skip
+    """Run a pickled call. `state` only makes older pools refuse a call that needs the state of its program."""
     return _call_loaded(partial(programs.load, function, arguments, namespace), final, pickled_results)
 
 

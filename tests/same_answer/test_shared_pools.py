@@ -5,6 +5,7 @@ import sys
 
 import pytest
 from same_answer.runner import files_containing
+from upgrade.old_release import FOURTH, OldRelease
 
 pytestmark = pytest.mark.slow
 
@@ -115,3 +116,20 @@ def test_a_script_that_changes_nothing_gets_no_warning(desk, allowed, options):
     """
     done = run(desk, script, "3")
     assert (done.stdout, done.stderr) == ("[0, 1, 2]\n", "")
+
+
+def test_a_pool_of_0_4_0_takes_copies_of_imported_objects_and_refuses_state(desk):
+    desk.write("config.py", CONFIG)
+    desk.pool("--allow", "*", program=OldRelease(desk.directory / "old", FOURTH).program)
+    script = """
+        import penstock
+        from config import SETTINGS
+
+        for options in ({"pickled": True}, {"state": True}):
+            with penstock.Executor(queue=QUEUE, **options) as executor:
+                future = executor.submit(lambda: SETTINGS["steps"])
+                print(future.exception() or future.result())
+    """
+    copied, refused = run(desk, script).stdout.split("\n", 1)
+    assert copied == "10"
+    assert "state" in refused

@@ -28,7 +28,8 @@ def test_only_new_calls_run_in_a_kept_study(version: str, tmp_path: Path, monkey
 
 def test_old_results_cause_one_warning_until_they_are_computed_again(version, tmp_path, capfd, monkeypatch):
     def edit(old, new):
-        assert old in (text := (project / "throws.py").read_text())
+        text = (project / "throws.py").read_text()
+        assert old in text
         (project / "throws.py").write_text(text.replace(old, new))
 
     written = keep_study.unpack(version, project := tmp_path / "moved")
