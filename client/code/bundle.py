@@ -35,7 +35,7 @@ class Bundle(NamedTuple):
     files: tuple[tuple[str, bytes], ...] = ()  # (path, contents) pairs
     initializer: bytes = b""  # the executor's initializer, as a packed call
     variables_file: str = ""  # a temporary JSON file that has `variables`, so that a study does not store them
-    is_private: bool = False  # true for the pool of `Executor.local`
+    is_local: bool = False  # true for the pool of `Executor.local`
     generation: int = 0  # a number that the program raises to get new worker processes
 
     @property

@@ -244,6 +244,8 @@ def _is_outside_libraries(name: str, path: str, also: str) -> bool:
     if top in _NEVER_OWN:
         return False
     root = os.path.dirname(os.path.abspath(path))
+    if top in sys.stdlib_module_names and _is_installed(root):  # The file of `collections.abc` is not in a package.
+        return False
     for _ in range(name.count(".") + (os.path.basename(path) == PACKAGE_FILE)):
         root = os.path.dirname(root)
     return not _is_installed(root) or (top == also and top not in sys.stdlib_module_names)

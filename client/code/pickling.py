@@ -29,7 +29,7 @@ from typing import Any, Final, NamedTuple
 from ..jobs.spec import is_task
 from ..jobs.support import warn_once
 from . import definitions, reducers, unpickling
-from .constants import LOOK_UPS, global_generator, names_in_strings, referenced
+from .constants import ATOMS, LOOK_UPS, global_generator, names_in_strings, referenced
 from .imported import digest_of_imported, own_or_copy, version_of_part
 from .modules import attributes_of, codes_in
 from .reducers import Reduced
@@ -117,7 +117,7 @@ class Findings:
                 self.fingerprint(self.main[name])
                 found[name] = self.main[name]
         found |= self._looked_up(function.__code__)
-        found = {name: self.imported(_as_view(value, found.values())) for name, value in found.items()}
+        found = {name: self.imported(as_view(value, self.main.copy().values())) for name, value in found.items()}
         for name, value in [*found.items()]:
             try:
                 self.fingerprint(value)
@@ -159,10 +159,12 @@ class Findings:
         return self._imported[id(value)]
 
 
-def _as_view(value: Any, others: Iterable[Any]) -> Any:
+def as_view(value: Any, others: Iterable[Any]) -> Any:
     """Return a stand-in that unpickles as a view if `value` is a NumPy view of one of the other values."""
     numpy = sys.modules.get("numpy")
-    if numpy is None or type(value) is not numpy.ndarray or not any(value.base is each for each in others):
+    if numpy is None or type(value) is not numpy.ndarray or value.base is None:
+        return value
+    if not any(value.base is each for each in others):
         return value
     if type(base := value.base) is not numpy.ndarray or base.dtype.hasobject or not base.flags.c_contiguous:
         return value
@@ -350,6 +352,9 @@ class _Pickler(reducers.Pickler):
             own = {each: {name: it for name, it in vars(each).items() if name[-1] != "_"} for each in cls}
             updates = [Reduced(dict.update, (Reduced(vars, (each,)), found)) for each, found in own.items() if found]
             state[0].update({"__penstock_members__": updates} if updates else {})
+        if not issubclass(cls, Enum) and _is_registered(cls):
+            # That method runs before the attributes are set, and often registers the class under one of them.
+            arguments[3].update({name: it for name, it in state[0].items() if type(it) in ATOMS and name[0] != "_"})
         key = unpickling.key_of(cls)
         state = set_state, state, key, self._findings.fingerprint(cls)
         return unpickling.make_class, (key, make, arguments), state, None, None, unpickling.set_class
@@ -443,6 +448,12 @@ def with_own_globals(function: FunctionType) -> tuple[Any, ...]:
     state = {name: getattr(function, name) for name in names}, cells
     arguments = function.__code__, function.__globals__["__name__"], len(cells)
     return unpickling.make_function, arguments, state, None, None, unpickling.fill_function
+
+
+def _is_registered(cls: type) -> bool:
+    """Return whether a class inherits an `__init_subclass__` that the user has written."""
+    bases = (each for each in cls.__mro__[1:] if "__init_subclass__" in vars(each))
+    return any(each.__module__ == "__main__" or is_importable(each.__module__) for each in bases)
 
 
 def _is_beside_task(function: FunctionType) -> bool:

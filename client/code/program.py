@@ -237,7 +237,7 @@ class Program:
             log_level=logging.getLogger().level,
             is_isolated=wishes.is_isolated,
             only_for=self.place.program if wishes.is_exclusive else "",
-            is_private=wishes.inherited is not None,
+            is_local=wishes.inherited is not None,
         )
 
     def _libraries(self) -> tuple[tuple[str, str], ...]:

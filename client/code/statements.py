@@ -24,8 +24,9 @@ Key = tuple[str, ...]  # the name of a module, followed by the attributes or ite
 MISSING: Final[Any] = object()
 # Objects of these types are pickled by name, or their identity does not matter.
 WITHOUT_HOME: Final = (*ATOMS, tuple, frozenset, range, type, ModuleType, FunctionType, BuiltinFunctionType)
-_SETTER: Final = re.compile(
-    r"(set(?!p$|attr$)|enable|disable|add_)\w*|\w*(register|seed)\w*|use|update|configure|define|install|listen(s_for)?"
+SETTER: Final = re.compile(
+    r"(set(?!p$|attr$)|enable|disable|add_)\w*|\w*(register|seed)\w*|use|update|configure|define|install"
+    r"|listen(s_for)?|receiver|connect|add|remove|append|extend"
 )
 CALLED: Final = "()"  # In a key, this step stands for the result of a cached function without arguments.
 CACHE: Final = type(cache(len))
@@ -243,14 +244,14 @@ def _facts(text: str | bytes) -> _Facts:
             case ast.ImportFrom(str(module), aliases, 0):
                 facts.imported.extend([module, *(f"{module}.{it.name}" for it in aliases)])
                 facts.unused.extend(f"{module}.{it.name}" for it in aliases if (it.asname or it.name) not in used)
-            case ast.Expr(ast.Call(function) as call) if (names := dotted(function)) and _SETTER.fullmatch(names[-1]):
+            case ast.Expr(ast.Call(function) as call) if (names := dotted(function)) and SETTER.fullmatch(names[-1]):
                 facts.setters.append(Call(names, call, id(node) in certain))
             case ast.Assign([target], value):
                 found = ((it.id, dotted(source)) for it, source in pairs_in(target, value) if isinstance(it, ast.Name))
                 facts.aliases.update((name, names) for name, names in found if len(names) > 1)
     for node in (it for it in ast.walk(tree) if isinstance(it, ast.FunctionDef | ast.ClassDef) and id(it) in certain):
         for call in (it for it in node.decorator_list if isinstance(it, ast.Call)):
-            if (names := dotted(call.func)) and _SETTER.fullmatch(names[-1]):
+            if (names := dotted(call.func)) and SETTER.fullmatch(names[-1]):
                 facts.setters.append(Call(names, call, True, node.name))
     for node in ast.walk(tree):  # The values are read later, so it does not matter whether a statement has run.
         if isinstance(node, ast.Call):

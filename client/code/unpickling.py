@@ -41,6 +41,7 @@ class Namespace:
         self.fingerprints: dict[str, bytes] = {"__doc__": b""}
         self.sentinels: dict[int, object] = {}
         self.is_equal: dict[tuple[Key, bytes], bool] = {}  # the results of the comparisons of `own_or_copy`
+        self.initialized: set[str] = set()  # the globals that a private initializer has assigned, which stay
         self.orphans: dict[Key, Any] = {}  # the program's imported objects that their modules do not hold here
         self.definitions: dict[str, Any] = {}  # the program's type aliases and `NewType` objects, by key
         _namespaces.add(self)
@@ -106,7 +107,8 @@ def keep(name: str, fingerprint: bytes, value: Any) -> Any:
     """
     namespace = _current.get()
     known = vars(namespace.module)
-    if name not in known or namespace.fingerprints.get(name, fingerprint) != fingerprint:
+    is_changed = namespace.fingerprints.get(name, fingerprint) != fingerprint and name not in namespace.initialized
+    if name not in known or is_changed:
         known[name] = value
     namespace.fingerprints[name] = fingerprint
     return known[name]

@@ -23,6 +23,7 @@ from ..connection.operations import forget_jobs
 from ..connection.steps import Steps
 from ..jobs.futures import JobFuture
 from ..jobs.spec import Arguments
+from ..jobs.support import warn_once
 from ..session.request import Request
 from .calls import CALLS_MAX, Planned, Target
 from .code import Digests, Fingerprint, Parts, Scope, digest_of_parts, loaded_sources
@@ -71,6 +72,8 @@ class Reuser:
             return
         assert spec.reuse is not None
         age_ms, _, version = spec.reuse
+        if self._calls.is_local and os.getcwd() != (directory := self._maker._program._directory):
+            warn_once(f"calls still run in {directory}, although this program has left it: pass absolute paths")
         stamps = {path: stamp_of(path) for path in matching_files(self._files, self._directory)}
 
         def make(args: Sequence[Any], kwargs: Mapping[str, Any]) -> Made:

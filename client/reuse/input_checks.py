@@ -118,6 +118,8 @@ class InputCheck:
         return [ours + name.removeprefix(theirs), *([name] if os.path.isdir(theirs) else [])]
 
     def _compare(self, kind: int, name: str, state: State) -> bool:
+        if kind == VARIABLE and name.endswith("*"):
+            return inputs.digest_of_variables(name[:-1], os.environ) == state[1]
         if kind == VARIABLE:
             return inputs.digest_of_variable(name, os.environ.get(name)) == state[1]
         if kind == LIBRARY:

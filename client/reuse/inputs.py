@@ -13,6 +13,7 @@ import stat
 import sys
 import time
 import zlib
+from collections.abc import Mapping
 from contextlib import suppress
 from functools import lru_cache
 from hashlib import file_digest, sha256
@@ -21,7 +22,7 @@ from typing import Final, NamedTuple
 import msgpack
 
 # The kinds of inputs. The name of a LISTED input is a directory, a null character, and a glob pattern.
-READ, WRITTEN, TESTED, MEASURED, LISTED, VARIABLE, LIBRARY = range(7)
+READ, WRITTEN, TESTED, MEASURED, LISTED, VARIABLE, LIBRARY, LINK = range(8)
 MISSING, DIRECTORY, FILE, UNREADABLE = b"missing", b"directory", b"file", b"unreadable"
 HASHED_BYTES: Final = 256 << 20  # A larger file counts as changed as soon as its stamp differs.
 SMALL_BYTES: Final = 1 << 20
@@ -93,6 +94,8 @@ def state_of(kind: int, name: str, hashes: bool = True) -> State:
         directory, _, pattern = name.partition("\0")
         found = glob.glob(pattern, root_dir=directory, recursive=True, include_hidden=True)
         return None, digest_of_text("\0".join(sorted(each for each in found if "__pycache__" not in each)))
+    if kind == LINK:
+        return None, digest_of_text(os.readlink(name)) if os.path.islink(name) else MISSING
     # SQLite creates an empty write-ahead log even for a reader.
     if (status := status_of(name)) is None or (name.endswith("-wal") and not status.st_size):
         return None, MISSING
@@ -136,6 +139,12 @@ def digest_of_text(text: str) -> bytes:
 
 def digest_of_variable(name: str, value: str | None) -> bytes:
     return MISSING if value is None else digest_of_text(f"{name}={value}")
+
+
+def digest_of_variables(prefix: str, variables: Mapping[str, str | None]) -> bytes:
+    """Return the digest for an input such as "SIM_*", which stands for all variables with a prefix."""
+    found = sorted(item for item in variables.items() if item[0].startswith(prefix) and item[1] is not None)
+    return digest_of_text(ascii(found))
 
 
 def canonical(distribution: str) -> str:

@@ -8,6 +8,7 @@ import re
 import shutil
 from collections.abc import Sequence
 from contextlib import suppress
+from itertools import pairwise
 from typing import Any, Final
 
 from .origins import is_data
@@ -29,6 +30,8 @@ def used_by_command(event: str, about: tuple[Any, ...]) -> tuple[list[str], list
     ]
     names = [os.path.join(directory, each) for each in dict.fromkeys([*words, *parts]) if 0 < len(each) < 4096]
     names += [match for each in names if "*" in each for match in glob.glob(each)]
+    modules = [after.replace(".", "/") for word, after in pairwise(parts) if word == "-m"]
+    names += [os.path.join(directory, each + ending) for each in modules for ending in (".py", "/__main__.py")]
     names += filter(None, map(shutil.which, parts[:1]))
     texts, seen = [*words], {*names}
     for name in names:  # The list grows while the scripts are read.

@@ -12,6 +12,7 @@ from typing import Final
 
 from ...client.reuse.inputs import (
     DIRECTORY,
+    LINK,
     LISTED,
     MEASURED,
     MISSING,
@@ -44,6 +45,7 @@ class Footprint:
         self.kept: set[tuple[int, str]] = set()  # the inputs of cached functions, late imports and the initializer
         self.named: set[str] = set()  # the paths that C code or a command may have read or written
         self.guessed: set[str] = set()  # the named paths that may be mere strings, such as the words of a command
+        self.commanded: set[str] = set()  # the paths that a command has named before Python code opened them
         self.arguments: set[str] = set()  # the guessed paths that come from the call's arguments
         self.absolute: set[str] = set()  # the paths that the call did not give relative to its directory
         self.opened: set[str] = set()  # the paths that Python code has opened for reading
@@ -112,7 +114,7 @@ class Footprint:
         """Return the inputs and outputs. `may_have_written` says whether C code or a command may have written files."""
         found: Inputs = {}
         for (kind, path), state in [*self.inputs.items()]:
-            if kind in (VARIABLE, LISTED):
+            if kind in (VARIABLE, LISTED, LINK):
                 found[kind, path] = state
             elif path in self.written or (kind in (TESTED, MEASURED) and (READ, path) in self.inputs):
                 continue
@@ -120,7 +122,7 @@ class Footprint:
                 is_guess = path in self.guessed and path not in self.opened and (TESTED, path) not in self.inputs
                 if not is_guess or state[1] not in (MISSING, DIRECTORY):
                     found[kind, path] = state
-            elif path in self.updated or (
+            elif path in self.updated | self.commanded or (
                 path in self.named and (state[1] == MISSING or (may_have_written and path not in self.opened))
             ):
                 self.written.add(path)

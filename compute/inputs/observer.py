@@ -15,8 +15,17 @@ from types import FrameType
 from typing import Any, Final
 from urllib.parse import unquote
 
-from ...client.code.modules import attributes_of
-from ...client.reuse.inputs import LISTED, MEASURED, READ, TESTED, VARIABLE, digest_of_variable
+from ...client.code.modules import attributes_of, codes_in
+from ...client.reuse.inputs import (
+    LINK,
+    LISTED,
+    MEASURED,
+    READ,
+    TESTED,
+    VARIABLE,
+    digest_of_variable,
+    digest_of_variables,
+)
 from ...peers.system import system
 from ..process.audit import listen
 from ..process.job_meter import meter
@@ -59,7 +68,7 @@ class Observer:
         listen(_EVENTS, lambda event, about: _noting(self._audited, sys._getframe(1).f_back, event, about))
         self._watch_variables()
         # Libraries that open files in C, such as h5py, pyarrow and polars, prepare the name with one of the last two.
-        watchers = {os.stat: self._tested, os.lstat: self._tested}
+        watchers = {os.stat: self._tested, os.lstat: self._tested, os.readlink: self._followed}
         _wrap({**watchers, os.fsencode: self._prepared, os.path.expanduser: self._prepared})
 
     def _each(self, frame: FrameType, is_input: bool = True) -> Iterator[tuple[Footprint, bool]]:
@@ -146,6 +155,7 @@ class Observer:
                 for name in names:
                     footprint.name(path := path_in(footprint, name), is_kept)
                     footprint.guessed.add(path)
+                    footprint.commanded.update({path} - footprint.opened)
 
     def _tested(self, frame: FrameType, name: Any) -> None:
         if _is_globbing(frame):
@@ -154,6 +164,13 @@ class Observer:
         kind = MEASURED if asker is not None and is_users(asker.f_globals) else TESTED
         for footprint, is_kept in self._each(frame):
             footprint.add(kind, path_in(footprint, name), is_kept)
+
+    def _followed(self, frame: FrameType, name: Any) -> None:
+        """Note a symbolic link that is resolved. The call then opens its target by another path."""
+        while frame.f_back is not None and frame.f_globals.get("__name__") == "posixpath":
+            frame = frame.f_back
+        for footprint, is_kept in self._each(frame):
+            footprint.add(LINK, path_in(footprint, name), is_kept)
 
     def _prepared(self, frame: FrameType, name: Any) -> None:
         library = str(frame.f_globals.get("__name__")).partition(".")[0]
@@ -183,7 +200,10 @@ class Observer:
         os.environ.__class__ = type(plain.__name__, (plain,), methods)
 
     def _looked_up(self, frame: FrameType, name: str | None) -> None:
-        """Note a variable that the user's code reads. Of a copy of all variables, those that the code names count."""
+        """Note a variable that the user's code reads. Of a copy of all variables, those that the code names count.
+
+        A name in that code may also be a prefix.
+        """
         while frame.f_back is not None and frame.f_globals.get("__name__") in ("os", "collections.abc", "posixpath"):
             if name is not None and frame.f_code.co_name not in _GETTERS:
                 return
@@ -193,16 +213,22 @@ class Observer:
         names = [name]
         if name is None:
             self._copying = id(frame), frame.f_lasti
-            names = [each for each in frame.f_code.co_consts if isinstance(each, str) and each.isupper()]
+            constants = [each for code in codes_in(frame.f_code) for each in code.co_consts]
+            constants += map(frame.f_globals.get, frame.f_code.co_names)
+            names = [each for each in constants if type(each) is str and each.isupper()]
+            names += [f"{each}*" for each in names if each]
         self._note_variables(frame, names)
 
     def _note_variables(self, frame: FrameType, names: Sequence[str | None]) -> None:
         for each in names:
             if isinstance(each, str) and not _VOLATILE.match(each):
-                for footprint, is_kept in self._each(frame):
-                    footprint.inputs.setdefault(
-                        (VARIABLE, each), (None, digest_of_variable(each, self._original(each)))
+                digest = digest_of_variable(each, self._original(each))
+                if each.endswith("*"):
+                    digest = digest_of_variables(
+                        each[:-1], {it: self._original(it) for it in {*os.environ, *self._set}}
                     )
+                for footprint, is_kept in self._each(frame):
+                    footprint.inputs.setdefault((VARIABLE, each), (None, digest))
                     footprint.kept.update([(VARIABLE, each)] if is_kept else [])
 
     def _original(self, name: str) -> str | None:

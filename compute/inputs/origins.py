@@ -17,7 +17,9 @@ _CALLERS: Final = frozenset(
     f"{_PACKAGE}.compute.{name}" for name in ("tasks.functions", "tasks.local_tasks", "tasks.programs", "rank.calling")
 )
 # What these modules and functions do with files is no input: logs, source lines, temporary files and cleaning up.
-_QUIET: Final = frozenset({"logging", "linecache", "inspect", "tempfile", "ctypes.util", "importlib.metadata"})
+_QUIET: Final = frozenset(
+    {"logging", "traceback", "warnings", "inspect", "tempfile", "ctypes.util", "importlib.metadata"}
+)
 _QUIET_FUNCTIONS: Final = frozenset({"rmtree", "realpath"})
 _SYSTEM: Final = ("proc", "sys", "dev", "etc", "usr", "bin", "sbin", "lib", "lib64", "run", "System", "Library")
 _OF_LIBRARIES: Final = (
@@ -67,7 +69,7 @@ def origin_of(frame: FrameType | None) -> Origin:
             has_user, is_importing = True, False
         elif not has_user and (module in _QUIET or function in _QUIET_FUNCTIONS):
             return Origin.NOBODY
-        is_kept |= type(namespace.get(function)).__name__ == "_lru_cache_wrapper"
+        is_kept |= type(namespace.get(function)).__name__ == "_lru_cache_wrapper" or module == "linecache"
         frame = frame.f_back
     return Origin.IMPORT if is_importing else Origin.KEPT if is_kept else Origin.CALL
 

@@ -98,6 +98,9 @@ class Recorder:
         self._fills, self._is_spoiled = 0, False
         self._compiled: Inputs = {}
         self._scanned = 0, 0
+        self._polars_bytes: float = IMPORT_BYTES * (
+            2 + (os.cpu_count() or 1) // 8
+        )  # what polars may still read unnamed
         self._functions: dict[str, tuple[frozenset[str], set[str]]] = {}  # the modules and strings, by key
         self._usual: dict[tuple[str, frozenset[str], int], bytes] = {}  # the records of calls that use nothing new
         self._counted: tuple[float, Counters | None] = -math.inf, None
@@ -261,6 +264,9 @@ class Recorder:
         """Note the files from which C code may have read, and return whether they explain `read` bytes."""
         footprint = self._footprint(recording)
         enough = read - IMPORT_BYTES * footprint.extensions
+        if enough > footprint.explained and "polars" in sys.modules:  # It describes the machine when it starts threads.
+            spent = min(self._polars_bytes, enough - footprint.explained)
+            enough, self._polars_bytes = enough - spent, self._polars_bytes - spent
         if enough > footprint.explained and (resources := _still_open(self._observer.resources.copy())):
             # A library may read its own open files any number of times, as Matplotlib does with fonts.
             libraries = [f"-packages/{name}/" for _, name in libraries_of(recording.modules, len(sys.modules))]

@@ -198,7 +198,7 @@ class WorkerProcess(TaskCaller):
                 prepare_logging(self._settings.log_level, has_tasks=True)
             adopt(self.calling, self._settings)
             self._state.keep()
-            self._state.is_private = programs.entered is not None and programs.entered.bundle.is_private
+            self._state.is_private = programs.entered is not None and programs.entered.bundle.is_local
             self._bundles.keep(task, headers.get(TARGET), prepared)
             return prepared
         except Killed:

@@ -55,8 +55,9 @@ def test_a_pool_for_named_modules_runs_its_own_files_gets_no_source_and_warns(de
     assert done.stdout == "{2}\n"
     assert done.stderr.count("runs another version of model than this program") == 1
     assert done.stderr.count("Executor(env=['DATA_SET'])") == 1
-    bundle, state = desk.client.table(f"{desk.queue}.penstock-code").scan()
-    assert b"private" not in bundle.value + state.value
+    rows = [row.value for row in desk.client.table(f"{desk.queue}.penstock-code").scan()]
+    assert rows
+    assert not any(b"private" in row for row in rows)
 
 
 STATE = """
@@ -128,7 +129,7 @@ def test_globals_caches_the_initializer_and_output_work_as_in_a_process_pool(des
         desk.pool("--allow=*")
     done = desk.python(STATE.replace("EXECUTOR", executor), "project/study.py")
     assert done.stdout == "loading\nloading\nto stdout\n"  # the reload makes another bundle
-    assert done.stderr.splitlines()[0] == "logged"
+    assert done.stderr.splitlines()[0] == ("INFO:fit:logged" if "local" in executor else "logged")
     assert "UserWarning: careful" in done.stderr
 
 

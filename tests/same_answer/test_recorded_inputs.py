@@ -308,3 +308,66 @@ def test_a_module_that_only_a_pickle_names_is_edited(study):
     study.start(script, files)
     study.edit("2 * x", "30 * x", "models.py")
     study.check(computed=3)
+
+
+def test_a_resolved_link_a_cached_line_and_variables_with_a_prefix_count(study):
+    script = """
+        import linecache, os
+        from pathlib import Path
+
+        def work(i):
+            if i == 0:
+                return (Path("current").resolve() / "data.txt").read_text()
+            if i == 1:
+                return {name: value for name, value in os.environ.items() if name.startswith("LAB_")}
+            return linecache.getline("lines.txt", 2)
+    """
+    study.change(lambda copy: (copy / "current").symlink_to("old"))
+    study.start(script, {"old/data.txt": "old", "new/data.txt": "new", "lines.txt": "a\nb\n"})
+    study.remove("current")
+    study.change(lambda copy: (copy / "current").symlink_to("new"))
+    study.check(computed=1)
+    study.environment["LAB_MODE"] = "exact"
+    study.check(computed=1)
+    study.write("lines.txt", "a\nc\n")
+    study.check(computed=1)
+
+
+def test_a_plugin_that_is_found_as_a_subclass_is_edited(study):
+    files = {
+        "base.py": "class Model: pass\ndef work(x): return [each().predict(x) for each in Model.__subclasses__()]",
+        "linear.py": "import base\nclass Linear(base.Model):\n    def predict(self, x): return 2 * x",
+    }
+    study.start("import linear\nfrom base import work\n", files)
+    study.edit("2 * x", "30 * x", "linear.py")
+    study.check(computed=3)
+
+
+def test_a_command_overwrites_an_output_that_the_call_reads(study):
+    script = """
+        import subprocess
+        from pathlib import Path
+
+        def work(i):
+            subprocess.run(["sort", "-o", f"{i}.out", f"{i}.in"], check=True)
+            return Path(f"{i}.out").read_text()
+    """
+    study.start(script, {f"{i}.in": "b\na\n" for i in range(3)})
+    study.write("1.in", "d\nc\n")
+    study.check(computed=1)
+    study.check(computed=0)
+
+
+def test_polars_without_files_causes_no_warning(study):
+    study.start("import polars\ndef work(x): return polars.DataFrame({'a': [x]}).sum().item()\n")
+
+
+def test_a_study_warns_if_the_script_changes_its_directory_after_the_first_call(study):
+    study.create("""
+        import os
+        with Pool() as pool:
+            pool.submit(abs, 1).result()
+            os.chdir("..")
+            pool.submit(abs, 2).result()
+    """)
+    assert study.run(study.ours).warnings.count("calls still run in") == 1

@@ -162,3 +162,81 @@ def test_functions_and_enums_of_the_script_are_found_by_computed_names(same):
             names = [name for name in globals() if name.startswith("step_")]
             return [getattr(sys.modules[__name__], name)(x) for name in names]
     """)
+
+
+def test_views_stay_attached_after_the_script_has_written_to_them(same):
+    model = """
+        import numpy as np
+        U = np.zeros(6)
+        INNER = U[1:-1]
+        def energy(a):
+            INNER[:] = a
+            return float(U @ U)
+    """
+    script = """
+        import numpy as np
+        import model
+        model.energy(1)
+        P = np.zeros(3)
+        HEAD = P[:2]
+
+        def head():
+            return float(HEAD.sum())
+
+        def work(x):
+            P[:] = x
+            return model.energy(x), head()
+    """
+    same(script, {"model.py": model})
+
+
+def test_filters_loggers_and_globals_of_workers_survive_other_changes_of_the_script(same):
+    same("""
+        import logging, random, warnings
+        rng = random.Random(0)
+
+        def start():
+            global rng
+            rng = random.Random(1)
+            logging.getLogger().setLevel(logging.INFO)
+
+        def work(x):
+            if x == 0:
+                warnings.simplefilter("error", RuntimeWarning)
+            try:
+                warnings.warn("overflow", RuntimeWarning)
+            except RuntimeWarning:
+                return rng.random(), logging.getLogger().level
+
+        if __name__ == "__main__":
+            with Pool(initializer=start) as pool:
+                for x in range(3):
+                    print(pool.submit(work, x).result())
+                    rng.random()
+                    warnings.filterwarnings("ignore", message=f"unrelated {x}")
+                    logging.getLogger().setLevel(logging.ERROR)
+    """)
+
+
+def test_a_class_of_the_script_registers_under_one_of_its_attributes(same):
+    base = """
+        class Model:
+            known = {}
+            def __init_subclass__(cls): Model.known[cls.name] = cls
+    """
+    script = """
+        from base import Model
+
+        class Linear(Model):
+            name = "linear"
+
+        def work(x):
+            return sorted(Model.known)
+    """
+    same(script, {"base.py": base})
+
+
+def test_a_setter_of_a_library_inside_a_function_of_the_user_is_named_in_a_warning(same):
+    config = "import calendar\ndef setup(): calendar.setfirstweekday(6)"
+    script = "import calendar, config\nconfig.setup()\ndef work(x): return calendar.firstweekday()\n"
+    assert same.run("local", script, {"config.py": config}).stderr.count("calendar.setfirstweekday in setup") == 1

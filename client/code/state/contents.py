@@ -95,6 +95,7 @@ class Contents(Digester):
         self.kept: dict[int, object] = {}  # the objects that belong to their process
         self.code: list[Any] = []  # the functions, classes and modules
         self.containers: list[Any] = []  # the small dictionaries, lists, sets and arrays, which are cheap to watch
+        self.arrays: list[Any] = []
         self.value = value
         self.key, self._homes, self._is_rough = key, homes, is_rough
         self._in_library = 0
@@ -130,6 +131,11 @@ class Contents(Digester):
             if getattr(value, "filename", None) is not None or (self._is_rough and not value.dtype.hasobject):
                 return hashed(f"mapped {getattr(value, 'filename', '')} {value.dtype} {value.shape}", ())
             self.containers += [value] if value.size <= WATCHED_MAX else []
+            self.arrays.append(value)
+            if (home := self._homes.get(id(value.base))) is not None and type(value.base) is cls:
+                self.arrays.append(value.base)
+                place = value.ctypes.data - value.base.ctypes.data, value.shape, value.strides, str(value.dtype)
+                return hashed(f"view of {home} {place}", [self.digest(value.base)])
         if cls is CACHE:
             self.code.append(value)
         is_library, before = not holds_data(cls), (dict(self.references), dict(self.kept))

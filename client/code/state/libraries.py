@@ -3,16 +3,21 @@
 from __future__ import annotations
 
 import ast
+import re
 import sys
 from collections.abc import Iterator
+from types import FunctionType, ModuleType
 from typing import Any, NamedTuple
 
 from ...jobs.support import warn_once
-from ..statements import CALLED, MISSING, Key, arguments_of, assigned_keys, setter_calls, value_at
+from ..statements import CALLED, MISSING, SETTER, Key, arguments_of, assigned_keys, setter_calls, value_at
 from .contents import Contents, is_own_module
+from .reach import uses_of
 from .settings import COVERED, NOT_REPEATED, SETTINGS, current_settings
 
 SETTING, VALUE, CALL = "setting", "value", "call"
+# A function with such a name is a setter only if its result is dropped, which bytecode does not readily show.
+_MAY_COMPUTE = re.compile(r"connect|add|remove|append|extend|update|set(diff|xor)1d|\w*seed\w*")
 
 
 class Change(NamedTuple):
@@ -48,6 +53,8 @@ def changes() -> Iterator[Change]:
             number = call.node.lineno if call.is_certain else 0
             text = f"the call of {ast.unparse(call.node.func)}" + (f" in line {number}" if number else "")
             yield Change(CALL, text, key, arguments_of(call) or MISSING)
+        elif is_own_module(key[0]) and type(function := value_at(key)) is FunctionType:
+            yield from _setters_in(function)
     for key in assigned_keys():
         name = ".".join(key).replace(".()", "()").replace(".[", "[").removeprefix("__main__.")
         if key[0] == "__main__":
@@ -56,6 +63,15 @@ def changes() -> Iterator[Change]:
             yield Change(VALUE, name, key, value_at(key))
     for name, value in current_settings():
         yield Change(SETTING, name, (SETTINGS[name].module,), value)
+
+
+def _setters_in(function: FunctionType) -> Iterator[Change]:
+    """Yield the setters of libraries that one of the user's own setters calls. Their arguments are unknown."""
+    for first, *rest in sorted(uses_of(function.__code__).dotted):
+        if type(module := function.__globals__.get(first)) is ModuleType and rest and SETTER.fullmatch(rest[-1]):
+            key = (module.__name__, *rest)
+            if not is_own_module(key[0]) and not is_covered(key) and not _MAY_COMPUTE.fullmatch(key[-1]):
+                yield Change(CALL, f"the call of {first}.{'.'.join(rest)} in {function.__name__}", key, MISSING)
 
 
 def _is_repeated(key: Key) -> bool:

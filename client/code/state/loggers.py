@@ -5,14 +5,18 @@ from __future__ import annotations
 import logging
 import os
 import sys
+import warnings
 from functools import partial
 from typing import Any
 
-from .contents import is_own_module
+from .contents import Contents, is_own_module
 from .imports import when_imported
 
-# The names of the levels, and for each logger its name, its library, its level, `propagate` and its handlers.
-Configuration = tuple[dict[str, int], list[tuple[str, str, int, bool, list[tuple[Any, ...]]]]]
+Logger = tuple[str, str, int, bool, list[Any], list[Any]]  # the name, library, level, `propagate`, handlers and filters
+# The names of the levels, the loggers, whether warnings are logged, and the factory of records.
+Configuration = tuple[dict[str, int], list[Logger], bool, Any]
+
+_taken: dict[str, bytes] = {}  # in a worker, the digest of each logger's configuration that it has last taken
 
 
 def configuration(module: object) -> Configuration:
@@ -24,20 +28,30 @@ def configuration(module: object) -> Configuration:
             is_users = package == "__main__" or package not in sys.modules or is_own_module(package)
             described = [(_target(it), it.level, it.formatter, [*it.filters]) for it in logger.handlers if is_users]
             handlers = [each for each in described if each[0] is not None]
-            if handlers or logger.level != (0 if name else logging.WARNING):
-                found.append((name, "logging" if is_users else package, logger.level, logger.propagate, handlers))
-    return logging.getLevelNamesMapping(), found
+            filters = [*logger.filters] if is_users else []
+            if handlers or filters or logger.level != (0 if name else logging.WARNING):
+                found.append(
+                    (name, "logging" if is_users else package, logger.level, logger.propagate, handlers, filters)
+                )
+    captures, factory = getattr(warnings.showwarning, "__module__", "") == "logging", logging.getLogRecordFactory()
+    is_users = (home := getattr(factory, "__module__", "")) == "__main__" or is_own_module(home)
+    return logging.getLevelNamesMapping(), found, captures, factory if is_users else None
 
 
 def configure(module: object, found: Configuration) -> None:
     for name in found[0].keys() - logging.getLevelNamesMapping().keys():
         logging.addLevelName(found[0][name], name)
+    logging.captureWarnings(found[2])
+    logging.setLogRecordFactory(found[3] or logging.getLogRecordFactory())
     for each in found[1]:  # A library may have to create its logger itself, with a class of its own.
-        when_imported(each[1], partial(_configure_logger, each[0], *each[2:]))
+        if _taken.get(each[0]) != (digest := Contents((), each, {}).result):  # Calls may have changed the others.
+            _taken[each[0]] = digest
+            when_imported(each[1], partial(_configure_logger, each[0], *each[2:]))
 
 
-def _configure_logger(name: str, level: int, propagates: bool, handlers: list[tuple[Any, ...]]) -> None:
+def _configure_logger(name: str, level: int, propagates: bool, handlers: list[Any], own_filters: list[Any]) -> None:
     logger = logging.getLogger(name)
+    logger.filters = own_filters or logger.filters
     logger.setLevel(level)
     handlers = [each for each in handlers if type(each[0]) is str or os.path.isdir(os.path.dirname(each[0][0]))]
     if handlers:

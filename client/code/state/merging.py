@@ -95,7 +95,7 @@ def update_in_place(own: Any, copy: Any, may_be_library: bool, is_data: bool) ->
     elif cls is FunctionType:
         return _update_function(own, copy)
     elif cls.__name__ == "ndarray" and (own.shape, own.dtype) == (copy.shape, copy.dtype):
-        if not (own.flags.writeable and own.flags.owndata):
+        if not own.flags.writeable:
             return False
         own[...] = copy
     elif (is_data or may_be_library) and _has_only_attributes(cls) and hasattr(own, "__dict__"):

@@ -17,7 +17,7 @@ from typing import Any, Final
 from .. import unpickling
 from ..constants import global_generator
 from ..modules import attributes_of
-from ..pickling import Findings, Pickled, _Pickler, with_own_globals
+from ..pickling import Findings, Pickled, _Pickler, as_view, with_own_globals
 from ..reducers import Reduced
 from ..statements import CACHE
 from .contents import Contents, dispatch_table, is_generator, is_importable, is_own_module, key_by_name
@@ -47,6 +47,8 @@ class _ValuePickler(_Pickler):
         is_whole = obj is self._contents.value  # The worker has another object under this name.
         if type(obj) is CACHE and is_whole and (key_by_name(obj) is None or is_own_module(obj.__module__)):
             return unpickling.cached, (obj.__wrapped__, *obj.cache_parameters().values())
+        if self._contents.arrays and (view := as_view(obj, self._contents.arrays)) is not obj:
+            return view.__reduce__()
         if type(obj) is not FunctionType:
             return super().reducer_override(obj)
         name, module = key_by_name(obj), str(obj.__globals__.get("__name__"))

@@ -51,6 +51,7 @@ class _Uses(NamedTuple):
     names: frozenset[str]  # all names and short strings
     written: frozenset[str]  # the globals that the code assigns to or changes, and attributes that it sets on them
     rebound: frozenset[str]  # the globals that the code assigns to
+    dotted: frozenset[Key]  # the globals with the attributes that are read from them
 
 
 class Assignments(NamedTuple):
@@ -199,6 +200,7 @@ def _is_setting(cls: type, name: str, value: Any) -> bool:
 @lru_cache(maxsize=10_000)
 def uses_of(code: CodeType) -> _Uses:
     used, names, written, rebound = set[str](), set[str](), set[str](), set[str]()
+    chains: list[list[str]] = []
     for each in codes_in(code):
         names.update(each.co_names, (it for it in each.co_consts if type(it) is str and it.isidentifier()))
         starts: dict[object, list[str]] = {}  # the dotted names that start with a global, by their place in the source
@@ -207,13 +209,16 @@ def uses_of(code: CodeType) -> _Uses:
             if it.opname in ("LOAD_GLOBAL", "LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS", "STORE_GLOBAL"):
                 used.add(it.argval)
                 starts[start] = [it.argval]
+                chains.append(starts[start])
                 rebound.update([it.argval] if it.opname == "STORE_GLOBAL" else ())
             elif it.opname in ("LOAD_ATTR", "LOAD_METHOD", "STORE_ATTR") and start in starts:
                 starts[start].append(it.argval)
             is_mutator = it.opname in ("LOAD_ATTR", "LOAD_METHOD") and it.argval in _MUTATORS
             if is_mutator or it.opname in ("STORE_GLOBAL", "STORE_SUBSCR", "STORE_ATTR"):
                 written.update(starts.get(start, ()))
-    return _Uses(frozenset(used), frozenset(names), frozenset(written), frozenset(rebound))
+    return _Uses(
+        frozenset(used), frozenset(names), frozenset(written), frozenset(rebound), frozenset(map(tuple, chains))
+    )
 
 
 def assignments_in(module: str) -> Assignments:

@@ -20,7 +20,7 @@ from ..unpickling import Fetch, Namespace
 from .contents import ABSENT, Contents, holds_data, homes_in, is_own_module
 from .imports import when_imported
 from .merging import Filler, Gap, update_in_place
-from .settings import SETTINGS
+from .settings import SETTINGS, current_settings
 
 SEEDED: Final = "seeded"  # The first worker of a private pool creates a file with this name.
 
@@ -89,7 +89,7 @@ class Receiver:
         self._replaced: dict[Key, Any] = {}  # the earlier objects of the keys that have a new one
         self._is_first: bool | None = None
         self._values: dict[Key, _Value] = {}  # the latest description of each value
-        self._initialized: set[Key] = set()
+        self._initialized: set[object] = set()
 
     def take(self, described: Mapping[str, Any]) -> None:
         self._take_surroundings(described)
@@ -122,16 +122,19 @@ class Receiver:
     @contextmanager
     def initializing(self) -> Iterator[None]:
         """Note the values that the initializer changes in this block. They override the program's values for good."""
-        before = self._own_digests()
+        before, names = self._own_digests(), vars(self._namespace.module).copy()
         yield
-        self._initialized = {key for key, digest in self._own_digests().items() if digest != before[key]}
+        self._initialized = {key for key, digest in self._own_digests().items() if digest != before.get(key, digest)}
+        now = vars(self._namespace.module).items()
+        self._namespace.initialized = {name for name, value in now if names.get(name, MISSING) is not value}
 
-    def _own_digests(self) -> dict[Key, bytes]:
-        return {key: Contents(key, value_at(key), self._homes, is_rough=True).result for key in self._values}
+    def _own_digests(self) -> dict[object, bytes]:
+        found: dict[object, Any] = {**{key: value_at(key) for key in self._values}, **dict(current_settings())}
+        return {it: Contents(it if type(it) is tuple else (), found[it], self._homes, True).result for it in found}
 
     def _take_changes(self, changes: Iterable[tuple[str, str, Key, bytes, Any]]) -> None:
         for kind, name, key, digest, place in changes:
-            if self._is_new(name, digest):
+            if self._is_new(name, digest) and name not in self._initialized:
                 repeat = partial(self._guarded, name, partial(self._repeat, kind, name, key, digest, place))
                 # Django must be set up before models are imported, and other code uses Python's modules unseen.
                 if kind != "setting" and key[0].partition(".")[0] in ("django", *sys.stdlib_module_names):
@@ -192,7 +195,7 @@ class Receiver:
         try:
             action()
         except Exception as error:  # Unpickling and setters can raise anything.
-            if not is_quiet:  # Code that fills a cache can fill it again.
+            if not (is_quiet and isinstance(error, _Unfilled)):  # Code that fills a cache can fill it again.
                 self.failures[name] = (
                     str(error) if isinstance(error, _Unfilled) else f"{type(error).__name__} in the worker"
                 )
@@ -225,8 +228,12 @@ class Receiver:
             if value.is_cache and key in self._values and self._joins(value, own, copy):
                 return
             is_home = self._homes.get(id(own), key) == key and not any(copy is value_at(it) for it in value.references)
+            is_view = bool(value.references) and type(copy).__name__ == "ndarray"
             if copy is own or (
-                is_home and not value.is_replaced and update_in_place(own, copy, is_library, holds_data(type(own)))
+                not is_view
+                and is_home
+                and not value.is_replaced
+                and update_in_place(own, copy, is_library, holds_data(type(own)))
             ):
                 return
             if is_library and not is_assigned:  # The library's own code would still use its object in some places.
@@ -258,6 +265,7 @@ class Receiver:
         elif kind == "call":
             args, kwargs, decorated = self._copy(_Value(key, digest, place), MISSING)
             result = getattr(value_at(key[:-1], True), key[-1])(*args, **kwargs)
+            self._taken[key, digest] = args, kwargs, decorated  # A library may hold only weak references to them.
             for each in decorated:
                 result(each)
         elif Contents(key, value_at(key, True), {}).result != digest:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import os
 import pickle
 import re
@@ -10,6 +11,7 @@ import time
 import warnings
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
+from hashlib import sha256
 from types import FunctionType
 from typing import Any, Final
 
@@ -104,6 +106,10 @@ class StateSender:
             for key, contents in reach.values.items() if reach.imports_late else ():
                 if not _varies(key):
                     parts[f"the imported value of {'.'.join(key[1:])} in {key[0]}"] = contents.result
+            for name in _unseen_modules(reach) if self._is_sent else ():
+                parts[f"the plugin {name}"] = _digest_of_syntax(sources_of({name: sys.modules[name]})[name].text)
+            if of_script := [cls for cls in reach.subclasses if cls.__module__ == "__main__"]:
+                parts["the subclasses in the script"] = Contents((), of_script, {}).result
             self._parts = (mark, self.digest), parts, frozenset(Reach(reach.remembering, (), True).names)
         return self._parts[1:]
 
@@ -299,6 +305,18 @@ def _plugins() -> list[str]:
         and name.partition(".")[0] not in _NOT_IMPORTED | sys.stdlib_module_names
         and (name in unused or (name in own and _PLUGIN.search(own[name].text)))
     ]
+
+
+def _unseen_modules(reach: Reach) -> list[str]:
+    """Return the user's modules that can affect a call although no code names them."""
+    names = {*(cls.__module__ for cls in reach.subclasses), *imported_modules()[1].intersection(_plugins())}
+    return [*sources_of({name: sys.modules[name] for name in sorted(names) if is_importable(name)})]
+
+
+def _digest_of_syntax(text: bytes) -> bytes:
+    with suppress(SyntaxError, ValueError):
+        text = ast.dump(ast.parse(text)).encode(errors="backslashreplace")
+    return sha256(text).digest()
 
 
 def _seeds(module: str, package: str) -> bool:

@@ -10,8 +10,10 @@ from typing import Any, Final, NamedTuple
 
 from ..statements import value_at
 from . import loggers
-from .contents import key_by_name
+from .contents import is_own_module, key_by_name
 from .imports import when_imported
+
+_program_filters: list[tuple[Any, ...]] = []  # in a worker, the warning filters that it has last taken
 
 
 class Setting(NamedTuple):
@@ -49,8 +51,13 @@ def _restore_filters(module: Any, filters: list[tuple[Any, ...]]) -> None:
         category = value_at(each[2]) if type(each[2]) is tuple else each[2]
         module.filters[:0] = [(*each[:2], category, *each[3:])] if isinstance(category, type) else []
 
+    # Only the program's changes are repeated, so that the filters that calls have added stay.
+    before, _program_filters[:] = [*_program_filters], filters
+    own = zip(module.filters, _filters(module), strict=True)
+    kept = [each for each, described in own if before and (described in filters or described not in before)]
     warnings.resetwarnings()  # This also makes Python forget its earlier decisions.
-    for each in reversed(filters):
+    module.filters[:] = kept
+    for each in reversed([each for each in filters if each not in before or each is filters[0] != before[0]]):
         when_imported(each[2][0] if type(each[2]) is tuple else "builtins", partial(add, each))
 
 
@@ -96,6 +103,12 @@ def _plot_backend(matplotlib: Any) -> str | None:
 
 def _restore_precisions(mpmath: Any, bits: tuple[int, int]) -> None:
     mpmath.mp.prec, mpmath.iv.prec = bits
+
+
+def _alarm_handler(signal: Any) -> Any:
+    """Return the user's handler for the signal with which calls commonly limit their own time."""
+    handler = signal.getsignal(signal.SIGALRM)
+    return handler if (module := getattr(handler, "__module__", None)) == "__main__" or is_own_module(module) else None
 
 
 def _torch_settings(torch: Any) -> tuple[Any, ...]:
@@ -145,6 +158,7 @@ SETTINGS: Final[dict[str, Setting]] = {
         "sys", lambda it: it.getrecursionlimit(), lambda it, limit: it.setrecursionlimit(max(limit, 1_000)), False
     ),
     "the configuration of logging": Setting("logging", loggers.configuration, loggers.configure, False),
+    "the handler of SIGALRM": Setting("signal", _alarm_handler, lambda it, to: to and it.signal(it.SIGALRM, to), False),
     "the warning filters": Setting("warnings", _filters, _restore_filters, False),
 }  # fmt: skip
 # What the script does to these modules is covered by the settings above, or must not be repeated in a worker.
