@@ -48,6 +48,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("penstock")
 
 ASK_S: Final = 2.0  # the seconds between requests for the list of pools, until a pool can run this Python's pickles
+HEADER_S: Final = 0.02  # how long the calls of one `map` share a header
 NO_HEADER: Final[Mapping[str, str]] = {}
 # The job for a call, and a function to call with its future once the call has finished.
 Made = tuple[PackedJob, Callable[[Any], object] | None]
@@ -105,6 +106,11 @@ class CallMaker:
         self._ask_s = self._variables_s = 0.0
         self._has_warned = False
         self.state = StateSender(self._keep, self._wishes.sends_state, self._wishes.inherited)
+        self._of_map: tuple[object, float, Mapping[str, str]] = (
+            None,
+            0.0,
+            NO_HEADER,
+        )  # the latest header, with its expiry
         self._with_state: tuple[object, str, Mapping[str, str]] = None, "", NO_HEADER  # the cache of `_add_state`
         self._start: Findings | None = None  # the modules and code that were found while pickling the initializer
         # The cache of `_constant`: the size of `sys.modules`, the objects that the function depends on, and its pickle.
@@ -187,6 +193,7 @@ class CallMaker:
         """Make later calls run in new worker processes."""
         with self._lock:
             self._program.renew()
+            self._of_map = None, 0.0, NO_HEADER
 
     def sends_code(self) -> bool:
         """Return whether pickled calls run this program's modules, rather than the pool's own files."""
@@ -280,23 +287,30 @@ class CallMaker:
         self, function: Any, args: Sequence[Any], kwargs: Any, prepared: Prepared | None, final: bool, used: list[str]
     ) -> tuple[str, dict[str, Any], Mapping[str, str]]:
         """Return the task, body and header of a pickled call, and add the hashes of its stored values to `used`."""
-        options, findings = self._options, self._findings()
-        is_of_map, prepared = prepared is not None, prepared or self._constant(function)
-        pickled = self._dump(function, findings, None) if prepared is None else prepared.pickled
-        arguments = _pickling().dump_atoms(args, kwargs)
-        arguments = arguments or self._dump((args, kwargs), findings, [*args, *kwargs.values()])
-        for other in (prepared and prepared.findings, self._start):
-            if other:
+        options, is_of_map = self._options, prepared is not None
+        prepared, arguments = prepared or self._constant(function), _pickling().dump_atoms(args, kwargs)
+        if prepared is not None and arguments is not None and self._start is None:  # Nothing new can be found.
+            findings, pickled, roots = prepared.findings, prepared.pickled, {} if is_of_map else prepared.findings.roots
+        else:
+            findings = self._findings()
+            pickled = self._dump(function, findings, None) if prepared is None else prepared.pickled
+            arguments = arguments or self._dump((args, kwargs), findings, [*args, *kwargs.values()])
+            for other in filter(None, (prepared and prepared.findings, self._start)):
                 findings.modules |= other.modules
                 findings.has_code |= other.has_code
                 findings.has_cache |= other.has_cache
                 findings.roots |= () if is_of_map else other.roots
-        header = self._header(findings.modules, findings.has_code)
+            roots = findings.roots
+        # The calls of a `map` run the code from its start, so a moment without looking at the modules does no harm.
+        if not is_of_map or self._of_map[0] is not findings or time.monotonic() > self._of_map[1]:
+            lasts_s = 0.0 if self._wishes.env or self._wishes.files else HEADER_S
+            self._of_map = findings, time.monotonic() + lasts_s, self._header(findings.modules, findings.has_code)
+        header = self._of_map[2]
         classic = partial(function_job, function, args, kwargs, True, final, options.pickled_results)
         if self._program.is_refused or self._has_only_old_pools:
             return *classic(), header
-        if findings.roots or not is_of_map:
-            self.state.update(findings.roots)
+        if roots or not is_of_map:
+            self.state.update(roots)
         used += [] if prepared is None else prepared.used
         self._values.hold(used)
         body: dict[str, Any] = {

@@ -131,26 +131,6 @@ class JobFuture(Future[Any]):
         """
         return f"{self._reader.queue}/{self._receipt.wait()}"
 
-    def result(self, timeout: float | None = None) -> Any:
-        """Wait for the call, and return its result or raise its exception."""
-        try:
-            return super().result(timeout)
-        finally:
-            if self._unread is not None and self.done():
-                _mark_read(self)
-            del self  # The exception's traceback would otherwise keep this future alive.
-
-    def exception(self, timeout: float | None = None) -> BaseException | None:
-        """Wait for the call, and return its exception, or None if it has succeeded."""
-        if (error := super().exception(timeout)) is not None:
-            _mark_read(self)
-        return error
-
-    def add_done_callback(self, fn: Callable[[Future[Any]], object]) -> None:
-        """Arrange for `fn` to be called with this future when it is done."""
-        self._unread = None  # The moment at which a callback reads the result differs between runs, so it never counts.
-        super().add_done_callback(fn)
-
     def cancel(self) -> bool:
         """Cancel the call, and return whether it is cancelled. This fails once a pool has leased the job.
 
@@ -203,6 +183,27 @@ class JobFuture(Future[Any]):
             self.set_running_or_notify_cancel()
 
 
+class _AdoptedFuture(JobFuture):
+    """The future of a call that may be reused. It notes when its outcome is read."""
+
+    def result(self, timeout: float | None = None) -> Any:
+        try:
+            return super().result(timeout)
+        finally:
+            if self._unread is not None and self.done():
+                _mark_read(self)
+            del self  # The exception's traceback would otherwise keep this future alive.
+
+    def exception(self, timeout: float | None = None) -> BaseException | None:
+        if (error := super().exception(timeout)) is not None:
+            _mark_read(self)
+        return error
+
+    def add_done_callback(self, fn: Callable[[Future[Any]], object]) -> None:
+        self._unread = None  # The moment at which a callback reads the result differs between runs, so it never counts.
+        super().add_done_callback(fn)
+
+
 class StoredResult:
     """A stand-in for the future of a call whose result was reused. It is several times cheaper than a future."""
 
@@ -219,7 +220,7 @@ class StoredResult:
 
     def future(self) -> JobFuture:
         """Return a real future that has this result."""
-        future = JobFuture(self._reader, _Known(self._outcome.offset, 0), self._pickled)
+        future = _AdoptedFuture(self._reader, _Known(self._outcome.offset, 0), self._pickled)
         future._unpack, future._classes = self._outcome._unpack, self._classes
         future._unread, self._unread = self._unread, None
         _settle(future, self._outcome)
@@ -323,7 +324,7 @@ class FutureReader:
 
         `job` is None if the job was submitted for another call, which this future only joins.
         """
-        future = JobFuture(self, _Known(offset, cursor + 1), pickled)
+        future = _AdoptedFuture(self, _Known(offset, cursor + 1), pickled)
         future._is_joined = job is None
         future._classes = namesakes.reached.get() if job is None else None
         with self._changed:

@@ -81,7 +81,8 @@ def _submit(target: Target, planned: Sequence[Planned], tally: Tally, begun: Beg
         series.append(unread)
     cursor = reader._run(present_cursor())  # Jobs that are unfinished at the lookup will finish after this position.
     reader._run(stored.find([call for call in calls if call.state == FORCED], spec.reuse))
-    reader._run(find_earlier(stored, calls, spec.reuse))
+    if stored.has_earlier:
+        reader._run(find_earlier(stored, calls, spec.reuse))
     done = sorted({call.offset for call in calls if call.offset is not None and call.state == Stored.DONE})
     results = reader._run(_results(reader.queue, done, spec.unpack))
     if is_pickled and (records := {at: it for at, each in results.items() if (it := trailer_of(each.data or b""))}):

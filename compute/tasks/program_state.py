@@ -31,13 +31,15 @@ class ProgramStates:
         self._comparisons: dict[str, Comparison] = {}
         self._receiver: Receiver | None = None
         self._fetch: Fetch = str
-        self._taken = ""
         self._noted: set[tuple[str, str]] = set()
 
-    def take(self, running: Running, header: str, space: Namespace, fetch: Fetch, keep: Callable[[], None]) -> None:
-        """Take the program's values, if it has sent them. Only a process that serves this one program may call this."""
-        if header == self._taken:
-            return
+    def take(
+        self, running: Running, header: str, space: Namespace, fetch: Fetch, keep: Callable[[], None]
+    ) -> dict[str, str] | None:
+        """Take the program's values, if it has sent them. Only a process that serves this one program may call this.
+
+        Return the dictionary that collects the values that could not be taken, or None if no values were sent.
+        """
         directory, digest = os.path.split(header)
         self._fetch = (lambda name: _read(Path(directory, name))) if directory else fetch
         if directory and not os.path.isdir(directory):
@@ -46,7 +48,7 @@ class ProgramStates:
             self._receiver = self._receiver or Receiver(space, lambda name: self._fetch(name), directory)
             self._receiver.take(described)
             keep()
-        self._taken = header
+        return None if self._receiver is None else self._receiver.failures
 
     def initializing(self) -> AbstractContextManager[None]:
         """Return the context in which the executor's initializer runs."""

@@ -65,6 +65,8 @@ class Programs:
         self.is_pool = False
         self.entered: Entered | None = None
         self.initializer: Any = None  # the latest initializer that has run in this process
+        self._state = ""  # the header of the latest state that this process has taken
+        self._failures: dict[str, str] | None = None  # the values that it could not take, if it gets values
         self._namespaces: dict[str, Namespace] = {}  # the most recently used namespace is last
         # The bundle headers for which the submitter's code has already been compared with the pool's.
         self._met: set[str] = set()
@@ -100,6 +102,8 @@ class Programs:
 
     def compare_state(self) -> None:
         """Warn if values that the running call can reach differ from those of its program."""
+        if self._failures is not None and not self._failures:  # The worker has taken all of the program's values.
+            return
         running = running_call()
         if running is not None and self.is_pool and type(header := running.headers.get(STATE)) is str:
             self._states.check(running, header, partial(self._fetch, running), self.entered is not None)
@@ -123,8 +127,9 @@ class Programs:
         space = self._namespace(namespace)
         fetch = partial(self._fetch, running)
         header, state = running.headers.get(BUNDLE), running.headers.get(STATE)
-        if type(state) is str and self.entered is not None and self.entered.bundle.only_for:
-            self._states.take(running, state, space, fetch, self.entered.keep_state)
+        if state != self._state and type(state) is str and self.entered is not None and self.entered.bundle.only_for:
+            self._failures = self._states.take(running, state, space, fetch, self.entered.keep_state)
+            self._state = state
         if type(header) is str:
             if header not in self._started:
                 self._started[header] = self._initialize(running, space, fetch)

@@ -34,12 +34,12 @@ from ..statements import (
 from .contents import ABSENT, WATCHED_MAX, Contents, drivers, homes_in, is_generator, is_importable, is_own_module
 from .libraries import CALL, SETTING, VALUE, Change, changes, is_covered
 from .reach import Reach, assignments_in, reach_of, uses_of
-from .settings import NOT_REPEATED, SETTINGS
+from .settings import NOT_REPEATED, SETTINGS, current_settings
 
 SHORT: Final = 3  # A shared pool gets only this many bytes of each digest, because a value may be a password.
 # A full search is repeated for this many calls after each new function and after each change that only such a search
 # has found. Later it is repeated only after REST times its own duration.
-EAGER, REST = 8, 30
+EAGER, REST = 8, 50
 _COMMAND_LINE: Final = frozenset({"argv", "parse_args", "parse_known_args"})
 _PLUGIN: Final = re.compile(rb"^@?[\w.]*regist|^(?!self\.)\w+\.[\w.]+ *= ", re.MULTILINE)
 _GLOBAL_STATES: Final = (
@@ -95,7 +95,8 @@ class StateSender:
         """
         roots = [it for each in functions for it in _code_in(each)]
         before = [contents.result for _, contents in self._changes.values()]
-        self._find_changes()
+        if not self._has_same_settings() or any(it.kind != SETTING for it, _ in self._changes.values()):
+            self._find_changes()
         is_changed = before != [contents.result for _, contents in self._changes.values()]
         self.update({id(getattr(it, "__code__", it)): it for it in roots}, is_changed or self._parts[0][0] != mark)
         if is_changed or self._parts[0] != (mark, self.digest):
@@ -113,9 +114,16 @@ class StateSender:
             self._parts = (mark, self.digest), parts, frozenset(Reach(reach.remembering, (), True).names)
         return self._parts[1:]
 
+    def _has_same_settings(self) -> bool:
+        with suppress(Exception):  # A setting may be new, and comparing values can raise anything.
+            return all(self._changes[name][0].value == value for name, value in current_settings(only_shown=True))
+        return False
+
     def _looks_unchanged(self) -> bool:
         try:
-            return self._watched == self._copies and all(it.tobytes() == data for it, data in self._arrays)
+            return self._watched == self._copies and (
+                not self._arrays or all(it.tobytes() == old for it, old in self._arrays)
+            )
         except Exception:  # Only a new object is compared with `==`, which can raise anything.
             return False
 

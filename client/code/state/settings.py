@@ -173,10 +173,10 @@ COVERED: Final = frozenset({
 })  # fmt: skip
 
 
-def current_settings() -> Iterator[tuple[str, Any]]:
-    """Yield the name and the value of each setting whose module has been imported."""
+def current_settings(only_shown: bool = False) -> Iterator[tuple[str, Any]]:
+    """Yield the name and the value of each setting whose module has been imported, or only of those with `shows`."""
     for name, setting in SETTINGS.items():
-        module = sys.modules.get(setting.module)
+        module = sys.modules.get(setting.module) if setting.shows or not only_shown else None
         if module is not None and not getattr(module.__spec__, "_initializing", False):
             try:
                 yield name, setting.read(module)
