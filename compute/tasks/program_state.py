@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import socket
 from collections.abc import Callable
@@ -15,6 +16,8 @@ from ...peers.errors import InvalidArgument, PermissionDenied
 from ...peers.headers import BUNDLE
 from ...peers.log_lines import NOTE
 from .current_job import Running
+
+log = logging.getLogger("penstock")
 
 KEPT_MAX: Final = 100
 SHOWN_MAX: Final = 10
@@ -43,7 +46,7 @@ class ProgramStates:
         directory, digest = os.path.split(header)
         self._fetch = (lambda name: _read(Path(directory, name))) if directory else fetch
         if directory and not os.path.isdir(directory):
-            running.log([f"{NOTE}a study keeps neither sys.argv nor what the program had changed in its modules"])
+            log.warning("this call runs without sys.argv and without what its program had changed in its modules")
         elif "values" in (described := self._description(header, lambda: self._fetch(digest))):
             self._receiver = self._receiver or Receiver(space, lambda name: self._fetch(name), directory)
             self._receiver.take(described)

@@ -310,3 +310,16 @@ def test_the_study_directory_holds_no_secret_of_the_program(study):
         assert files_containing(secret.encode(), study.ours / "study") == []
         assert secret not in said
     assert files_containing((study.ours / "authkey.log").read_bytes(), study.ours / "study") == []
+
+
+def test_the_script_gives_a_module_a_new_generator_for_each_map(study):
+    script = """
+        import random
+        import model
+
+        with Pool() as pool:
+            for seed in range(3):
+                model.RNG = random.Random(seed)
+                print(list(pool.map(model.draw, [1])))
+    """
+    study.start(script, {"model.py": "import random\nRNG = random.Random()\ndef draw(x): return x * RNG.random()"})

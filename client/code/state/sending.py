@@ -66,6 +66,7 @@ class StateSender:
         self._described: dict[str, Any] = {}
         self._changes: dict[str, tuple[Change, Contents]] = {}
         self._pickles: dict[tuple[object, bytes], Any] = {}  # where each version of a value is stored, or an error
+        self._kept: dict[Key, tuple[dict[int, object], int]] = {}  # for `_version`
         self._unstored: list[Any] = []
         self._watched: list[Any] = []
         self._copies: list[Any] = []
@@ -215,9 +216,9 @@ class StateSender:
                 is_seeded = key[0].partition(".")[0] in seeded and any(map(is_generator, contents.kept.values()))
                 is_cache = key[-1] in reach.written
                 flags = [key in assigned and is_own_module(key[0]), is_seeded, is_cache]
-                values.append(
-                    [key, contents.result, self._pickle(key, contents), [*contents.references.values()], *flags]
-                )
+                version = self._version(key, contents) if is_assigned and not is_cache else b""
+                place = self._pickle((key, version), contents)
+                values.append([key, contents.result + version, place, [*contents.references.values()], *flags])
         described = {
             "values": values,
             "changes": [*self._pickled_changes(reach)],
@@ -236,6 +237,12 @@ class StateSender:
             if (process := sys.modules.get("multiprocessing.process")) is not None:
                 described["authkey"] = bytes(process.current_process().authkey)
         return described
+
+    def _version(self, key: Key, contents: Contents) -> bytes:
+        """Return bytes that change when the script replaces a generator or a connection, which no digest shows."""
+        before, count = self._kept.get(key, (contents.kept, 0))
+        self._kept[key] = contents.kept, count + (before.keys() != contents.kept.keys())
+        return b"%d" % self._kept[key][1] if self._kept[key][1] else b""
 
     def _pickled_changes(self, reach: Reach) -> Iterable[list[Any]]:
         for name, (change, contents) in self._changes.items():
