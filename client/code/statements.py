@@ -28,6 +28,9 @@ SETTER: Final = re.compile(
     r"(set(?!p$|attr$)|enable|disable|add_)\w*|\w*(register|seed)\w*|use|update|configure|define|install"
     r"|listen(s_for)?|receiver|connect|add|remove|append|extend"
 )
+_HARMLESS: Final = frozenset({
+    "int", "float", "str", "bool", "dict", "len", "Path", "os.path.join", "os.getenv", "os.environ.get",
+})  # fmt: skip
 CALLED: Final = "()"  # In a key, this step stands for the result of a cached function without arguments.
 CACHE: Final = type(cache(len))
 _SCOPES: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef, ast.Lambda)
@@ -125,12 +128,13 @@ def imported_modules() -> tuple[list[str], set[str]]:
 def arguments_of(call: Call) -> tuple[list[Any], dict[str, Any], list[Any]] | None:
     """Return the arguments and keywords of a call, and a list with what it decorates, or None if these are unknown.
 
-    Arguments are evaluated again, which is only harmless if they call nothing.
+    Arguments are evaluated again, which is only harmless if they call nothing but simple conversions.
     """
     main, node = attributes_of(sys.modules["__main__"]), call.node
     parts = [*node.args, *(each.value for each in node.keywords)]
     decorated = [main.get(call.decorated)] if call.decorated else []
-    has_calls = any(isinstance(it, ast.Call | ast.NamedExpr) for it in top_level(ast.List(parts, ast.Load())))
+    inner = [it for it in top_level(ast.List(parts, ast.Load())) if isinstance(it, ast.Call | ast.NamedExpr)]
+    has_calls = not all(isinstance(it, ast.Call) and ".".join(dotted(it.func)) in _HARMLESS for it in inner)
     if not call.is_certain or has_calls or any(getattr(it, "__name__", "") != call.decorated for it in decorated):
         return None
     gather = ast.Call(

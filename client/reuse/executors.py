@@ -164,6 +164,9 @@ class Reuser:
             raise Doubt("the code of this program is not sent to the pools")
         newer = {name: parts.pop(name) for name in [*parts] if name.startswith(_ORDER)}
         of_state, remembered = self._maker.state_parts(whole, digest_of_parts(parts))
+        of_state = {
+            name: it for name, it in of_state.items() if re.sub(r"(?<=of )(\w+)[\w.]*", r"\1", name) not in parts
+        }
         self._renew_stale_workers(parts | of_state, remembered)
         return fingerprint, parts, newer | (of_state if version is None else {})
 
@@ -175,7 +178,7 @@ class Reuser:
         changed = [part for part, digest in parts.items() if self._known.get(part, digest) != digest]
         self._known |= parts
         for part in changed if remembered else ():
-            variable = re.match(r"the (?:imported )?value of (\w+)", part)
+            variable = re.match(r"the value of (\w+)", part)
             if variable[1] in remembered if variable else not part.startswith(_OF_ONE_FUNCTION):
                 self._maker.renew_workers()
                 return

@@ -107,7 +107,7 @@ def test_setters_decorators_and_assignments_of_libraries_are_repeated(same):
         import builtins, calendar, mimetypes
         import pandas as pd
         from mpmath import mp, pi
-        calendar.setfirstweekday(calendar.SUNDAY)
+        calendar.setfirstweekday(int("6"))
         mimetypes.add_type("application/x-lab", ".lab")
         builtins.UNIT = "km"
         mp.dps = 30
@@ -140,7 +140,7 @@ def test_django_is_set_up_before_its_models_are_imported(same):
 def test_a_setter_with_computed_arguments_is_named_in_a_warning(same):
     script = """
         import calendar
-        calendar.setfirstweekday(int("6"))
+        calendar.setfirstweekday(next(iter([6])))
 
         def work(x):
             return calendar.firstweekday()

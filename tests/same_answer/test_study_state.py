@@ -323,3 +323,39 @@ def test_the_script_gives_a_module_a_new_generator_for_each_map(study):
                 print(list(pool.map(model.draw, [1])))
     """
     study.start(script, {"model.py": "import random\nRNG = random.Random()\ndef draw(x): return x * RNG.random()"})
+
+
+@pytest.mark.parametrize(
+    "answer",
+    [
+        'pickle.loads(b"cmodel\\nModel\\n.")().predict(x)',
+        "base.Model.__subclasses__()[0].factor * x",
+        '"{it.K}".format(it=config)',
+        "model.count(x)",
+    ],
+    ids=["pickle", "subclass", "format", "query"],
+)
+def test_a_module_value_counts_although_no_code_names_it(study, answer):
+    model = """
+        import base, config
+
+        class Model(base.Model):
+            factor = 1
+            def predict(self, x): return config.K * x
+
+        def count(x):
+            import pandas
+            return len(pandas.DataFrame({"a": range(9)}).query("a < @config.K"))
+    """
+    script = f"""
+        import pickle, sys
+        import base, config, model
+        config.K = model.Model.factor = int(sys.argv[1])
+
+        def work(x):
+            return {answer}
+    """
+    study.arguments = ["3"]
+    study.start(script, {"base.py": "class Model: pass", "config.py": "K = 1", "model.py": model})
+    study.arguments = ["4"]
+    study.check(computed=3)

@@ -19,6 +19,7 @@ from itertools import chain
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
+from ..constants import names_in_strings
 from ..modules import attributes_of, codes_in, imports_in, loaded_modules, reachable, sources_of
 from ..statements import CACHE, MISSING, Key, dotted, has_identity, pairs_in, top_level, value_at
 from ..surroundings import imports_of
@@ -36,6 +37,7 @@ from .contents import (
 _ANY_ATTRIBUTE: Final = frozenset({"getattr", "vars", "__dict__", "attrgetter", "methodcaller", "getmembers", "asdict"})
 _ANY_GLOBAL: Final = frozenset({"globals", "eval", "exec", "query"})
 _ANY_MODULE: Final = frozenset({"import_module", "__import__", "resolve_name"})
+_UNPICKLERS: Final = frozenset({"pickle", "cloudpickle", "dill", "joblib", "torch"})
 _MUTATORS: Final = frozenset({"setdefault", "append", "add", "update", "extend", "pop", "popleft", "insert", "clear"})
 _METHODS: Final = (FunctionType, staticmethod, classmethod, property, cached_property, CACHE)
 # A value that a module computes on import from one of these functions is meant to differ between processes.
@@ -75,10 +77,10 @@ class Reach:
         self.libraries: set[str] = set()  # the top-level packages that the reached code uses, apart from the user's
         self.remembering: list[FunctionType] = []  # the functions that keep something from one call to the next
         self.subclasses: list[type] = []
-        self.imports_late = False  # true if a function imports one of the user's modules
         self._homes, self._is_rough = homes_in(homes), is_rough
         self._waiting, self._seen = deque(roots), dict[object, object]()
         self._objects: set[str] = set()  # the modules whose attributes the code may read
+        self._whole: set[str] = set()
         self._classes: list[type] = []
         while self._waiting or self._add_attributes():
             each = self._waiting.popleft()
@@ -138,7 +140,7 @@ class Reach:
             self.libraries.add(module.partition(".")[0])
             return
         uses = uses_of(function.__code__)
-        self.names |= uses.names
+        self.names |= uses.names | names_in_strings(function.__code__)
         self.written |= uses.written
         self.remembering += [function] if uses.written else []
         if is_importable(module) and attributes_of(sys.modules[module]) is namespace:
@@ -149,6 +151,11 @@ class Reach:
             found = [namespace.get(name) for name in sorted(uses.globals)]
             found += [it.py_func for it in found if type(it).__name__ == "CPUDispatcher"]  # type: ignore[union-attr]
             self._waiting += [it for it in found if issubclass(type(it), (type, ModuleType, FunctionType, CACHE))]
+        # Code that receives a whole module, such as `str.format`, may read any of its attributes.
+        whole = (namespace.get(names[0]) for names in uses.dotted if len(names) == 1)
+        self._whole.update(each.__name__ for each in whole if type(each) is ModuleType)
+        if "read_pickle" in uses.names or (uses.names & _UNPICKLERS and uses.names & {"load", "loads"}):
+            self._waiting += _own_classes()
         if imported := imports_of(function.__code__):
             self._add_imports(imported, {part for name in uses.names for part in name.split(".")})
 
@@ -162,7 +169,6 @@ class Reach:
                 words |= (found := {*re.findall(r"\w+", source.text.decode(errors="replace"))})
                 self.names |= found
         late = [module for name, module in loaded.items() if name.rpartition(".")[2] in words]
-        self.imports_late |= bool(late)
         self._waiting += late
 
     def _add_attributes(self) -> bool:
@@ -172,7 +178,9 @@ class Reach:
         found: list[Any] = []
         for module in sorted(self._objects):
             names = attributes_of(sys.modules.get(module)).keys() | assignments_in(module).names
-            names = names if self.names & _ANY_ATTRIBUTE else names & {*self.names, "__getattr__"}
+            names = (
+                names if self.names & _ANY_ATTRIBUTE or module in self._whole else names & {*self.names, "__getattr__"}
+            )
             found += [(module, name) for name in sorted(names) if name[:2] != "__" or name == "__getattr__"]
         if "__subclasses__" in self.names:
             self.subclasses = [*chain.from_iterable(map(type.__subclasses__, self._classes))]
@@ -185,6 +193,12 @@ def reach_of(roots: Collection[Any], modules: list[str]) -> Reach:
     """Return what the roots can reach. `modules` has the result of an earlier search, if there was one."""
     reach = Reach(roots, modules, is_rough=not modules)
     return reach if reach.modules == modules else Reach(roots, reach.modules)
+
+
+def _own_classes() -> list[type]:
+    """Return the classes in the user's modules. A pickle that a call loads may name any of them."""
+    values = (it for name, module in loaded_modules().items() if is_importable(name) for it in vars(module).values())
+    return [each for each in values if issubclass(type(each), type)]
 
 
 def _is_setting(cls: type, name: str, value: Any) -> bool:

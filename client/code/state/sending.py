@@ -90,7 +90,7 @@ class StateSender:
         self._search()
 
     def parts_of(self, functions: list[Any], mark: object) -> tuple[dict[str, bytes], frozenset[str]]:
-        """Return the digests of the state that the fingerprint `mark` of these functions lacks, and some names.
+        """Return the digests of the state that these functions can reach, and some names. `mark` is their fingerprint.
 
         The names are those that are read by the functions that keep something from one call to the next.
         """
@@ -105,9 +105,9 @@ class StateSender:
             libraries = _with_implied(reach)
             found = self._changes.values() if self._is_sent else ()
             parts = {_label(it, contents): contents.result for it, contents in found if it.counts_for(libraries)}
-            for key, contents in reach.values.items() if reach.imports_late else ():
+            for key, contents in reach.values.items():
                 if not _varies(key):
-                    parts[f"the imported value of {'.'.join(key[1:])} in {key[0]}"] = contents.result
+                    parts[f"the value of {'.'.join(key[1:])} in {key[0]}"] = contents.result
             for name in _unseen_modules(reach) if self._is_sent else ():
                 parts[f"the plugin {name}"] = _digest_of_syntax(sources_of({name: sys.modules[name]})[name].text)
             if of_script := [cls for cls in reach.subclasses if cls.__module__ == "__main__"]:
