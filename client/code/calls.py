@@ -288,7 +288,8 @@ class CallMaker:
     ) -> tuple[str, dict[str, Any], Mapping[str, str]]:
         """Return the task, body and header of a pickled call, and add the hashes of its stored values to `used`."""
         options, is_of_map = self._options, prepared is not None
-        prepared, arguments = prepared or self._constant(function), _pickling().dump_atoms(args, kwargs)
+        arguments = _pickling().dump_atoms(args, kwargs)  # This also imports cloudpickle, which `_constant` needs.
+        prepared = prepared or self._constant(function)
         if prepared is not None and arguments is not None and self._start is None:  # Nothing new can be found.
             findings, pickled, roots = prepared.findings, prepared.pickled, {} if is_of_map else prepared.findings.roots
         else:
