@@ -474,3 +474,16 @@ def test_a_change_that_cannot_be_pickled_holds_or_is_named_in_a_warning(same):
     assert same.run("spawn", script, files).stdout == "[True, True, True]\n"
     ours = same.run("local", script, files)
     assert ours.stdout == "[True, True, True]\n" or "store.DB" in ours.stderr
+
+
+@pytest.mark.parametrize("method", ["get", "__getitem__"])
+def test_a_dictionary_answers_for_any_attribute(same, method):
+    config = f"class Options(dict): __getattr__ = dict.{method}\nOPTIONS = Options(rate=1)"
+    script = """
+        import config
+        config.OPTIONS["rate"] = 5
+
+        def work(x):
+            return x * config.OPTIONS.rate
+    """
+    same(script, {"config.py": config})

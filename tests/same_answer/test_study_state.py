@@ -359,3 +359,19 @@ def test_a_module_value_counts_although_no_code_names_it(study, answer):
     study.start(script, {"base.py": "class Model: pass", "config.py": "K = 1", "model.py": model})
     study.arguments = ["4"]
     study.check(computed=3)
+
+
+def test_a_saved_model_reads_a_module_that_only_the_script_imports(study):
+    script = """
+        import pickle, sys
+        import config
+        config.K = int(sys.argv[1])
+
+        def work(x):
+            return pickle.loads(b"cmodel\\nModel\\n.")().predict(x)
+    """
+    model = "import config\nclass Model:\n    def predict(self, x): return config.K * x"
+    study.arguments = ["3"]
+    study.start(script, {"config.py": "K = 1", "model.py": model})
+    study.arguments = ["4"]
+    study.check(computed=3)

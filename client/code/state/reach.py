@@ -21,7 +21,7 @@ from typing import Any, Final, NamedTuple
 
 from ..constants import names_in_strings
 from ..modules import attributes_of, codes_in, imports_in, loaded_modules, reachable, sources_of
-from ..statements import CACHE, MISSING, Key, dotted, has_identity, pairs_in, top_level, value_at
+from ..statements import CACHE, MISSING, Key, dotted, has_identity, imported_modules, pairs_in, top_level, value_at
 from ..surroundings import imports_of
 from .contents import (
     CONTAINERS,
@@ -155,6 +155,9 @@ class Reach:
         whole = (namespace.get(names[0]) for names in uses.dotted if len(names) == 1)
         self._whole.update(each.__name__ for each in whole if type(each) is ModuleType)
         if "read_pickle" in uses.names or (uses.names & _UNPICKLERS and uses.names & {"load", "loads"}):
+            # The pickle may also name a module that the program lacks, and that reads any of the program's modules.
+            self._whole.update(imported_by_script := [*filter(is_importable, imported_modules()[0])])
+            self._objects.update(imported_by_script)
             self._waiting += _own_classes()
         if imported := imports_of(function.__code__):
             self._add_imports(imported, {part for name in uses.names for part in name.split(".")})

@@ -12,7 +12,7 @@ import warnings
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from hashlib import sha256
-from types import FunctionType
+from types import FunctionType, ModuleType
 from typing import Any, Final
 
 import msgpack
@@ -174,13 +174,13 @@ class StateSender:
         """Copy the small containers, so that one comparison finds most changes."""
         owners = [value_at(key) for key in {key[:-1] for key in reach.values}]
         found = [sys.argv, warnings.filters, vars(os.environ)["_data"]] if self._is_sent else []
-        found += [vars(owner) for owner in owners if hasattr(owner, "__dict__")]
+        found += [vars(owner) for owner in owners if issubclass(type(owner), type | ModuleType)]
         found += sorted((it for contents in reach.values.values() for it in contents.containers), key=_size)
         self._watched, self._arrays, room = [], [], 2 * WATCHED_MAX
         for each in found:
             if (room := room - 1 - _size(each)) < 0:
                 break
-            if hasattr(each, "tobytes"):
+            if _is_array(each):
                 self._arrays.append((each, each.tobytes()))
             else:
                 self._watched.append(each)
@@ -276,8 +276,12 @@ def _code_in(function: Any) -> list[Any]:
     return [function] if type(function) is FunctionType else Contents((), function, {}, is_rough=True).code
 
 
+def _is_array(container: Any) -> bool:
+    return type(container).__module__ == "numpy"  # A dictionary of the user's may claim to have any attribute.
+
+
 def _size(container: Any) -> int:
-    return int(container.size if hasattr(container, "tobytes") else len(container))
+    return int(container.size if _is_array(container) else len(container))
 
 
 def _label(change: Change, contents: Contents) -> str:
@@ -290,7 +294,7 @@ def _assigned() -> set[Key]:
     """Return the keys that the script assigns to, directly or through a function of one of the user's modules."""
     found = {key for key in assigned_keys() if is_importable(key[0])}
     for key in called_keys():
-        if is_importable(key[0]) and hasattr(function := value_at(key), "__globals__"):
+        if is_importable(key[0]) and type(function := value_at(key)) is FunctionType:
             found.update((function.__globals__["__name__"], name) for name in uses_of(function.__code__).rebound)
     return found
 
