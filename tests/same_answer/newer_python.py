@@ -67,7 +67,7 @@ TYPE_DEFAULTS = """
 
     def work(x):
         defaults = U.__default__, Pair.__type_params__[1].__default__
-        return str((defaults, Old[int].__args__, New[str].__args__, Pair[int]))
+        return str((defaults, Old[int].__args__, New[str].__args__, Pair[int].__args__))
 """
 CLASS_ANNOTATIONS = """
     import functools
