@@ -106,11 +106,8 @@ class CallMaker:
         self._ask_s = self._variables_s = 0.0
         self._has_warned = False
         self.state = StateSender(self._keep, self._wishes.sends_state, self._wishes.inherited)
-        self._of_map: tuple[object, float, Mapping[str, str]] = (
-            None,
-            0.0,
-            NO_HEADER,
-        )  # the latest header, with its expiry
+        # The findings of the latest call, the time until which its header may be used again, and that header.
+        self._of_map: tuple[object, float, Mapping[str, str]] = None, 0.0, NO_HEADER
         self._with_state: tuple[object, str, Mapping[str, str]] = None, "", NO_HEADER  # the cache of `_add_state`
         self._start: Findings | None = None  # the modules and code that were found while pickling the initializer
         # The cache of `_constant`: the size of `sys.modules`, the objects that the function depends on, and its pickle.

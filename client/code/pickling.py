@@ -35,13 +35,12 @@ from .modules import attributes_of, codes_in
 from .reducers import Reduced
 from .rows import LARGE_BYTES
 from .state.contents import is_importable
-from .statements import has_identity, home_of
+from .statements import CACHE, has_identity, home_of
 from .surroundings import imports_of
 
 MAPPED_BYTES_MAX: Final = 256 << 20  # for a larger `numpy.memmap`, only the file name is sent, and not the contents
 LONG: Final = 64  # a container with at least this many items is pickled on its own to measure its size
 TRIES_MAX: Final = 1_000  # at most this many containers of one call are pickled on their own to measure their size
-_CACHE: Final = type(functools.cache(len))
 _CONTAINERS: Final = frozenset({list, tuple, dict, set, frozenset})
 _ATOMS: Final = frozenset({type(None), bool, int, float, complex})
 # Objects of these types are immutable or pickled by reference, so copying one into two pickles is harmless.
@@ -117,7 +116,8 @@ class Findings:
                 self.fingerprint(self.main[name])
                 found[name] = self.main[name]
         found |= self._looked_up(function.__code__)
-        found = {name: self.imported(as_view(value, self.main.copy().values())) for name, value in found.items()}
+        bases = [*self.main.values()]
+        found = {name: self.imported(as_view(value, bases)) for name, value in found.items()}
         for name, value in [*found.items()]:
             try:
                 self.fingerprint(value)
@@ -287,7 +287,7 @@ class _Pickler(reducers.Pickler):
 
     def reducer_override(self, obj: Any) -> Any:
         kind, findings = type(obj), self._findings
-        if kind is FunctionType or kind is _CACHE:
+        if kind is FunctionType or kind is CACHE:
             findings.roots[id(obj.__code__ if kind is FunctionType else obj)] = obj
             if reduced := _imported_task(obj, findings):
                 return reduced
@@ -308,7 +308,7 @@ class _Pickler(reducers.Pickler):
             return marshal.loads, (_marshalled(obj, obj.co_filename),)
         if issubclass(kind, type):
             return self._class(obj)
-        if kind is _CACHE and getattr(obj.__wrapped__, "__globals__", None) is findings.main:
+        if kind is CACHE and getattr(obj.__wrapped__, "__globals__", None) is findings.main:
             findings.has_cache = True
             parameters = obj.cache_parameters()
             return unpickling.cached, (obj.__wrapped__, parameters["maxsize"], parameters["typed"])
@@ -352,8 +352,8 @@ class _Pickler(reducers.Pickler):
             own = {each: {name: it for name, it in vars(each).items() if name[-1] != "_"} for each in cls}
             updates = [Reduced(dict.update, (Reduced(vars, (each,)), found)) for each, found in own.items() if found]
             state[0].update({"__penstock_members__": updates} if updates else {})
-        if not issubclass(cls, Enum) and _is_registered(cls):
-            # That method runs before the attributes are set, and often registers the class under one of them.
+        elif _is_registered(cls):
+            # `__init_subclass__` runs before the attributes are set, and often registers the class under one of them.
             arguments[3].update({name: it for name, it in state[0].items() if type(it) in ATOMS and name[0] != "_"})
         key = unpickling.key_of(cls)
         state = set_state, state, key, self._findings.fingerprint(cls)

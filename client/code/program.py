@@ -91,7 +91,7 @@ class Program:
         bundle is too large.
         """
         is_due = time.monotonic() >= self._look_s or not self._names.issuperset(names)
-        is_reloaded = self._specs and not all(map(is_, self._specs, map(_SPEC, self._modules.values())))
+        is_reloaded = not all(map(is_, self._specs, map(_SPEC, self._modules.values())))
         bundle = self._bundle
         if bundle is None or is_due or is_reloaded or self._seen != self._quick_look():
             bundle = self._collect(names)

@@ -14,6 +14,7 @@ from hashlib import sha256
 from types import CellType, CodeType, FunctionType, ModuleType
 from typing import Any, Final
 
+from ..definitions import is_dispatcher
 from ..digests import Digester, hashed
 from ..modules import attributes_of, codes_in, is_own, sources_of
 from ..statements import CACHE, MISSING, Key, has_identity, value_at
@@ -78,7 +79,7 @@ def cell_value(cell: CellType) -> Any:
 
 def dispatch_table(function: FunctionType) -> Mapping[type, Any] | None:
     """Return the registered implementations if this is a function of `functools.singledispatch`."""
-    return vars(function).get("registry") if function.__code__.co_qualname.startswith("singledispatch.") else None
+    return vars(function).get("registry") if is_dispatcher(function) else None
 
 
 class Contents(Digester):
