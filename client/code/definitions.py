@@ -43,7 +43,7 @@ def is_dispatcher(function: FunctionType) -> bool:
 
 
 def dispatcher_state(function: Any) -> tuple[list[tuple[type, Any]], dict[str, Any]]:
-    """Return the implementations of a generic function, and its attributes apart from those of `singledispatch`."""
+    """Return the implementations of a generic function, and the attributes that `singledispatch` has not added."""
     own = {name: getattr(function, name) for name in ("__module__", "__name__", "__qualname__")}
     own |= {name: value for name, value in vars(function).items() if name not in vars(_DISPATCHER)}
     return [*function.registry.items()], own

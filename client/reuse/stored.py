@@ -104,7 +104,7 @@ class StoredResults:
         self._checked: set[int] = set()  # the values of `reuse` that were compared with the queue's options
         self._changes: dict[tuple[str, bytes], list[str]] = {}
         self._doubts: set[str] = set()
-        self.viewpoint = Viewpoint()  # Whoever looks up calls sets this first.
+        self.viewpoint = Viewpoint()  # The caller must set this before it calls `find`.
         # The futures of the calls that run again, by the files that they are expected to write.
         self.writers: WeakValueDictionary[str, Future[Any]] = WeakValueDictionary()
 

@@ -60,7 +60,7 @@ def identify(
         if any(each and each.get("ranks") for each in options.get("needs") or ()):
             raise Doubt("its jobs have different numbers of ranks")
         fingerprint = fingerprint_of(spec.source)
-        fingerprint.function = spec.source.function  # With a version, the fingerprint is that of a string.
+        fingerprint.function = spec.source.function  # A versioned fingerprint holds only the version.
         digests = [_digest(fingerprint, spec, body) for body in bodies]
     except Doubt as doubt:
         stored.warn(name, doubt)

@@ -2,7 +2,7 @@
 
 | module | what it does |
 |---|---|
-| `origins` | tells the user's code and files from those of libraries, the system and Penstock |
+| `origins` | decides whether code or a file belongs to the user, a library, the system or Penstock |
 | `observer` | turns audit events, calls of `os.stat` and reads of `os.environ` into notes |
 | `commands` | finds the files and variables that a subprocess may use |
 | `footprint` | collects the notes of one call |

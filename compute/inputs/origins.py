@@ -1,4 +1,4 @@
-"""Tells the user's code and files from those of libraries, the system and Penstock."""
+"""Decides whether code or a file belongs to the user, a library, the system or Penstock."""
 
 from __future__ import annotations
 

@@ -192,7 +192,7 @@ class Recorder:
 
         Call this before each frame of jobs.
         """
-        if not self._has_recorded:  # The reads of other jobs must not be taken for those of the next call.
+        if not self._has_recorded:  # What other jobs have read must not count for the next call.
             self._counted = -math.inf, None
         self._has_recorded = False
         if not (self._inherited or self._compiled or self._held):

@@ -101,7 +101,7 @@ class Programs:
         return ProgramStates()
 
     def compare_state(self) -> None:
-        """Warn if values that the running call can reach differ from those of its program."""
+        """Warn if this worker and the program disagree about a value that the running call can reach."""
         if self._failures is not None and not self._failures:  # The worker has taken all of the program's values.
             return
         running = running_call()

@@ -16,7 +16,10 @@ _PICKLING: Final = ("__reduce_ex__", "__reduce__", "__getstate__", "__setstate__
 
 
 class Gap:
-    """Stands in a copy for an object that belongs to the program's process. `substitute` is a pickle, or None."""
+    """A placeholder for an object that cannot leave the program's process, such as a lock.
+
+    `substitute` is the pickle of a replacement, or None if there is no replacement.
+    """
 
     def __init__(self, kind: str, substitute: bytes | None) -> None:
         self.kind, self.substitute = kind, substitute
