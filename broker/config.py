@@ -69,8 +69,21 @@ class Cluster:
 class Storage:
     map_size_bytes: int = _key(64 * 2**30, Bytes(2**20).pack, "map_size")
     max_message_bytes: int = _key(64 * 2**20, Bytes(2**10).pack, "max_message")
+    max_value_bytes: int | None = _key(None, Bytes(2**10).pack, "max_value")
     durability: str = _key("fsync", OneOf("fsync", "interval").pack)
     interval_ms: int = _key(20, Milliseconds(1).pack, "interval")
+
+    @property
+    def value_limits(self) -> tuple[int, int]:
+        """The largest value, and the largest body or result of a job.
+
+        By default only the storage limits them. But a lowered `max_message` has always limited bodies and results, and
+        has never limited the code and the inputs of an executor.
+        """
+        if self.max_value_bytes is not None:
+            return self.max_value_bytes, self.max_value_bytes
+        is_lowered = self.max_message_bytes < Storage().max_message_bytes
+        return self.map_size_bytes, self.max_message_bytes if is_lowered else self.map_size_bytes
 
 
 @dataclass(frozen=True, slots=True)

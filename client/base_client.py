@@ -11,8 +11,9 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from ..peers import values
-from ..peers.errors import InvalidArgument, PenstockError
-from ..peers.headers import BUNDLED, COMMAND
+from ..peers.errors import InvalidArgument, NotFound, PenstockError
+from ..peers.headers import BUNDLED, COMMAND, VALUES
+from ..peers.large_values import MISSING
 from ..peers.transport.curve import raw
 from ..peers.units import Duration
 from .code.program import Program, Wishes, delay_of
@@ -28,6 +29,7 @@ from .jobs.schedules import BaseSchedules
 from .jobs.spec import JobSpec, is_task, job_for, spec_for, warn_of_partial
 from .jobs.submit import SEVERAL_STEPS, Gather, PackedJobs, submit_many, submit_one, with_queue, with_starting_pool
 from .jobs.support import ARRAY, CALL, JOB
+from .large.stubs import least_spread, with_stubs
 from .messages.base_consumer import BaseConsumer
 from .messages.delivery import Delivery
 from .messages.events import BaseWatch, EventStream
@@ -232,7 +234,8 @@ class BaseClient(Generic[P, C, M, J, A, S, W, U]):
         return (yield from self._submit_one(*job_for(JOB, queue, args, task, options)))
 
     def _submit_one(self, spec: JobSpec, body: bytes) -> Steps[J]:
-        if spec.task == BUNDLED or spec.reuse or self._connection.tracing or not SEVERAL_STEPS.isdisjoint(spec.options):
+        is_plain = len(body) < least_spread(self._connection) and SEVERAL_STEPS.isdisjoint(spec.options)
+        if spec.task == BUNDLED or spec.reuse or self._connection.tracing or not is_plain:
             job: J = (yield from self._submit_packed(spec, [body], is_single=True))[0]
             return job
         steps = partial(submit_one, self._submitter(spec.queue), spec, body)
@@ -242,7 +245,8 @@ class BaseClient(Generic[P, C, M, J, A, S, W, U]):
 
     def _submit_packed(self, spec: JobSpec, packed: PackedJobs, is_single: bool = False) -> Steps[A]:
         """Store the jobs' code, find their stored results, and submit the remaining jobs."""
-        jobs = self._submitter(spec.queue), (yield from self._with_code(spec)), packed, is_single
+        spec = yield from self._with_code(spec)
+        jobs = self._submitter(spec.queue), spec, packed, is_single
         steps = partial(submit_many, *jobs)
         if spec.reuse is not None:
             from .reuse.tasks import submit_reusing  # imported here because few programs need it
@@ -254,15 +258,35 @@ class BaseClient(Generic[P, C, M, J, A, S, W, U]):
 
     def _into_queue(self, spec: JobSpec, steps: Callable[[], Steps[T]], timeout: Duration | None = None) -> Steps[T]:
         """Run `steps()`, which submits jobs. If the queue is missing, create it or wait for a starting pool."""
+        if VALUES in spec.headers:
+            steps = partial(self._with_lost_code, steps)
         if spec.options.get("create", False) is False:
             steps = partial(with_starting_pool, self._connection, steps, timeout)
         return with_queue(self._connection, spec, steps)
+
+    def _with_lost_code(self, steps: Callable[[], Steps[T]]) -> Steps[T]:
+        """Run `steps()`. If the broker has lost the jobs' code, as in a restore, store it again and repeat them."""
+        try:
+            return (yield from steps())
+        except NotFound as error:
+            if error.stored or not error.message.startswith(MISSING):
+                raise
+        for program in [*self._programs.values()]:
+            yield from program.store_again()
+        return (yield from steps())
 
     def _call(
         self, queue: Any, args: Any, task: Any, timeout: Duration | None, keep: bool, options: Mapping[str, Any]
     ) -> Steps[Any]:
         spec, body = job_for(CALL, queue, args, task, options)
-        steps = partial(call, self._connection, (yield from self._with_code(spec)), body, timeout, keep)
+        spec = yield from self._with_code(spec)
+        steps = partial(
+            with_stubs,
+            self._connection,
+            spec.queue,
+            [body],
+            lambda sent: call(self._connection, spec, sent[0], timeout, keep),
+        )
         return (yield from self._into_queue(spec, steps, timeout))
 
     def _program(self, queue: str, is_isolated: bool) -> Program:

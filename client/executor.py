@@ -13,9 +13,9 @@ import weakref
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent import futures
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from functools import partial
-from itertools import islice, starmap
+from itertools import chain, islice, starmap
 from operator import index
 from pathlib import Path
 from types import FunctionType, TracebackType
@@ -26,8 +26,10 @@ from ..peers.errors import AlreadyExists, Closed, InvalidArgument, PenstockError
 from ..peers.headers import FUNCTION, PICKLED
 from ..peers.units import Duration
 from .client import Client
+from .code.blocks import OF_SINGLE_JOBS, Blocks
 from .code.calls import CallMaker, CallOptions, Prepared
 from .code.local_broker import LocalBroker
+from .code.map_results import as_they_come, in_order, withdrawn
 from .code.program import Wishes, delay_of
 from .code.study import study_in
 from .code.surroundings import matching_files, named_variables
@@ -37,7 +39,7 @@ from .connection.steps import Deadline
 from .factory import connect
 from .jobs import namesakes
 from .jobs.functions import FUNCTIONS_QUEUE
-from .jobs.futures import Begun, FutureReader, JobFuture, as_future, process_lost, withdraw
+from .jobs.futures import Begun, FutureReader, JobFuture, as_future, process_lost
 from .jobs.spec import Arguments, JobSpec, Reuse, is_task, spec_for, warn_of_partial
 from .jobs.submit import with_queue
 from .jobs.support import EXECUTOR, LOCAL, warn_once
@@ -89,10 +91,10 @@ class Executor(futures.Executor):
     which run in your program's working directory; these options imply `pickled=True`. If the pool's host lacks that
     directory, the calls run in a temporary copy, and files that they write there are deleted later.
 
-    **Large values.** A large value that several pickled calls share is stored only once, and may exceed `max_message`.
-    Each call gets its own copy of an argument. A `numpy.memmap` argument that is read-only or larger than 256 MiB is
-    mapped from its file; above that size, the pool must be able to see the file. A `numpy.memmap` that is a global
-    writes to its file, or is read-only if the pool cannot see the file.
+    **Large values.** Arguments and results may exceed `max_message`, and a large value that several calls share is
+    stored only once. Each call gets its own, writable copy of an argument. A `numpy.memmap` argument that is read-only
+    or larger than 256 MiB is mapped from its file; above that size, the pool must be able to see the file. A
+    `numpy.memmap` that is a global writes to its file, or is read-only if the pool cannot see the file.
 
     **Output.** What a call prints, logs or warns appears in your program about once a second, up to the latest 1,000
     lines each time. The output of C code and subprocesses goes only to the pool's stderr.
@@ -136,6 +138,7 @@ class Executor(futures.Executor):
 
     _broker: LocalBroker | None = None
     _is_study = False
+    _counts_jobs = False  # true if something, such as a rate limit, needs a job for each call
     _is_entered = False  # true inside the executor's `with` block
     _refusal = "cannot schedule new futures after shutdown"
 
@@ -255,6 +258,7 @@ class Executor(futures.Executor):
             max_workers and index(max_workers), max_tasks_per_child and index(max_tasks_per_child), study
         )
         executor._broker, executor._is_study = broker, study is not None
+        executor._counts_jobs = max_tasks_per_child is not None
         try:
             options = {"pickled_results": True, "bundle": True, **options}
             Executor.__init__(executor, broker.endpoint, initializer=initializer, initargs=initargs, **options)
@@ -316,16 +320,18 @@ class Executor(futures.Executor):
             fn: A function or a task.
             *iterables: The positional arguments of the calls, as for the built-in `map`.
             timeout: The seconds from now after which the iterator raises `TimeoutError`. `None` waits forever.
-            chunksize: Accepted for compatibility. It has no effect, because pools group short calls automatically.
+            chunksize: How many calls share one job, which makes tiny calls much faster. Each call still fails alone,
+                and has its own seed and steps. After a crash, finished calls of the job may run again. Calls stay
+                single jobs if they need to: tasks, calls with `reuse`, `time_limit`, `max_failures`, `ttl` or
+                `max_tasks_per_child`, in a queue with a rate limit or a result queue, and for pools before 0.5.0.
             buffersize: The maximum number of submitted calls whose results you have not read. This also limits how many
-                calls run at once. `None` submits all calls immediately.
+                calls run at once. `None` submits all calls immediately. Without `reuse`, a shared broker deletes
+                the results that have been received whenever they add up to 128 MiB.
             unordered: If true, yield results as they finish instead of in order. It cannot be combined with
                 `buffersize`.
             reuse: If false, these calls run even if results are stored, and their results replace the stored ones.
         """
-        calls: Iterable[Any] = zip(*iterables, strict=False)
-        if self._spec_of(fn).reuse is not None and buffersize is None and all(map(_is_ready, iterables)):
-            calls = [*calls]
+        calls = (_ReadyZip if all(map(_is_ready, iterables)) else zip)(*iterables, strict=False)
         return self.starmap(fn, calls, timeout, chunksize, buffersize, unordered, reuse)
 
     def starmap(
@@ -355,15 +361,22 @@ class Executor(futures.Executor):
             raise InvalidArgument(f"reuse is {shown(reuse)}", "give True or False")
         if buffersize is None and (spec.source is None or self._broker is not None):
             prepared = self._call_maker().prepare(fn if spec.source is None else spec.source._local_call(fn)[0])
-        calls: Iterator[object] = (self._submit(spec, fn, prepared, begun, tuple(each), {}) for each in iterable)
+        is_ready = _is_ready(iterable) or type(iterable) is _ReadyZip
+        calls: Iterator[Any] = (self._submit(spec, fn, prepared, begun, tuple(each), {}) for each in iterable)
         try:
-            with _withdrawn(begun):
+            with withdrawn(begun):
                 if spec.reuse is not None:
                     send = partial(self._submit_reusing, _forced(spec, not reuse), fn, prepared, begun)
                     arguments: Iterator[Arguments] = ((tuple(each), {}) for each in iterable)
                     if buffersize is None:
-                        send(arguments, is_lazy=not _is_ready(iterable), reports=True)
+                        send(arguments, is_lazy=not is_ready, reports=True)
                     calls = (send([each]) for each in arguments)
+                elif chunksize > 1 and (size := self._block_size(spec, chunksize, buffersize, is_ready)) > 1:
+                    blocks = Blocks(self._call_maker(), self._readers[spec.queue], spec, fn, prepared, size)
+                    calls = iter(partial(self._submit_block, blocks, iter(iterable), is_ready, begun), None)
+                    buffersize = buffersize and buffersize // size
+                if buffersize is not None and spec.reuse is None:
+                    calls = map(_mark_streamed, calls)
                 deque(islice(calls, buffersize), maxlen=0)
                 # The results in a private broker are read only by this program, as soon as they exist.
                 if buffersize is None and len(begun) > 1 and self._broker is None:
@@ -371,7 +384,24 @@ class Executor(futures.Executor):
         finally:
             if prepared is not None and self._maker is not None:
                 self._maker.release(prepared.used)
-        return _results_as_they_come(begun, deadline) if unordered else _results_in_order(begun, calls, deadline)
+        return as_they_come(begun, deadline) if unordered else in_order(begun, calls, deadline)
+
+    def _block_size(self, spec: JobSpec, chunksize: int, buffersize: int | None, is_ready: bool) -> int:
+        """Return how many calls of a `map` may share a job."""
+        wishes = self._calls.wishes
+        if spec.source is not None or any(spec.options.get(name) is not None for name in OF_SINGLE_JOBS):
+            return 1
+        if not is_ready and wishes is not None and (wishes.env or wishes.files):  # These may change between calls.
+            return 1
+        if not self._call_maker().takes_blocks() or self._counts_jobs:
+            return 1
+        return chunksize if buffersize is None else min(chunksize, buffersize // max(1, self.num_workers))
+
+    def _submit_block(self, blocks: Blocks, calls: Iterator[Any], is_ready: bool, begun: Begun) -> JobFuture | None:
+        first = [*islice(calls, 1)]
+        if first:
+            self._call_maker()  # This raises an exception after `shutdown`.
+        return blocks.submit(chain(first, calls), is_ready, begun)
 
     def cancel_all(self) -> None:
         """Cancel all unfinished calls. Running calls are killed after the pool's `--cancel-grace`, by default 5 s."""
@@ -444,8 +474,8 @@ class Executor(futures.Executor):
         while self._tallies:
             self._tallies.pop(next(iter(self._tallies))).report("run")
         maker, self._maker = self._maker, None
-        if maker is not None and self._broker is None and not any(it.has_failures for it in self._readers.values()):
-            maker.remove()
+        if maker is not None and self._broker is None:
+            maker.close(any(reader.has_failures for reader in self._readers.values()))
         if self._owns_client:
             self._client.close()
         if self._broker is not None:
@@ -536,12 +566,12 @@ class Executor(futures.Executor):
         with self._lock:
             reader, reuse = self._reader(self._spec), self._spec.reuse
             if self._maker is None:
-                self._maker = CallMaker(self._client._connection, reader.queue, self._calls)
+                self._maker = CallMaker(self._client._connection, reader.queue, self._calls, reader.will_progress)
                 reader.why_never = self._maker.why_never
             if self._reuser is None and (reuses or reuse):
                 from .reuse.executors import Reuser
 
-                self._maker.state.reuses = True
+                self._maker.state.reuses, reader.spent.takes_all = True, False
                 study = self._broker if self._is_study else None
                 self._reuser = Reuser(self._maker, reuse and reuse.version, *self._files, study)
             return self._maker
@@ -554,9 +584,11 @@ class Executor(futures.Executor):
                 raise self._fork_error or RuntimeError(self._refusal)
             if queue not in self._readers:
                 # Describe the queue, so that a missing queue raises an error or is created now.
-                self._client._run(with_queue(self._client._connection, spec, partial(describe, queue)))
+                info = self._client._run(with_queue(self._client._connection, spec, partial(describe, queue)))
+                self._counts_jobs |= any(info.options.get(name) for name in ("rate", "result_queue"))
                 prints = broker is None or not broker.prints
                 self._readers[queue] = FutureReader(self._client.producer(queue), prints, broker is not None)
+                self._readers[queue].spent.takes_all = broker is not None and not self._is_study
                 if self._is_study and broker is not None:
                     self._readers[queue].interrupt_study = broker.interrupt
             return self._readers[queue]
@@ -595,6 +627,14 @@ def _wishes(
 def _is_ready(iterable: object) -> bool:
     """Return whether all items already exist, so that iterating runs no code that could change an earlier item."""
     return type(iterable) in (list, tuple, range, set) or type(iterable).__name__ in ("ndarray", "Series")
+
+
+def _mark_streamed(future: JobFuture) -> None:
+    future._is_streamed = True
+
+
+class _ReadyZip(zip):  # type: ignore[type-arg]
+    """A `zip` of iterables whose items already exist."""
 
 
 def _give_up(readers: Mapping[str, FutureReader], client: Client) -> None:
@@ -649,41 +689,6 @@ def _close_later(readers: Mapping[str, FutureReader], client: Client, broker: Lo
     """Stop the processes of a local executor that was dropped without `shutdown`, once its calls have finished."""
     if os.getpid() == pid:
         threading.Thread(target=_close, args=(readers, client, broker), name="end of an executor", daemon=True).start()
-
-
-def _results_in_order(begun: Begun, calls: Iterator[object], deadline: Deadline) -> Iterator[Any]:
-    def take() -> Any:
-        result = begun[0].result(deadline.left_s)
-        begun.popleft()
-        next(calls, None)  # submit the next call, which appends its future to `begun`
-        return result
-
-    with _withdrawn(begun):
-        while begun:
-            yield take()  # storing the result in a variable would keep it in memory until the next result is read
-
-
-def _results_as_they_come(begun: Begun, deadline: Deadline) -> Iterator[Any]:
-    with _withdrawn(begun):
-        begun.extend([as_future(begun.popleft()) for _ in range(len(begun))])
-        for future in futures.as_completed([*map(as_future, begun)], deadline.left_s):
-            yield future.result()
-
-
-@contextmanager
-def _withdrawn(calls: Begun) -> Iterator[None]:
-    """Cancel the calls that have not started if the block raises an exception.
-
-    On Ctrl-C, also cancel the running calls. The signal reaches a program's child processes, but not a pool's workers.
-    """
-    try:
-        yield
-    except KeyboardInterrupt:
-        withdraw(calls, running=True)
-        raise
-    except BaseException:
-        withdraw(calls)
-        raise
 
 
 _executors: weakref.WeakSet[Executor] = weakref.WeakSet()

@@ -39,8 +39,8 @@ NULLABLE: Final = frozenset(
 LEVELS: Final = "levels"
 
 
-def pack_array(array: numpy.ndarray[Any, Any]) -> bytes:
-    """Serialize a NumPy array as the data of msgpack extension type 78.
+def array_buffers(array: numpy.ndarray[Any, Any]) -> list[Any]:
+    """Serialize a NumPy array as the data of msgpack extension type 78, in two buffers.
 
     Raises InvalidArgument if the dtype contains Python objects, or if the array is of a subclass that would lose
     information, such as a masked array.
@@ -55,6 +55,11 @@ def pack_array(array: numpy.ndarray[Any, Any]) -> bytes:
     if type(array) not in (numpy.ndarray, numpy.memmap, numpy.recarray):
         raise InvalidArgument(f"a {type(array).__name__} cannot be packed", "numpy.asarray(x) is a plain array")
     dtype = _packed_dtype(array.dtype)
+    if array.nbytes >= (1 << 32) - HEAD_MAX:
+        raise InvalidArgument(
+            f"an array has {array.nbytes} bytes, and msgpack allows less than 4 GiB",
+            "send a list of smaller arrays, or use an executor with pickles",
+        )
     # ascontiguousarray turns a 0-dimensional array into a vector, so send the shape of the original.
     plain = numpy.ascontiguousarray(array)
     head = b"\x93" + msgpack.packb(dtype) + msgpack.packb(array.shape)
@@ -62,10 +67,10 @@ def pack_array(array: numpy.ndarray[Any, Any]) -> bytes:
         raise InvalidArgument(f"an array with {len(array.dtype)} fields cannot be packed", "use fewer fields")
     # Dates and some other dtypes do not support the buffer protocol, so view them as bytes. This makes no copy.
     data = plain.reshape(-1).view(numpy.uint8).data if plain.nbytes else b""
-    return b"".join((head, b"\xc6", plain.nbytes.to_bytes(4, "big"), data))
+    return [head + b"\xc6" + plain.nbytes.to_bytes(4, "big"), data]
 
 
-def unpack_array(data: bytes) -> numpy.ndarray[Any, Any]:
+def unpack_array(data: bytes | memoryview) -> numpy.ndarray[Any, Any]:
     """Decode the data of msgpack extension type 78 into a NumPy array. Raises ProtocolError if it is invalid.
 
     The array is a copy, because a view of `data` would be read-only and programs modify arrays in place.

@@ -729,6 +729,34 @@ class RestoreAnswers(NamedTuple):
     answers: tuple[tuple[str | None, str, int], ...]
 
 
+class PutValue(NamedTuple):
+    """Claim a large value, and add the bytes from `start` up to `end`, which are in the payload or in a file.
+
+    `job` is the (queue id, offset, lease) of the attempt that claims the value, or None if the session claims it.
+    `queue` is the queue in whose code table older pools look for the value, or "".
+    """
+
+    id: str
+    size: int
+    start: int
+    end: int
+    queue: str
+    is_code: bool
+    job: tuple[int, int, int] | None
+
+
+class ReleaseValues(NamedTuple):
+    """End the session's claims on these large values."""
+
+    ids: tuple[str, ...]
+
+
+class FreeValue(NamedTuple):
+    """Delete the next portion of a large value whose claims have ended, unless a log entry holds it."""
+
+    id: str
+
+
 class AddRecord(NamedTuple):
     """Add a record to the audit log, from the log entry's `act` field, and change nothing else.
 
@@ -812,6 +840,9 @@ KINDS: dict[int, type[Any]] = {
     77: AllowPasswords,
     102: KeepArray,
     103: ForgetArrays,
+    104: PutValue,
+    105: ReleaseValues,
+    106: FreeValue,
     80: AddRecord,
 }
 CODES: dict[type[Any], int] = {kind: code for code, kind in KINDS.items()}

@@ -43,7 +43,8 @@ class Entry(NamedTuple):
 
     `stamp_ms` is the primary's time. `session` is 0 if the node itself issued the command. `request_crc` is the
     checksum of the client's request, or 0 if there is none. `act` says who requested the command, if it belongs in the
-    audit log. `once` is the id that deduplicates the request across sessions, or "".
+    audit log. `once` is the id that deduplicates the request across sessions, or "". `values` lists the large values
+    that the payload names, which the entry holds for as long as it is needed.
     """
 
     index: int  # type: ignore[assignment]
@@ -56,6 +57,7 @@ class Entry(NamedTuple):
     request_crc: int = 0
     act: Act | None = None
     once: str = ""
+    values: tuple[str, ...] = ()
 
 
 def encode(entry: Entry) -> bytes:
@@ -65,7 +67,9 @@ def encode(entry: Entry) -> bytes:
     if code in WITH_LATE_FIELD and not command[-1]:
         command = command[:-1]
     fields: tuple[Any, ...] = (entry.session, entry.sequence, code, command, entry.request_crc)
-    if entry.act is not None or entry.once:
+    if entry.values:
+        fields += (entry.act, entry.once, entry.values)
+    elif entry.act is not None or entry.once:
         fields += (entry.act, entry.once) if entry.once else (entry.act,)
     head = Packer().pack(fields)
     front = _CHECKED.pack(entry.index, entry.term, entry.stamp_ms, len(head)) + head
@@ -94,7 +98,7 @@ def decode(index: int, raw: bytes) -> Entry:
     verify(index, raw)
     term, stamp_ms, length = _FRONT.unpack_from(raw, _CHECK.size)
     end = _HEAD + length
-    # The trailing fields are optional: disk format 5 has no request checksum, and most entries have no `act` or `once`.
+    # The trailing fields are optional: disk format 5 has no request checksum, and most entries lack the others too.
     session, sequence, code, fields, *more = msgpack.unpackb(raw[_HEAD:end], use_list=False)
     try:
         command = KINDS[code](*fields)

@@ -28,6 +28,7 @@ STEPS_MS: Final = (
     (INTEGER_MAX, DAY_MS),
 )  # fmt: skip
 SEPARATOR: Final = "\x1f"  # separates the task name from the resource needs in `JobKind.text`
+LARGE: Final = "+"  # ends the stored kind of a job whose body has no inline form (see `large_values.py`)
 
 
 class Needs(NamedTuple):
@@ -118,6 +119,10 @@ class JobKind(NamedTuple):
         """The string that queues store for this kind of job. Without resource needs, it is just the task's name."""
         if self.needs == NOTHING and not self.time_ms and SEPARATOR not in (self.task or ""):
             return self.task
+        return self.long_text
+
+    @property
+    def long_text(self) -> str:
         name = "" if self.task is None else f"={self.task}"
         return SEPARATOR.join([name, ",".join(map(str, (*self.needs, self.time_ms)))])
 
@@ -132,7 +137,7 @@ def kind_of(text: str | None) -> JobKind:
     if not separator:
         return JobKind(text)
     try:
-        *needs, time_ms = map(int, numbers.split(","))
+        *needs, time_ms = map(int, numbers.removesuffix(LARGE).split(","))
         return JobKind(name[1:] if name else None, Needs(*needs), time_ms)
     except (TypeError, ValueError):  # an earlier release stored a task name that contains the separator
         return JobKind(text)
@@ -142,6 +147,16 @@ def kind_of(text: str | None) -> JobKind:
 def text_of(task: str | None, needs: tuple[int, ...], limit_ms: int | None) -> str | None:
     """Return the `JobKind.text` for a job with this task, these resource needs and this time limit."""
     return JobKind(task, Needs(*needs), 0 if limit_ms is None else rounded_ms(limit_ms)).text
+
+
+def marked_large(text: str | None) -> str:
+    """Return the string that a queue stores for a job of this kind whose body has no inline form."""
+    return kind_of(text).long_text + LARGE
+
+
+def is_large(text: str | None) -> bool:
+    """Return whether `marked_large` has made this string."""
+    return text is not None and text.endswith(LARGE) and SEPARATOR in text
 
 
 def rounded_ms(limit_ms: int) -> int:

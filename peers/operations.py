@@ -257,6 +257,9 @@ WORKER = Row(  # The activity of one rank of a pool. See `WorkerInfo`.
     progress=Nullable(Fraction()), text=Text(limits.REASON_LISTED_MAX),
     cpu_percent=Nullable(NUMBER), memory_bytes=Nullable(NUMBER),
 )  # fmt: skip
+VALUE_ID = Text(300)
+# The caller takes stubs of large values (`large_values.py`). It gets the inline form only up to this size.
+INLINE_MAX = Optional(NUMBER)
 GRANT = Text(300)  # A grant such as "push:forecast".
 
 
@@ -321,7 +324,7 @@ OPERATIONS = {
     "pull": _uncounted(
         may(PULL), queue=Optional(NAME), group=GROUP, tasks=Optional(WANTED), queues=Optional(SOURCES),
         messages=Integer(1, 10**9), bytes=BYTES, lease_ms=_limit(limits.DELAY_MAX_MS, 30_000), wait_ms=WAIT_MS,
-        shared=Optional(FLAG, False), room=Optional(ROOM),
+        shared=Optional(FLAG, False), room=Optional(ROOM), inline_max=INLINE_MAX,
     ),
     "ack": _counted(HOLDER, SETTLES, lease=LEASE, ranges=Ranges()),
     "nack": _counted(
@@ -387,7 +390,7 @@ OPERATIONS = {
         queue=NAME, ids=ListOf(PROPERTIES["id"].of_one, limits.STATUSES_MAX),
         reuse_ms=Optional(Integer(1, limits.DELAY_MAX_MS)),
     ),
-    "job_result": _uncounted(JOB_READER, queue=NAME, offset=POSITION, wait_ms=WAIT_MS),
+    "job_result": _uncounted(JOB_READER, queue=NAME, offset=POSITION, wait_ms=WAIT_MS, inline_max=INLINE_MAX),
     "jobs": _uncounted(
         SUBMITTER, **FILTER, order=Optional(OneOf(OLDEST, NEWEST), OLDEST), limit=_limit(limits.ITEMS_MAX, 100),
         bodies=Optional(FLAG, False),
@@ -406,7 +409,7 @@ OPERATIONS = {
     "outcomes": _uncounted(
         SUBMITTER,
         queue=NAME, after=POSITION, limit=_limit(10**6), bytes=BYTES, wait_ms=WAIT_MS, jobs=Optional(Ranges()),
-        bodies=Optional(FLAG, True),
+        bodies=Optional(FLAG, True), inline_max=INLINE_MAX,
     ),
     "job_info": _uncounted(JOB_READER, queue=NAME, offset=POSITION, message=Optional(FLAG)),
     "job_explain": _uncounted(JOB_READER, queue=NAME, offset=POSITION, jobs=Optional(Ranges())),
@@ -421,7 +424,7 @@ OPERATIONS = {
     "job_save": _counted(
         may(PULL), queue=NAME, offset=POSITION, lease=LEASE, name=Optional(SAVED_NAME, ""), payload=True
     ),
-    "job_saved": _uncounted(READER, queue=NAME, offset=POSITION, name=Optional(SAVED_NAME, "")),
+    "job_saved": _uncounted(READER, queue=NAME, offset=POSITION, name=Optional(SAVED_NAME, ""), inline_max=INLINE_MAX),
     "job_cancel": _counted(JOB_OWNER, queue=NAME, offset=POSITION, count=_limit(limits.CANCEL_MAX, 1)),
     "job_retry": _counted(
         JOB_OWNER,
@@ -438,13 +441,22 @@ OPERATIONS = {
     ),
     "move": _counted(may(MANAGE), queue=NAME, target=QueueName(PUSH), limit=_limit(limits.MOVE_MAX)),
     "call": _counted(
-        may(PUSH), queue=NAME, count=_limit(1, 1), **MESSAGE, jobs=Optional(FLAG), wait_ms=WAIT_MS, payload=True
+        may(PUSH), queue=NAME, count=_limit(1, 1), **MESSAGE, jobs=Optional(FLAG), wait_ms=WAIT_MS,
+        inline_max=INLINE_MAX, payload=True,
     ),
     "job_forget": _counted(JOB_OWNER, queue=NAME, offset=POSITION, count=_limit(limits.CANCEL_MAX, 1)),
     "job_keep": _counted(
         may(PUSH), queue=NAME, jobs=ListOf(Row(first_offset=PLACE, count=Integer(1, 2**40)), limits.ARRAY_RANGES_MAX),
         array=Optional(POSITION), ended_ms=Optional(MOMENT),
     ),
+    # large values
+    "value_put": _counted(
+        may(PUSH, PULL), queue=NAME, id=VALUE_ID, size=COUNT, start=Optional(NUMBER, 0),
+        job=Optional(Row(offset=POSITION, lease=LEASE)), code=Optional(FLAG, False), shared=Optional(FLAG, False),
+        payload=True,
+    ),
+    "value_release": _counted(ANYONE, SETTLES, ids=ListOf(VALUE_ID, limits.ITEMS_MAX)),
+    "value_read": _uncounted(JOB_READER, queue=NAME, offset=POSITION, id=VALUE_ID, start=Optional(NUMBER, 0)),
     # notices
     "destinations": _uncounted(ANYONE),
     "job_notify": _counted(JOB_READER, queue=NAME, jobs=Ranges(), to=OTHER_NAME, off=Optional(FLAG, False)),
@@ -498,6 +510,7 @@ OPERATIONS = {
         runs=Optional(ListOf(Row(queue=OTHER_NAME, task=Text()), limits.WANTED_MAX, 0), ()),
         path=Optional(Text(limits.PATH_MAX), ""),
         defaults=Optional(ListOf(Row(queue=OTHER_NAME, task=Text()), limits.SOURCES_MAX, 0), ()),
+        blocks=Optional(FLAG),
     ),
     "tasks_declare": _counted(
         may(PULL), queue=NAME, tasks=ListOf(Row(task=Text(), properties=MAP), limits.WANTED_MAX),

@@ -16,18 +16,21 @@ import sys
 from collections.abc import Callable
 from datetime import date, datetime, time, timedelta
 from functools import cache, partial
+from itertools import chain
 from typing import Any, NamedTuple
 
 import msgpack
 
-from .arrays import made_of, pack_array, parts_of, unpack_array
+from .arrays import array_buffers, made_of, parts_of, unpack_array
 from .errors import InvalidArgument, ProtocolError, shown
+from .large_values import STUB, Buffer
 
 ARRAY = 78  # The msgpack extension code for NumPy arrays ("N" in ASCII).
 MADE_OF_ARRAYS = 79  # The extension code for objects that consist of arrays ("O" in ASCII).
 TUPLES = "PENSTOCK_TUPLES"  # Setting this environment variable to "lists" sends tuples as lists.
 NESTED_MAX = 32  # The maximum nesting depth of tuples and sets. Each level uses 40 KiB of the C stack.
 REUSED_BYTES = 64 << 10  # A packer that has produced more is not used again, because it would keep its large buffer.
+LARGE_ARRAY_BYTES = 1 << 20  # From this size on, an array is packed and unpacked with fewer copies.
 
 WHAT_FITS = "use None, bool, int, float, complex, str, bytes, lists, tuples, sets, dictionaries, dates and numpy arrays"
 
@@ -39,8 +42,8 @@ class MarkedKey(str):
     """A key of a dictionary that `pack` marks. `unpack` returns it as a string, and `unpack_marked` restores it."""
 
 
-class _HasMarkedKey(Exception):
-    """Interrupts msgpack's packer, which cannot write marks."""
+class _NeedsParts(Exception):
+    """Interrupts msgpack's packer, which cannot write marks, and would copy a large array several times."""
 
 
 class _Plain(NamedTuple):
@@ -117,12 +120,13 @@ _HINTS = {
 }
 
 
-def pack(value: Any) -> bytes:
+def pack(value: Any, join: Callable[[list[Buffer]], Any] = b"".join) -> bytes:
     """Serialize a value to bytes.
 
     The supported types are None, bool, int, float, complex, str, bytes, list, tuple, set, dict, datetime, date, time,
     timedelta, numpy arrays, and numpy scalars (which come back as Python numbers). For an unsupported type, this raises
-    InvalidArgument with a hint on how to convert it.
+    InvalidArgument with a hint on how to convert it. If the value has a large array, `join` gets the pieces of the
+    bytes, and its result is returned.
     """
     # Creating a packer takes longer than packing a small value. A packer that is in use is not in the list, so threads
     # and nested calls never share one.
@@ -131,10 +135,17 @@ def pack(value: Any) -> bytes:
     except IndexError:
         packer = msgpack.Packer(default=partial(_pack_other, 0), strict_types=True)
     try:
-        packed: bytes = packer.pack(value)
-    except _HasMarkedKey:
-        return _pack_parts(value)
-    except (TypeError, ValueError, OverflowError) as error:  # This includes UnicodeEncodeError for lone surrogates.
+        try:
+            packed: bytes = packer.pack(value)
+        except _NeedsParts:
+            joined: bytes = join(_parts(value, 0))
+            return joined
+    except (
+        TypeError,
+        ValueError,
+        OverflowError,
+        RecursionError,
+    ) as error:  # This includes UnicodeEncodeError for lone surrogates.
         raise InvalidArgument(f"this value cannot be packed: {error}", WHAT_FITS) from error
     if len(packed) <= REUSED_BYTES:
         _idle_packers.append(packer)
@@ -147,6 +158,8 @@ def unpack(data: bytes | memoryview) -> Any:
     Raises ProtocolError if the bytes are invalid.
     """
     try:
+        if len(data) > LARGE_ARRAY_BYTES and data[:6] == _ext_head(ARRAY, len(data) - 6):
+            return unpack_array(memoryview(data)[6:])
         return _unpack_outermost(data)
     except ProtocolError:
         raise
@@ -202,15 +215,40 @@ def unpack_marked(data: bytes) -> Any:
     return dict(zip(keys, map(unpack_marked, parts[1::2]), strict=True))
 
 
-def _pack_parts(value: Any) -> bytes:
-    """Serialize a `MarkedKey`, or a dictionary, list or tuple that contains one."""
+def _parts(value: Any, depth: int) -> list[Buffer]:
+    """Serialize a `MarkedKey`, a large array, or a value that contains one of these. The array is not copied."""
     if type(value) is MarkedKey:
-        return pack_marked(str(value))
-    packer = msgpack.Packer()
-    if isinstance(value, dict):
-        return b"".join([packer.pack_map_header(len(value)), *(pack(key) + pack(value[key]) for key in value)])
-    data = b"".join([packer.pack_array_header(len(value)), *map(pack, value)])
-    return data if isinstance(value, list) or _sends_lists() else pack(msgpack.ExtType(_BY_TYPE[tuple].code, data))
+        return [pack_marked(str(value))]
+    if (parts := parts_of(value)) is not None:
+        return _ext(MADE_OF_ARRAYS, _parts(parts, depth + 1))
+    if not isinstance(value, dict | list | tuple | set | frozenset):
+        return _ext(ARRAY, array_buffers(value))
+    is_ext = not isinstance(value, dict | list) and not (isinstance(value, tuple) and _sends_lists())
+    packer, kind = msgpack.Packer(default=partial(_pack_other, depth + is_ext), strict_types=True), type(value)
+    found: list[Buffer] = [
+        (packer.pack_map_header if isinstance(value, dict) else packer.pack_array_header)(len(value))
+    ]
+    if is_ext and depth == NESTED_MAX:
+        raise InvalidArgument(f"more than {NESTED_MAX} tuples or sets are nested", "use lists")
+    for item in chain.from_iterable(value.items()) if isinstance(value, dict) else value:
+        try:
+            found.append(packer.pack(item))
+        except _NeedsParts:
+            packer.reset()
+            found += _parts(item, depth + is_ext)
+    return _ext(_BY_TYPE[tuple if isinstance(value, tuple) else kind].code, found) if is_ext else found
+
+
+def _ext(code: int, buffers: list[Buffer]) -> list[Buffer]:
+    if (size := sum(map(len, buffers))) < REUSED_BYTES:  # The longest header would be a mark.
+        return [msgpack.packb(msgpack.ExtType(code, b"".join(buffers)))]
+    if size >> 32:
+        raise InvalidArgument(f"a tuple or table has {size} bytes, and may have 4 GiB", "use a list or a dictionary")
+    return [_ext_head(code, size), *buffers]
+
+
+def _ext_head(code: int, size: int) -> bytes:
+    return b"\xc9%b%c" % ((size & 0xFFFFFFFF).to_bytes(4, "big"), code)
 
 
 def _pack(value: Any, depth: int) -> bytes:
@@ -241,14 +279,16 @@ def _pack_other(depth: int, value: Any) -> Any:
             raise InvalidArgument(f"more than {NESTED_MAX} tuples or sets are nested", "use lists")
         return msgpack.ExtType(plain.code, _pack(plain.to_plain(value), depth + 1))
     if type(value) is MarkedKey:
-        raise _HasMarkedKey
+        raise _NeedsParts
     if (parts := parts_of(value)) is not None:
         return msgpack.ExtType(MADE_OF_ARRAYS, _pack(parts, depth + 1))
     # A caller that has an array has already imported numpy. Do not import it here, because that is slow.
     numpy = sys.modules.get("numpy")
     if numpy is not None:
         if isinstance(value, numpy.ndarray):
-            return msgpack.ExtType(ARRAY, pack_array(value))
+            if value.nbytes >= LARGE_ARRAY_BYTES:
+                raise _NeedsParts
+            return msgpack.ExtType(ARRAY, b"".join(array_buffers(value)))
         if isinstance(value, numpy.generic) and value.dtype.kind in "biufcSU":
             value = value.item()
     for base, convert in _BASES:
@@ -263,6 +303,11 @@ def _pack_other(depth: int, value: Any) -> Any:
 def _unpack_other(depth: int, code: int, data: bytes) -> Any:
     if code == ARRAY:
         return unpack_array(data)
+    if code == STUB:
+        raise ProtocolError(
+            "this body is larger than max_message, so it has stayed in the broker",
+            "a pool can run such a job, and Job.result can read such a result",
+        )
     plain = _BY_CODE.get(code)
     if plain is None and code != MADE_OF_ARRAYS:
         raise ProtocolError(

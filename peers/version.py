@@ -35,5 +35,5 @@ STEPS_PROTOCOL: Final = 3
 # Adds task options, run records, the history of pools and fair queues, and lets a job replace another job.
 TASKS_PROTOCOL: Final = 4
 # Lets a pool reclaim its jobs after their lease has ended, and keeps the results of unfinished arrays. It also keeps
-# the `on_failure` of jobs and the default tasks of pools.
+# the `on_failure` of jobs and the default tasks of pools, and stores large values.
 RESULTS_PROTOCOL: Final = 5

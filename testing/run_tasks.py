@@ -18,6 +18,7 @@ from types import ModuleType
 from typing import Any, NamedTuple, Self
 
 from ..client import Client, Message
+from ..client.large.parts import PAYLOAD_BYTES
 from ..compute.dispatch.job_source import JobSpec
 from ..compute.dispatch.putting_back import PutBack, PuttingBack
 from ..compute.dispatch.settlement import UNKNOWN_TASK, reason_of_final
@@ -45,6 +46,7 @@ from ..compute.tasks.task_module import (
 )
 from ..peers.errors import InvalidArgument, LeaseLost
 from ..peers.headers import BUNDLED, ONLY_TASK, pool_option
+from ..peers.large_values import INLINE_BYTES
 from ..peers.log_lines import NOTE
 from .hooks import hooks_for, namespace_of
 from .lone_comm import LoneComm
@@ -206,7 +208,8 @@ def origin_of(client: Client, endpoints: Sequence[str], ending: bool = False) ->
     With `ending`, tasks see a pool that is about to run out of time.
     """
     times = Ending(save_s=0.0, kill_s=time.monotonic() + ENDING_S) if ending else NEVER
-    return JobOrigin(tuple(endpoints), client.max_message, client._connection.tracing, times)
+    inline_max = min(INLINE_BYTES, client.max_message - PAYLOAD_BYTES)
+    return JobOrigin(tuple(endpoints), client.max_message, client._connection.tracing, times, inline_max=inline_max)
 
 
 class ReadySource(QueueSource):

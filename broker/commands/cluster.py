@@ -93,6 +93,7 @@ def discard_entries(state: State, entry: Entry, command: cmd.DiscardEntries) -> 
     queues are searched, because jobs may have been moved since the damage was found.
     """
     entry_indexes = {*command.entries}
+    state.values.discard(entry_indexes)
     for schedule in [it for it in state.schedules.by_name.values() if it.entry_index in entry_indexes]:
         remove(state, entry, cmd.RemoveSchedule(schedule.name))
     for queue in [queue for queue in state.queues.load_all().values() if queue.kind == QUEUE and not queue.deleted]:

@@ -61,6 +61,8 @@ def _end(state: State, session: Session, expired: bool) -> None:
     _end_holds(state, session)
     _release_all(state, _leases_of(state, session))
     end_pool(state, session.id, state.stamp_ms, LOST if expired else STOPPED)
+    if expired:
+        state.values.note_expired(session.id, state.stamp_ms)
     del state.sessions[session.id]
     state.rows.write("state", key_of(session.id), None)
     state.emit("session.ended", session=session.id, expired=expired)

@@ -45,6 +45,7 @@ from . import (
     task_options,
     topics,
     transact,
+    values,
 )
 
 # A handler takes the state, the entry and its command, and returns the body of the reply. A handler that raises an
@@ -77,6 +78,10 @@ HANDLERS: dict[type[Any], Handler] = {
     cmd.Retry: redrive.retry,
     cmd.RetryDead: redrive.retry_dead,
     cmd.Move: move.move,
+    # Commands for large values.
+    cmd.PutValue: values.put,
+    cmd.ReleaseValues: values.release,
+    cmd.FreeValue: values.free,
     # Commands for queues and topics.
     cmd.Create: admin.create,
     cmd.Configure: admin.configure,
@@ -170,6 +175,8 @@ class StateMachine:
             answer = repeated_answer(state, entry) if entry.once else None
             if answer is None:
                 answer = Answer("ok", HANDLERS[type(entry.command)](state, entry, entry.command))
+                if entry.values:
+                    values.hold(state, entry)
                 if entry.once:
                     keep_answer(state, entry, answer.body)
                 # Only a command that took effect is added to the audit log here. Refused and repeated requests are not.
@@ -181,6 +188,8 @@ class StateMachine:
                 dependencies.resolve_dependencies(state)
         except PenstockError as error:  # This is the only place that turns a command's exception into a reply.
             answer = refusal(error)
+        if state.references.dropped:
+            state.values.release_dropped()
         if session is not None and sequence > 0:
             session.remember(sequence, answer, entry.request_crc)
         return answer
@@ -189,7 +198,7 @@ class StateMachine:
         """Skip the next entry because it cannot be applied, and treat it as a refused request."""
         message = f"log entry {entry.index} could not be applied and was given up"
         refused = cmd.RecordRefusal(InternalError.__name__, message, "the log of the broker says why")
-        answer = self.apply(entry._replace(command=refused, payload=b"", act=None))
+        answer = self.apply(entry._replace(command=refused, payload=b"", act=None, values=()))
         self.state.skipped[entry.index] = title_of(entry)
         return answer
 

@@ -35,6 +35,7 @@ from ..storage.file_system import file_system_of
 from ..storage.late_files import LateFiles
 from ..storage.recovery import load_state_machine
 from ..storage.store import Store
+from ..storage.value_files import ValueFiles
 from .audit_hash import AuditHash
 from .client_access import ClientAccess
 from .client_socket import ClientSocket
@@ -56,15 +57,17 @@ LOOK_MS = 250
 logger = logging.getLogger("penstock.daemon")
 
 
-def serve(config: Config, source: str | None = None) -> None:
+def serve(config: Config, source: str | None = None, is_private: bool = False) -> None:
     """Run a node until SIGTERM or SIGINT. `source` is the configuration file, which is reloaded on SIGHUP.
+
+    The clients of a broker that `is_private` share its disk, and keep large values in files.
 
     Raises StartError if the node cannot start. Raises OSError, lmdb.Error, CorruptEntry or CorruptRow if the node must
     stop, since the contents of the disk are unknown after a failed write.
     """
     raise_file_limit()
     with contextlib.ExitStack() as closing:
-        daemon = Daemon(config, source, closing)
+        daemon = Daemon(config, source, closing, is_private)
         try:
             daemon.run()
         except CorruptEntry as error:
@@ -77,7 +80,9 @@ def serve(config: Config, source: str | None = None) -> None:
 class Daemon:
     """A running node, together with its storage, sockets and signal handlers."""
 
-    def __init__(self, config: Config, source: str | None, closing: contextlib.ExitStack) -> None:
+    def __init__(
+        self, config: Config, source: str | None, closing: contextlib.ExitStack, is_private: bool = False
+    ) -> None:
         self.settings = settings = Settings(config, source)
         self.clock = Clock()
         self._started_s = time.monotonic()
@@ -92,7 +97,16 @@ class Daemon:
             config.node.listen, settings.frame_max, config.limits, counters, client_keys, config.security.curve
         )
         closing.callback(self.client_socket.close)
-        self.node = make_node(settings, self.store, start, self.client_socket, counters, self.clock.now_ms())
+        self._value_files = ValueFiles.of(self.store.folder, is_private)
+        self._is_private = is_private
+        self.node = make_node(
+            settings, self.store, start, self.client_socket, counters, self.clock.now_ms(), self._value_files
+        )
+        if is_private and self._value_files is not None:
+            self.node.around.files = {
+                "directory": str(self._value_files.directory),
+                "durable": storage.durability != "interval",
+            }
         self.signals = closing.enter_context(Signals())
         self.client_socket.watch(self.signals.fileno())
         self.peer_io: PeerIo | None = None
@@ -121,6 +135,7 @@ class Daemon:
         self._write_and_send(node.begin(clock.now_ms()))
         if node.first_user is not None:
             self._write_and_send(node.turn(clock.now_ms(), ()))
+        self._sweep_value_files()
         self._log_started()
         lost: list[bytes] = []
         while not self.signals.stopping:
@@ -144,8 +159,15 @@ class Daemon:
         store.commit(turn.writes)
         store.flush()
         client_socket.send(turn.replies)
+        self._sweep_value_files()
         self._audit_hash.log(node.context.state.audit, node.raft.log.commit)
         logger.info("stopped applied=%d", node.context.state.applied)
+
+    def _sweep_value_files(self) -> None:
+        """Delete the files of a private executor that no job holds, such as those that a crash has left behind."""
+        state = self.node.context.state
+        if self._is_private and self._value_files is not None and state.applied == self.node.raft.log.last:
+            self._value_files.sweep(state.values)
 
     def _write_and_send(self, turn: Turn) -> list[bytes]:
         """Write the changes of one loop iteration to disk, then send its replies.
@@ -221,6 +243,8 @@ class Daemon:
             self._files.look()
             if self._client_access is not None:
                 self.client_socket.slow_down()
+        if self._value_files is not None:
+            self._value_files.delete_freed(self.node.context.state.values)
         if self.node.errors.unlogged:
             self._error_log.look(self.node, now_ms)
         self.store.grow()

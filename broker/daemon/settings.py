@@ -32,6 +32,8 @@ class Settings:
         return Limits(
             **vars(self.config.limits),
             max_message=storage.max_message_bytes,
+            max_value=storage.value_limits[0],
+            max_body=storage.value_limits[1],
             # With a small map_size, the log retained for replicas would use up the space that a purge has freed.
             retain_bytes=min(Limits.retain_bytes, storage.map_size_bytes // 16),
         )

@@ -25,6 +25,7 @@ from ..storage.data_folder import StartError, give_up_damage, join_anew
 from ..storage.recovery import Start, first_members, recover
 from ..storage.rows import CorruptRow, SavedState
 from ..storage.store import Store
+from ..storage.value_files import ValueFiles
 from .client_socket import ClientSocket
 from .node_keys import advertised, keys_of_member
 from .peer_io import PeerIo
@@ -54,8 +55,9 @@ def read_data(config: Config, store: Store) -> Start:
 
 
 def make_node(
-    settings: Settings, store: Store, start: Start, client_socket: ClientSocket, counters: Counters, now_ms: int
-) -> Node:
+    settings: Settings, store: Store, start: Start, client_socket: ClientSocket, counters: Counters, now_ms: int,
+    files: ValueFiles | None = None,
+) -> Node:  # fmt: skip
     config = settings.config
     about = {
         "node": config.node.id, "cluster": config.cluster.name,
@@ -73,6 +75,7 @@ def make_node(
         host_of=client_socket.host_of,
         take_refused=client_socket.take_refused,
         destinations=tuple(destination.name for destination in config.notify.destinations),
+        read_file=None if files is None else files.read,
     )
     timing = Timing(config.cluster.election_ms, config.cluster.heartbeat_ms)
     raft = start.raft(config.node.id, timing, SystemRandom(), now_ms)

@@ -35,7 +35,7 @@ OPS_MAX = 10
 # cannot hide them among other requests.
 ALONE = frozenset(op for op, operation in OPERATIONS.items() if operation.rule == ADMINS) | {"key_add", "key_remove"}
 # Operations on messages, rows and saved values, which are never recorded in the audit log.
-DATA = ("append", "call", "transact", "hold", "job_save", "job_keep", "reclaim")
+DATA = ("append", "call", "transact", "hold", "job_save", "job_keep", "reclaim", "value_put", "value_release")
 # Request arguments that contain user data. They are omitted from audit records.
 CONTENTS = {*MESSAGE, "messages", "ended", "records", "saved", "ids", "groups", "answers"}
 RECORDED = frozenset(

@@ -107,7 +107,7 @@ class BlockingRequests:
         if args["shared"] and (shared := state.shared_leases.get(session.user)) is not None:
             lease_id = shared.leases.get((session.id, sequence))
         if lease_id is not None:  # The client repeated the request because the delivery was lost.
-            leasing.repeat(route, sequence, state.leases[lease_id], sources)
+            leasing.repeat(route, sequence, state.leases[lease_id], sources, args.get("inline_max"))
             return
         deadline_ms = self.context.now_ms + args["wait_ms"]
         waiter = Waiter(
@@ -242,14 +242,13 @@ class BlockingRequests:
         if not self._try_read(waiter):
             self._wait_or_answer(waiter)
 
-    def call(self, route: bytes, session: Session, sequence: int, wait_ms: int) -> None:
+    def call(self, route: bytes, session: Session, sequence: int, args: dict[str, Any]) -> None:
         """Wait for the outcome of the job that a `call` request has appended."""
         self.waiting.remove(session.id, sequence)
         answer, queue, _ = session.calls[sequence]
-        wanted = {"queue": queue, "offset": answer.body["offset"]}
-        waiter = Waiter(
-            ((queue,),), "call", route, session.id, sequence, wanted, self.context.now_ms + wait_ms, session.user
-        )
+        wanted = {"queue": queue, "offset": answer.body["offset"], "inline_max": args.get("inline_max")}
+        deadline_ms = self.context.now_ms + args["wait_ms"]
+        waiter = Waiter(((queue,),), "call", route, session.id, sequence, wanted, deadline_ms, session.user)
         if self._try_answer(waiter):
             return
         try:

@@ -137,6 +137,7 @@ def digest(state_machine: StateMachine) -> str:
         parts += [table.pack(), table.all_rows()]
     parts += [state.holds.pack(), [(lease_id, sorted(rows)) for lease_id, rows in sorted(state.bound.items())]]
     parts += state.pools.periods.pack()
+    parts += state.values.pack() if state.values.count else []
     parts += [_pack_session(session) for _, session in sorted(state.sessions.items())]
     return hashlib.sha256(msgpack.packb(parts)).hexdigest()
 
@@ -158,6 +159,7 @@ def _pack_meta(state: State) -> bytes:
             "skipped": sorted(state.skipped.items()),
             **({"access": state.access.pack()} if state.access.realm else {}),
             **({"audit": state.audit.pack()} if state.audit.index else {}),
+            **({"values": state.values.count} if state.values.count else {}),
         }
     )
     return packed
@@ -205,6 +207,7 @@ def restore(state_machine: StateMachine, meta: bytes | None, queues: list[bytes]
         state.sessions[id] = session
     _restore_tables(state)
     state.pools.restore()
+    state.values.restore(fields.get("values", 0))
     with_cells = queues_with_cells(state.rows)
     for raw in queues:
         _restore_queue(state, unpack_row(raw), with_cells)

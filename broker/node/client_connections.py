@@ -244,7 +244,9 @@ class ClientConnections:
             "limits": {
                 "max_message": limits.max_message, "max_batch": limits.max_batch, "window": WINDOW,
                 "session_timeout_ms": limits.session_timeout_ms, "parked": limits.parked,
+                "max_value": limits.max_value, "max_body": limits.max_body,
             },
+            **({"files": files} if (files := self.context.around.files) else {}),
         }  # fmt: skip
 
     @property

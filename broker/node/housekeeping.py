@@ -30,6 +30,7 @@ from ..state.schedules import NEVER_MS
 from ..state.state import GROUP_TIMER, RATE_TIMER, State, Timer
 from ..tables.table import EXPIRED_MAX as EXPIRED_ROWS_MAX
 from .rate_history import RateHistory
+from .value_scan import ValueScan
 
 SESSIONS_MS = 1_000  # The interval between checks for silent sessions and expired rows.
 # The most tables per loop iteration from which expired rows are deleted. It also limits how many deleted tables have
@@ -91,6 +92,7 @@ class Housekeeping:
         self._sessions_ms = now_ms + SESSIONS_MS  # The time of the next check of the sessions.
         self.rates = RateHistory(state)
         self._scan = RetentionScan(state, now_ms + SCAN_MS, self.rates)
+        self._values = ValueScan(state)
         self._took_over = now_ms, state.stamp_ms  # When this object was created, and the log's last time before that.
         self._last_due_ms = now_ms
         self._grace_ms = now_ms  # No lease or session expires before this time.
@@ -118,7 +120,7 @@ class Housekeeping:
 
     def next_due_ms(self) -> int:
         """Return the time at which `due` will next have something to propose."""
-        if self.state.unswept or self.state.unswept_tables or self.state.parent_ends:
+        if self.state.unswept or self.state.unswept_tables or self.state.parent_ends or self.state.values.to_check:
             return self.resume_ms
         due_ms = self.next_timer_ms()
         for other_ms in (self._sessions_ms, self._scan.due_ms):
@@ -197,6 +199,8 @@ class Housekeeping:
             yield cmd.Sweep(table_id)
         if self.state.parent_ends:
             yield cmd.ResolveDependencies()
+        if self.state.values.unheld:
+            yield from self._values.due(now_ms)
         if self.state.schedules.by_name and now_ms >= self._schedules_ms:
             if self.schedule_runner.next_due_ms() <= now_ms and not spare_bytes():
                 self._schedules_ms = now_ms + RESUME_MS  # The schedules treat this time like an outage of the broker.

@@ -76,24 +76,27 @@ class Leasing:
         if ("queue" in args) == ("queues" in args):
             raise InvalidArgument("a pull needs either queue or queues", "give queue, or a list of several as queues")
         room = rounded_down(Room(*args["room"])) if "room" in args else None
+        asked = room, user, "inline_max" in args
         if "queue" in args:
-            return (self._source(args["queue"], args["group"], args.get("tasks"), room, user),)
+            return (self._source(args["queue"], args["group"], args.get("tasks"), *asked),)
         if args["group"] or "tasks" in args:
             raise InvalidArgument("group or tasks is given beside queues", "each item of queues has its own")
-        return tuple([self._source(name, group, tasks, room, user) for name, group, tasks in args["queues"]])
+        return tuple([self._source(name, group, tasks, *asked) for name, group, tasks in args["queues"]])
 
     def _source(
-        self, name: str, group: str, tasks: tuple[str | None, ...] | None, room: Room | None, user: int
+        self, name: str, group: str, tasks: tuple[str | None, ...] | None, room: Room | None, user: int, stubs: bool
     ) -> Source:
         queue, wanted = self.context.state.queue(name), ALL
         if tasks is not None or room is not None:
             if queue.kind != QUEUE:
                 raise InvalidArgument(f"{name} is a topic and has no jobs", "leave tasks and room out")
-            wanted = Wanted(None if tasks is None else frozenset(tasks), room)
+            wanted = Wanted(None if tasks is None else frozenset(tasks), room, stubs or tasks is None)
         self.context.state.group(queue, group)
         return Source(name, group, wanted, queue.id, user)
 
-    def repeat(self, route: bytes, sequence: int, lease: Lease, sources: tuple[Source, ...]) -> None:
+    def repeat(
+        self, route: bytes, sequence: int, lease: Lease, sources: tuple[Source, ...], inline_max: int | None
+    ) -> None:
         """Send a lease's messages again, because the first delivery was lost.
 
         Raises ProtocolError if the lease belongs to a different pull, because the client would attribute the messages
@@ -105,7 +108,7 @@ class Leasing:
                 f"sequence {sequence} belongs to a pull from {queue.name}{f', group {group}' if group else ''}",
                 "give each pull of a session a sequence of its own, also in a new process that resumes the session",
             )
-        self._deliver(route, sequence, lease, pieces_of(self.context.state, lease))
+        self._deliver(route, sequence, lease, pieces_of(self.context.state, lease), inline_max)
 
     def grant(self, waiter: Waiter, source: Source) -> bool:
         """Lease ready messages and deliver them. Return False if no message is available.
@@ -145,7 +148,7 @@ class Leasing:
             return False
         lease = state.leases[answer["lease"]]
         try:
-            self._deliver(waiter.route, waiter.sequence, lease, answer["pieces"])
+            self._deliver(waiter.route, waiter.sequence, lease, answer["pieces"], args["inline_max"])
         except Exception as error:
             return self._deliver_less(waiter, source, lease, error)
         context.deliveries.append((waiter.route, waiter.session, answer["lease"]))
@@ -176,9 +179,9 @@ class Leasing:
 
     # -- deliveries --------------------------------------------------------------------------------------------------
 
-    def _deliver(self, route: bytes, sequence: int, lease: Lease, pieces: list[Piece]) -> None:
+    def _deliver(self, route: bytes, sequence: int, lease: Lease, pieces: list[Piece], inline_max: int | None) -> None:
         context = self.context
-        ranges, payload = delivery(pieces, context.payload)
+        ranges, payload = delivery(pieces, context.payload, inline_max)
         context.counters.delivered += sum([some[1] for some in ranges])
         ends_ms = context.state.clock.at(lease.ends_ms)
         queue = context.state.queues.of(lease).name
@@ -352,4 +355,5 @@ def bounds_of(args: dict[str, Any], bounds: Bounds) -> dict[str, Any]:
         "size_max": min(args["bytes"], ANSWER_BYTES),
         "lease_ms": lease_ms(args, bounds),
         "shared": args["shared"],
+        "inline_max": args.get("inline_max"),
     }

@@ -578,4 +578,5 @@ class Node:
 
 
 def _bounds(limits: Limits, state_machine: StateMachine) -> Bounds:
-    return Bounds(limits.max_message, limits.max_batch, limits.lease_max_ms, state_machine.state)
+    state = state_machine.state
+    return Bounds(limits.max_message, limits.max_batch, limits.lease_max_ms, state, limits.max_value, limits.max_body)

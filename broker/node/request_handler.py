@@ -23,16 +23,17 @@ from ...peers import commands as cmd
 from ...peers import wire
 from ...peers.access import ANYONE, HOLDER, NODE
 from ...peers.errors import InternalError, NoQuorum, PermissionDenied, ProtocolError, shown
+from ...peers.large_values import NEEDLE
 from ...peers.limits import OWNER_MAX
 from ...peers.operations import OPERATIONS, Operation, take_once
 from ...peers.raft.core import Raft
 from ...peers.version import RESULTS_PROTOCOL, TASKS_PROTOCOL
-from ..requests import free_ids, job_explain, key_rights, membership, notices, permissions, reads
+from ..requests import free_ids, job_explain, key_rights, membership, named_values, notices, permissions, reads
 from ..requests.kept_messages import with_arguments
 from ..requests.overview import Overview
 from ..requests.payload_reader import PayloadReader, ReadResult
 from ..requests.permissions import only_of
-from ..requests.proposals import DIRECT, PROPOSALS, Args, MakeProposal, Proposal
+from ..requests.proposals import DIRECT, PROPOSALS, Args, Bounds, MakeProposal, Proposal
 from ..requests.reruns import rerun
 from ..requests.schedule_runner import ScheduleRunner
 from ..state.access import AccessTable, Caller
@@ -55,6 +56,7 @@ ACCESS_WORK = SHARE_MAX // 2
 # Operations that change something although they are not logged under a sequence number. A read-only copy refuses them
 # too.
 NO_READS = ("pull", "pool_report", "cluster_transfer", "crash", "snapshot")
+NO_VALUES: tuple[str, ...] = ()
 NOTIFYING = ("job_notify", "queue_notify")
 # After this long without a primary, a replica stops answering users, because their rights may have been revoked.
 STALE_MS = 300_000
@@ -102,9 +104,7 @@ class RequestHandler:
             "schedule_add": lambda args, payload, bounds: self.schedule_runner.add(
                 args, payload, bounds, self.context.now_ms
             ),
-            "complete": lambda args, payload, bounds: with_arguments(
-                PROPOSALS["complete"](args, payload, bounds), self.context.payload
-            ),
+            "value_put": self._put_value,
             "job_rerun": lambda args, payload, bounds: rerun(args, bounds, self.context.payload),
             "client_kick": lambda args, payload, bounds: Proposal(self.connections.kick(args["session"]), b""),
             "cluster_add": lambda args, payload, bounds: self._change_members(membership.add, args),
@@ -160,7 +160,7 @@ class RequestHandler:
             known = None if sequence == session.last + 1 else session.recall(sequence, request_crc)
             answer = known or self._counted(route, session, request, operation, request_crc, caller)
             if op == "call" and answer.status == "ok" and session.has_job(sequence):
-                self.blocking.call(route, session, sequence, operation.check(request.args)["wait_ms"])
+                self.blocking.call(route, session, sequence, operation.check(request.args))
             else:
                 self.context.answer(route, sequence, answer)
         else:
@@ -224,7 +224,7 @@ class RequestHandler:
 
         A refusal is logged too, because the request uses up its sequence number either way.
         """
-        context, act, once = self.context, None, ""
+        context, act, once, values = self.context, None, "", NO_VALUES
         try:
             if "once" in request.args:
                 once = take_once(request)
@@ -239,10 +239,9 @@ class RequestHandler:
                 user, destinations = context.state.user_in(session.id), context.around.destinations
                 command, payload = notices.watch(context.state, args, user, destinations)
             else:
-                proposal = self._proposals[request.op](args, request.payload, self.blocking.bounds)
-                if request.op == "schedule_add" and args["replace"] and "first_ms" not in args:
-                    proposal = self.schedule_runner.kept(proposal, context.state.user_in(session.id), context.payload)
-                command, payload = proposal
+                command, payload = proposal = self._proposals[request.op](args, request.payload, self.blocking.bounds)
+                if request.op != "append" or "jobs" in args or context.state.values.count:
+                    (command, payload), values = self._completed(request.op, args, proposal, session, caller)
             if operation.effect.sweeps:
                 context.state.work += SHARE_MAX
             if operation.always_stores or operation.stores(args, bool(payload or once)):
@@ -259,8 +258,8 @@ class RequestHandler:
                     context.propose(0, 0, freeing)
         except Exception as exception:
             error = context.errors.error_of(exception, request.op)
-            command, payload, once = cmd.RecordRefusal(error.code, error.message, error.hint), b"", ""
-        answer = context.propose(session.id, request.sequence, command, payload, request_crc, act, once)
+            command, payload, once, values = cmd.RecordRefusal(error.code, error.message, error.hint), b"", "", ()
+        answer = context.propose(session.id, request.sequence, command, payload, request_crc, act, once, values)
         if answer.status != "ok":
             context.counters.refused += 1
             if answer.status in ("StorageFull", "QueueFull") and request.op in ("complete", "nack", "reject"):
@@ -285,6 +284,23 @@ class RequestHandler:
             # still get messages.
             self.follow_access(is_primary=True)
         return answer
+
+    def _completed(
+        self, op: str, args: Args, proposal: Proposal, session: Session, caller: Caller | None
+    ) -> tuple[Proposal, tuple[str, ...]]:
+        """Add to a proposal what depends on stored data. Also return the large values that its entry must hold."""
+        context, state, values = self.context, self.context.state, dict[str, None]()
+        if op in named_values.NAMING and NEEDLE in proposal.payload and state.protocol >= RESULTS_PROTOCOL:
+            proposal, values = named_values.with_values(op, proposal, self.blocking.bounds, caller)
+        if op == "complete":
+            proposal = with_arguments(proposal, context.payload, values)
+        elif op == "schedule_add" and args["replace"] and "first_ms" not in args:
+            proposal = self.schedule_runner.kept(proposal, state.user_in(session.id), context.payload)
+        return proposal, tuple(values)
+
+    def _put_value(self, args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
+        self.context.reserve_bytes(0)  # This updates the estimate of the free space.
+        return named_values.put(args, payload, bounds, self.context.room_bytes, bool(self.context.around.files))
 
     def _change_members(self, change: ChangeMembers, args: Args) -> Proposal:
         return change(self.raft, self.context.state, self.context.around.disks, args, self.context.clock_ms)

@@ -21,7 +21,7 @@ from ...peers.users.audit import Act
 from .. import config
 from ..commands.state_machine import title_of
 from ..requests.membership import Disks
-from ..requests.payload_reader import BYTES_OF_WORK, PayloadReader
+from ..requests.payload_reader import BYTES_OF_WORK, FileReader, PayloadReader
 from ..requests.refused_results import RefusedResults
 from ..rows.row_store import CheckpointReader
 from ..state.job_figures import Histogram
@@ -75,6 +75,8 @@ class Limits(config.Limits):
     """The [limits] settings, plus the [storage] settings that a node needs."""
 
     max_message: int = 64 << 20
+    max_value: int = 64 << 30  # The largest value.
+    max_body: int = 64 << 30  # The largest body, result or saved value of a job, including its large values.
     retain_bytes: int = 64 << 20  # The most log data that is kept for lagging replicas.
 
 
@@ -115,6 +117,7 @@ class Surroundings:
     - `take_refused` returns the addresses of the handshakes that were refused since the last call.
     - `destinations` holds the names of the configured destinations for notices.
     - `only_reads` is true if clients may not change anything, because the node serves a copy for inspection.
+    - `files` tells the clients of a private broker where to keep large values, and `read_file` reads those files.
     """
 
     about: dict[str, Any]
@@ -131,6 +134,8 @@ class Surroundings:
     take_refused: Callable[[], Iterable[str]] = lambda: ()
     only_reads: bool = False
     destinations: tuple[str, ...] = ()
+    files: dict[str, Any] | None = None
+    read_file: FileReader | None = None
 
 
 class TurnContext:
@@ -149,7 +154,7 @@ class TurnContext:
         self.state = applier.state_machine.state
         self.raft = raft
         self.disk = disk
-        self.payload = PayloadReader(raft, disk.payload, self.state)
+        self.payload = PayloadReader(raft, disk.payload, self.state, limits.max_message, around.read_file)
         self.limits = limits
         self.around = around
         self.counters = counters
@@ -206,6 +211,7 @@ class TurnContext:
         request_crc: int = 0,
         act: Act | None = None,
         once: str = "",
+        values: tuple[str, ...] = (),
     ) -> Answer:
         """Append a command to the log and apply it immediately, before a majority has it. `act` is its audit record.
 
@@ -215,7 +221,7 @@ class TurnContext:
         Raises InternalError if the command fails because of a bug. In that case nothing has changed, and the command is
         not in the log.
         """
-        entry = self.raft.propose(self.now_ms, session, sequence, command, payload, request_crc, act, once)
+        entry = self.raft.propose(self.now_ms, session, sequence, command, payload, request_crc, act, once, values)
         try:
             return self.state_machine.apply(entry)
         except Exception as error:

@@ -12,11 +12,13 @@ from typing import NamedTuple
 import lmdb
 
 from ...peers.durable_file import make_folder, sync_folder
+from ...peers.large_values import DIRECTORY
 from ..storage.data_file import RefusedBySystem, Unreadable, run_in_child
 from ..storage.data_folder import StartError, check_data, list_damage, refuse_other_host
 from ..storage.journal import JOURNAL_BYTES
 from ..storage.journal_file import JournalMissing, content_of, journaled, missing, take_over, warn_if_given_up
 from ..storage.rows import put_new_disk_number
+from ..storage.value_files import ValueFiles
 from .check import Damaged, Report, check_folder
 
 ATTEMPTS = 10
@@ -33,12 +35,12 @@ class Backup(NamedTuple):
     damaged: list[Damaged]
 
 
-def back_up(data: Path, target: Path) -> Backup:
+def back_up(data: Path, target: Path, with_files: bool = False) -> Backup:
     """Copy the data directory `data` to the new directory `target`. Raises StartError.
 
     A broker may keep using `data`. Its data file then grows by everything that it writes until the copy is complete.
     The copy gets a new disk identity, so that the other nodes of a cluster refuse it, because it lacks the votes and
-    acknowledgements that the node gives after the backup.
+    acknowledgements that the node gives after the backup. `with_files` also copies the large values of a study.
     """
     check_data(data)
     refuse_other_host(data)  # LMDB's locks protect a reader only on the broker's own machine.
@@ -49,7 +51,12 @@ def back_up(data: Path, target: Path) -> Backup:
         shutil.rmtree(part, ignore_errors=True)  # A backup that was killed may have left this behind.
         make_folder(part)
         try:
+            files = ValueFiles.of(data) if with_files else None
+            if files is not None:  # A running study may delete a file after the copy of its jobs, or add one before.
+                files.copy_to(part)
             report = _checked_copy(data, part)
+            if files is not None:
+                files.copy_to(part)
             sync_folder(part)
             part.replace(target)
         except BaseException:
@@ -63,7 +70,7 @@ def back_up(data: Path, target: Path) -> Backup:
         ) from error
     except OSError as error:
         raise StartError(f"{data} cannot be copied to {target}: {error.strerror}", "name another directory") from error
-    size = (target / "data.mdb").stat().st_size
+    size = sum(path.stat().st_size for path in (target / "data.mdb", *target.glob(f"{DIRECTORY}/*")))
     return Backup(report.entries, report.rows, size, report.damaged)
 
 

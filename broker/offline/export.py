@@ -20,7 +20,9 @@ from typing import Any, Final, TypeAlias
 
 from ...peers.access import ROLES
 from ...peers.entry import CorruptEntry
+from ...peers.errors import NotFound
 from ...peers.headers import RESERVED, SET_BY_CLIENTS
+from ...peers.large_values import PART_BYTES
 from ...peers.limits import MOMENT_MAX_MS, RANGES_MAX
 from ...peers.queue_options import OPTIONS, QUEUE, TABLE, options_of
 from ...peers.raft.core import Timing
@@ -40,11 +42,12 @@ from ..storage.data_folder import InUse, StartError, check_data, list_damage
 from ..storage.recovery import recover
 from ..storage.rows import CorruptRow
 from ..storage.store import Store
+from ..storage.value_files import ValueFiles
 from ..tables.table import ONCE
 from .backup import back_up
 
 Record: TypeAlias = dict[str, Any]
-FORMAT: Final = 2
+FORMAT: Final = 2  # An export with large values has the next number, because earlier releases cannot import it.
 CACHE_BYTES: Final = 32 << 20
 # Stored message properties that are left out of the exported `options`, because the export has them in another form.
 NOT_ASKED: Final = ("ids", "expires_ms", "after", "on_failure", SAVED_VALUES)
@@ -69,7 +72,7 @@ def read_all(data: Path, map_size_bytes: int) -> Iterator[Record]:
 
 def _read(data: Path, store: Store) -> Iterator[Record]:
     try:
-        yield from Reader(store).records()
+        yield from Reader(store, ValueFiles.of(data)).records()
     except (CorruptEntry, CorruptRow) as error:
         raise StartError(f"{data}: {error}", list_damage(data)) from error
     finally:
@@ -79,7 +82,7 @@ def _read(data: Path, store: Store) -> Iterator[Record]:
 class Reader:
     """Produces export records from the storage of a stopped node."""
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: Store, files: ValueFiles | None = None) -> None:
         start = recover(store, Members((1,)), CACHE_BYTES, None)
         self.state = start.state_machine.state
         for entry in store.replay(self.state.applied):
@@ -94,7 +97,9 @@ class Reader:
         # Finish resolving job dependencies, or jobs would appear to wait for parents that have already finished.
         while self.state.parent_ends:
             resolve_dependencies(self.state)
-        self.payloads = PayloadReader(start.raft(1, Timing(), Random(0), 0), store.payload, self.state)
+        self.payloads = PayloadReader(
+            start.raft(1, Timing(), Random(0), 0), store.payload, self.state, 0, None if files is None else files.read
+        )
         self.now_ms = self.state.stamp_ms
         self.at = self.state.clock.at
 
@@ -107,8 +112,8 @@ class Reader:
 
     def _everything(self) -> Iterator[Record]:
         yield {
-            "penstock": "export", "format": FORMAT, "version": VERSION, "at_ms": self.at(self.now_ms),
-            "id": token_hex(8),
+            "penstock": "export", "format": FORMAT + bool(self.state.values.count), "version": VERSION,
+            "at_ms": self.at(self.now_ms), "id": token_hex(8),
         }  # fmt: skip
         yield from self._users()
         queues = [queue for _, queue in sorted(self.state.queues.items()) if queue.id not in self.state.bound_queues]
@@ -122,6 +127,7 @@ class Reader:
             yield {"create": TABLE, "name": name, "options": _non_default_options(table.options, TABLE)}
         for name in sorted(self.state.schedules.by_name):
             yield {"create": "schedule", "name": name}
+        yield from self._values()
         for queue in queues:
             if queue.kind == QUEUE:
                 yield from self._queue(queue)
@@ -138,6 +144,19 @@ class Reader:
                 yield {"create": "role", "name": name, "grants": [str(grant) for grant in grants]}
         for user in sorted(access.users.values(), key=lambda user: user.name):
             yield {"create": "user", "name": user.name, "roles": list(user.roles), "disabled": user.disabled}
+
+    def _values(self) -> Iterator[Record]:
+        """Yield the parts of the large values that jobs hold, before those jobs. Raises StartError."""
+        for id, value in self.state.values.all():
+            for start in range(0, value.size if value.holders and value.stored == value.size else 0, PART_BYTES):
+                try:
+                    _, part = self.payloads.value(id, start, PART_BYTES)
+                except NotFound:
+                    raise StartError(
+                        f"the file of the large value {id} is missing", "export a backup, or prune the study first"
+                    ) from None
+                claim = _non_empty(code=value.is_code, queues=list(value.queues))
+                yield {"part": id, "size": value.size, "start": start, **claim, "body": part}
 
     def _user(self, user_id: int) -> str | None:
         """Return the name of a user, or None if the user has been removed."""

@@ -22,7 +22,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 from ...peers.commands import JobKinds
 from ...peers.errors import InvalidArgument
-from ...peers.job_needs import Room, kind_of, with_round_memory
+from ...peers.job_needs import Room, is_large, kind_of, with_round_memory
 from ..rows.cells import JOB_KINDS, PersistentMap
 from ..rows.row_store import RowStore
 from .ranges import RangeSet
@@ -50,16 +50,20 @@ class Wanted(NamedTuple):
     """A filter for the jobs that a pull accepts.
 
     `tasks` lists the accepted tasks, where a None item stands for jobs without a task. `room` gives the resources that
-    a job must fit into. A field that is None does not filter.
+    a job must fit into. A field that is None does not filter. `takes_large` is false for a consumer that cannot
+    read a body without an inline form, such as a pool of 0.4.0.
     """
 
     tasks: frozenset[str | None] | None = None
     room: Room | None = None
+    takes_large: bool = True
 
     def accepts(self, name: JobKinds) -> bool:
         """Return whether the pull accepts jobs with the task and resource needs that `name` encodes."""
         if isinstance(name, tuple):  # A tuple is always UNKNOWN here, which every pull accepts.
             return True
+        if not self.takes_large and is_large(name):
+            return False
         kind = kind_of(name)
         return (self.tasks is None or kind.task in self.tasks) and (self.room is None or kind.fits(self.room))
 

@@ -18,6 +18,7 @@ from ...peers.headers import (
     client_header,
 )
 from ...peers.job_status import JobStatus
+from ...peers.large_values import inline_size, is_stub
 from ...peers.limits import ERROR_KEPT_MAX
 from ...peers.message_options import OF_TASKS
 from ...peers.wire import pack_payload
@@ -176,12 +177,17 @@ def _location_of_letter(state: State, queue: Queue, offset: int, dead_offset: in
 
 def whole_message(state: State, queue: Queue, info: dict[str, Any], payloads: PayloadReader) -> bytes | None:
     """Return a payload with the body and all headers of the job that `info` describes, or None if they are gone."""
-    offset, message = info["offset"], None
+    offset, message, entry_index = info["offset"], None, 0
     if (place := place_of(state, queue, offset, info.get("dead_offset"))) is not None:
-        message = next(stored_messages(payloads, place[0].entry_index, place[1], 1, None))
+        entry_index = place[0].entry_index
+        message = next(stored_messages(payloads, entry_index, place[1], 1, None))
     elif (outcome := queue.outcomes.at(offset)) is not None:
+        entry_index = outcome.entry_index if outcome.message is None else outcome.message[0]
         message = next(kept_messages(outcome.part(offset, offset + 1), payloads))
-    return message and pack_payload([message.body], [unpackb(message.headers, strict_map_key=False)])
+    if message is None:
+        return None
+    headers = unpackb(message.headers, strict_map_key=False)
+    return payloads.inlined(pack_payload([message.body], [headers]), [entry_index])
 
 
 def _message(message: Message) -> dict[str, Any]:
@@ -198,7 +204,7 @@ def _message(message: Message) -> dict[str, Any]:
         "priority": properties.get("priority", 0), "tenant": properties.get("tenant"),
         "properties": {name: value for name, value in properties.items() if name in COPIED},
         "headers": {name: value for name, value in header.items() if not str(name).startswith(RESERVED)},
-        "size": len(body), "body": body if len(body) <= BODY_MAX else None,
+        "size": inline_size(body), "body": body if len(body) <= BODY_MAX and not is_stub(body) else None,
     }  # fmt: skip
 
 

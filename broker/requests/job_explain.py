@@ -132,6 +132,9 @@ def _waiting(state: State, queue: Queue, jobs: Jobs, offset: int, consumers: Con
         ever = f", the last message was delivered at {moment_text(state.clock.at(last_ms))}" if last_ms else ""
         remedy = "start a pool or a consumer, or see `penstock alloc explain` if an allocator starts its pools"
         yield _reason("no_consumer", f"{queue.name} has no consumer{ever}: {remedy}")
+    elif not takers and any(wanted._replace(takes_large=True).accepts(kind) for wanted in present):
+        yield _reason("no_taker", "its arguments exceed max_message: start a pool of Penstock 0.5.0 or later")
+        return
     elif not takers:
         able = [wanted.room for wanted in present if wanted.room and Wanted(wanted.tasks).accepts(kind)]
         yield (

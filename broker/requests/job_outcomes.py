@@ -10,8 +10,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
+from ...peers.errors import TooLarge
+from ...peers.large_values import MARK, inline_size
 from ...peers.limits import ANSWER_BYTES, OFFSET_MAX, REASON_LISTED_MAX
-from ...peers.wire import pack_payload
+from ...peers.wire import pack_payload, unpack_payload
 from ..queues.message_ranges import Outcome
 from ..queues.queue import Queue
 from ..queues.ranges import RangeSet
@@ -55,10 +57,22 @@ def job_result(
     raw = None
     if outcome is not None and outcome.start >= 0:
         at = outcome.start + (offset - outcome.first if outcome.each else 0)
-        raw = pack_payload(payload.messages(outcome.entry_index, at, 1)[0])
+        raw = one_body(payload, outcome.entry_index, payload.messages(outcome.entry_index, at, 1)[0][0], args)
     acked = {"acked": True} if "acked" in info else {}
     codes = {} if outcome is None else declared_codes(queue, [(outcome.owner, offset, offset + 1)])
     return ReadResult({"status": info["status"], "reason": info.get("reason", ""), **acked, **codes}, raw)
+
+
+def one_body(payloads: PayloadReader, entry_index: int, body: bytes, args: Args) -> bytes:
+    """Return a payload with a result or saved value. Raises TooLarge if an older client cannot get it inline."""
+    if (inline_max := args.get("inline_max")) is None and (size := inline_size(body)) > max(
+        payloads.max_message, len(body)
+    ):
+        raise TooLarge(
+            f"the value has {size} bytes, and a message may have {payloads.max_message}",
+            "read it with Penstock 0.5.0 or later",
+        )
+    return payloads.inlined(pack_payload([body]), [entry_index], inline_max)
 
 
 def call(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult | None:
@@ -97,6 +111,8 @@ def outcomes(
             sent += step
             parts += (added := list(_bodies(step, payload)))
             size_max -= sum([part.bounds.size(part.start, part.end) for part in added if part.bounds is not None])
+            if state.values.count and added and MARK in added[0].payload:
+                size_max -= sum(map(inline_size, unpack_payload(join_payload(added))[0]))
         long = None if len(step) <= WHOLE_REASONS_MAX else REASON_LISTED_MAX
         rows += [[outcome.first, outcome.count, outcome.status, outcome.reason[:long]] for outcome in step]
         limit -= sum([outcome.count for outcome in step])
@@ -112,7 +128,8 @@ def outcomes(
     body |= declared_codes(queue, ((it.owner, it.first, it.first + it.count) for it in sent))
     if queue.job_records.rows and "jobs" not in args and (logged := [*_logged(queue, rows)]):
         body["logged"] = logged
-    return ReadResult(body, join_payload(parts) if parts else None)
+    entries = [outcome.entry_index for outcome in sent]
+    return ReadResult(body, payload.inlined(join_payload(parts), entries, args.get("inline_max")) if parts else None)
 
 
 def _logged(queue: Queue, rows: Iterable[list[Any]]) -> Iterator[int]:

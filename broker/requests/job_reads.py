@@ -8,7 +8,6 @@ from typing import Any, Final
 from ...peers.errors import NotFound
 from ...peers.job_status import JobStatus
 from ...peers.limits import RANGES_MAX, REASON_LISTED_MAX
-from ...peers.wire import pack_payload
 from ..commands.publish import holder_of
 from ..queues.outcomes import BLOCK
 from ..state.access import Caller
@@ -16,6 +15,7 @@ from ..state.job_status import Jobs, job_queue
 from ..state.state import State
 from ..state.status_runs import without_outcome
 from .job_details import dependents_of, describe_job, whole_message
+from .job_outcomes import one_body
 from .payload_reader import PayloadReader, ReadResult
 from .permissions import is_of, only_of
 from .proposals import Args
@@ -132,5 +132,7 @@ def saved_value(state: State, args: Args, now_ms: int, payload: PayloadReader, c
     queue, offset = job_queue(state, args["queue"]), args["offset"]
     if offset >= queue.next:
         raise NotFound(f"job {queue.name}/{offset} does not exist", "look at the list of jobs for its id")
-    value = state.saved_value(queue, offset, args["name"])
-    return ReadResult({"found": value is not None}, None if value is None else pack_payload([value]))
+    row = state.saved_row(queue, offset, args["name"])
+    return ReadResult(
+        {"found": row is not None}, None if row is None else one_body(payload, row.version, row.value, args)
+    )

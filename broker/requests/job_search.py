@@ -22,6 +22,7 @@ from typing import Any, Final
 from msgpack import unpackb
 
 from ...peers.job_status import RETRIED, SEARCHED, UNFINISHED, JobStatus
+from ...peers.large_values import MARK
 from ...peers.limits import REASON_LISTED_MAX
 from ...peers.operations import NEWEST
 from ..commands.endings import holder_of
@@ -383,7 +384,7 @@ class _Search:
             self._entry = (extent.entry_index, self._payloads(extent.entry_index))
         places = self._payloads.bounds(*self._entry).bodies
         packed = self._entry[1][places[at] : places[at + 1]]
-        if len(packed) <= self._queue.options.max_kept_arguments:
+        if len(packed) <= self._queue.options.max_kept_arguments and MARK not in packed:
             return unpackb(packed), True
         self._state.work += len(packed) // TEXT_BYTES
         return small_values(unpackb(packed)), False

@@ -10,12 +10,15 @@ the result, which nodes of all releases accept:
 | SOME_ARGUMENTS | otherwise, a dictionary with only the small values of the body |
 | OPTIONS | [properties, headers] of this job and of the following jobs, up to the next result with this header |
 | CODE | the version of the job's code bundle |
+
+A job's large values count towards `max_kept_arguments`, except for its code. The results hold the values of the
+messages that they keep.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from itertools import pairwise
 from typing import Any, Final, NamedTuple
 
@@ -25,6 +28,7 @@ from msgpack import packb, unpackb
 from ...peers.bundles import code_of_owner
 from ...peers.commands import Complete
 from ...peers.headers import ARGUMENTS, CALL, LABELS, OPTIONS, PICKLED, SOME_ARGUMENTS
+from ...peers.large_values import Ref, ids_in, inline_size, is_stub, listed_in, pieces_of
 from ...peers.queue_options import QUEUE
 from ..commands.endings import holder_of
 from ..queues.message_ranges import Extent, Outcome, shared_properties
@@ -50,8 +54,8 @@ class Message(NamedTuple):
     properties: dict[str, Any] | None
 
 
-def with_arguments(proposal: Proposal, payloads: PayloadReader) -> Proposal:
-    """Add what is kept of each job's message to the results of a `Complete` command."""
+def with_arguments(proposal: Proposal, payloads: PayloadReader, held: dict[str, None]) -> Proposal:
+    """Add what is kept of each job's message to the results of a `Complete` command, and its values to `held`."""
     command, state = proposal.command, payloads.state
     lease = state.leases.get(command.lease) if isinstance(command, Complete) else None
     if not isinstance(command, Complete) or lease is None or not command.plain or command.outputs:
@@ -63,7 +67,7 @@ def with_arguments(proposal: Proposal, payloads: PayloadReader) -> Proposal:
     if queue.kind != QUEUE or not (keeps_arguments or runs_bundles):
         return proposal
     headers: list[bytes] = []
-    copier = _Copier(queue, payloads)
+    copier = _Copier(queue, payloads, held)
     for first, count in command.ranges:
         if first + count > queue.next or queue.groups[""].unfinished_between(first, first + count) < count:
             return proposal  # The command will be refused anyway.
@@ -77,14 +81,17 @@ def with_arguments(proposal: Proposal, payloads: PayloadReader) -> Proposal:
 class _Copier:
     """Builds the packed headers for the results of one command, in order."""
 
-    def __init__(self, queue: Queue, payloads: PayloadReader) -> None:
-        self._queue, self._payloads = queue, payloads
+    def __init__(self, queue: Queue, payloads: PayloadReader, held: dict[str, None]) -> None:
+        self._queue, self._payloads, self._held = queue, payloads, held
         self._limit = queue.options.max_kept_arguments
         self._left = COPIED_BYTES
         self._options = b""  # the value of the latest header OPTIONS
 
     def headers(self, extent: Extent, start: int, stop: int) -> list[bytes]:
-        average = extent.size // extent.count
+        named = self._payloads.state.values.held_by(extent.entry_index)
+        average = (
+            len(self._payloads(extent.entry_index)) // extent.total if named.has_data else extent.size // extent.count
+        )
         self._left -= average * (stop - start)
         task = self._queue.submitters.run_at(start)[0].task if average > 2 * self._limit else None
         is_pickle = task is not None and task.startswith((CALL, PICKLED))  # Pickles have no values to show.
@@ -96,6 +103,10 @@ class _Copier:
             lead + raw[begin:end] if end - begin <= limit else _only_small(raw[begin:end])
             for begin, end in pairwise(bounds.bodies[start + at : stop + at + 1])
         ]
+        if named.has_data:
+            found = self._weighed(extent, start, found, named.ids)
+        elif named.ids and any(each.startswith(lead) for each in found):
+            self._held |= dict.fromkeys(named.ids)
         properties = b"\x92" + (NIL if extent.properties is None else packb(shared_properties(extent)))
         places = None if bounds.headers is None else bounds.headers[start + at : stop + at + 1]
         own = [NIL] if places is None else [raw[places[0] : places[1]]]
@@ -104,6 +115,19 @@ class _Copier:
         for index, header in enumerate(own):
             if (options := properties + header) != self._options:
                 self._options, found[index] = options, _with_key(found[index], _OPTIONS_KEY + options)
+        return found
+
+    def _weighed(self, extent: Extent, start: int, found: list[bytes], held: Collection[str]) -> list[bytes]:
+        """Count the large values of each job towards the limit, and hold those of the jobs that stay within it."""
+        bodies, headers = self._payloads.messages(extent.entry_index, extent.start + start - extent.first, len(found))
+        for at, body in enumerate(bodies):
+            listed = [id for id in listed_in(headers[at] if headers else None) if id in held]
+            values = filter(None, map(self._payloads.state.values.get, listed))
+            if inline_size(body) + sum([value.size for value in values if not value.is_code]) > self._limit:
+                # The pickles of a call have no values to show.
+                found[at] = NIL if listed and not is_stub(body) else _only_small(packb(body))
+            else:
+                self._held |= dict.fromkeys(listed + [id for id in ids_in(body) if id in held])
         return found
 
 
@@ -119,6 +143,8 @@ def _with_key(header: bytes, pair: bytes) -> bytes:
 
 def small_values(body: bytes) -> bytes | None:
     """Return a packed dictionary with only the small values of a body, or None if the body has none."""
+    if len(body) != inline_size(body):  # Each value of a stub is a whole item, so a shorter item can stand in for it.
+        body = b"".join([packb(bytes(VALUE_BYTES)) if isinstance(it, Ref) else it for it in pieces_of(body)])
     reader = msgpack.Unpacker(max_buffer_size=len(body) or 1)
     reader.feed(body)
     pairs, left = list[bytes](), VALUES_BYTES

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Callable
+from collections.abc import Callable, Collection
+from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 from msgpack import packb
 
+from ...peers.errors import NotFound
+from ...peers.large_values import FILES, MARK, Ref, inline_size, is_stub, missing, name_of, pieces_of, refs_in
 from ...peers.limits import ANSWER_BYTES
 from ...peers.raft.core import Raft
-from ...peers.wire import Headers, unpack_payload
+from ...peers.wire import Headers, pack_payload, unpack_payload
 from ..queues.consumer_group import Piece
 from ..state.headers import headers_at
 from ..state.state import State
@@ -26,13 +29,19 @@ READ_BYTES: Final = 64 << 20
 # The size of the cache of payloads recently read from disk. Larger payloads are not cached.
 KEPT_BYTES: Final = 24 << 20
 BYTES_OF_WORK: Final = 4096  # Reading or copying this many bytes costs one unit of `State.work`.
+# A function that returns up to a number of bytes from a position in the file of a large value, given the value's name.
+FileReader = Callable[[str, int, int], bytes]
 
 
 class PayloadReader:
     """A callable that returns the payload of a log entry, from memory or from disk. Raises CorruptEntry."""
 
-    def __init__(self, raft: Raft, stored: Callable[[int], bytes], state: State) -> None:
+    def __init__(
+        self, raft: Raft, stored: Callable[[int], bytes], state: State, max_message: int = 0,
+        read_file: FileReader | None = None,
+    ) -> None:  # fmt: skip
         self._raft, self._stored, self.state = raft, stored, state
+        self.max_message, self.read_file = max_message, read_file
         self._bounds: dict[int, Bounds] = {}
         self._weight = 0
         # Cached payloads by log index, newest last. A batch's messages may be requested one at a time.
@@ -74,6 +83,46 @@ class PayloadReader:
         payload = self(index)
         return unpack_payload(join_payload([Part(payload, start, start + count, False, self.bounds(index, payload))]))
 
+    def value(self, id: str, start: int, count: int) -> tuple[int, bytes]:
+        """Return the size of a large value, and up to `count` of its bytes from `start` on. Raises NotFound."""
+        value = self.state.values.get(id)
+        if value is None or value.stored < value.size:
+            raise missing(id)
+        found, end = list[bytes](), min(start + count, value.size)
+        for stop, index in self.state.values.parts_after(id, start):
+            entry = self._raft.log.recent(index)  # A part is read once, so it must not displace the cached payloads.
+            (part,), _ = unpack_payload(self._stored(index) if entry is None else entry.payload)
+            first = stop - len(part)
+            found.append(part[max(0, start - first) : end - first])
+            if stop >= end:
+                break
+        if not found and start < end and self.read_file is not None and id.startswith(f"{FILES}/"):
+            found.append(self.read_file(name_of(id), start, end - start))
+        if len(data := b"".join(found)) < end - start:
+            raise missing(id)
+        self.state.work += 4 * len(data) // BYTES_OF_WORK
+        return value.size, data
+
+    def inlined(self, payload: bytes, entry_indexes: Collection[int], inline_max: int | None = None) -> bytes:
+        """Replace the stubs in a reply's payload, which comes from these log entries, by their inline forms.
+
+        A stub stays if its inline form is larger than `inline_max` or `max_message`, or if one of its values is lost.
+        """
+        if inline_max == 0 or not self.state.values.count or MARK not in payload:
+            return payload
+        most = min(self.max_message, inline_max or self.max_message)
+        # Only the values of an entry were checked. Anybody can put a stub into an error, for example.
+        held = {id for index in entry_indexes for id in self.state.values.held_by(index).ids}
+        (bodies, headers), left = unpack_payload(payload), most + DELIVERY_BYTES
+        for at, body in enumerate(bodies):
+            if is_stub(body) and len(body) != (size := inline_size(body)) <= min(most, left):
+                pieces, left = pieces_of(body), left - size
+                with suppress(NotFound):
+                    if held.issuperset([ref.id for ref in refs_in(pieces)]):
+                        parts = [self.value(it.id, 0, it.size)[1] if isinstance(it, Ref) else it for it in pieces]
+                        bodies[at] = b"".join(parts)
+        return pack_payload(bodies, headers)
+
 
 class ReadResult(NamedTuple):
     """The result of a read request: the body of the reply, and its optional payload."""
@@ -82,11 +131,13 @@ class ReadResult(NamedTuple):
     payload: bytes | None = None
 
 
-def delivery(pieces: list[Piece], payloads: PayloadReader) -> tuple[list[list[int]], bytes | None]:
+def delivery(
+    pieces: list[Piece], payloads: PayloadReader, inline_max: int | None = None
+) -> tuple[list[list[int]], bytes | None]:
     """Build the list of offset ranges and the payload that deliver the messages in `pieces` to a client.
 
     The messages were chosen by their batch's average size. If they turn out to be larger, the delivery is cut short,
-    but it always includes the first message.
+    but it always includes the first message. See `PayloadReader.inlined` for `inline_max`.
     """
     ranges: list[list[int]] = []
     parts: list[Part] = []
@@ -106,6 +157,10 @@ def delivery(pieces: list[Piece], payloads: PayloadReader) -> tuple[list[list[in
         cut = end - start < total or extent.extra_headers is not None or len(raw) > left
         bounds = payloads.bounds(entry_index, raw) if cut else None
         count = end - start
+        if extent.size > len(raw):  # The size of the messages includes their large values.
+            if ranges and extent.size * count > left * extent.count:
+                break
+            left -= extent.size * count // extent.count
         if bounds is not None:
             # The size of the headers that the broker adds to each message, in bytes.
             added = 0 if extent.extra_headers is None else len(packb(extent.extra_headers))
@@ -124,7 +179,7 @@ def delivery(pieces: list[Piece], payloads: PayloadReader) -> tuple[list[list[in
                 parts.append(Part(raw, place + at, place + at + 1, extent.plain, bounds, headers))
         if count < end - start:
             break
-    return ranges, join_payload(parts) if parts else None
+    return ranges, payloads.inlined(join_payload(parts), raws, inline_max) if parts else None
 
 
 def _fitting(bounds: Bounds, place: int, count: int, size_max: int, added: int) -> int:

@@ -199,6 +199,7 @@ OWN: Mapping[str, Callable[[State, int, Args], bool]] = {
         ("job_ranges", "job_result", "job_info", "job_explain", "job_cancel", "job_retry", "job_forget"), _are_own_jobs
     ),
     **dict.fromkeys(("job_courses", "job_parts", "job_codes", "job_runs", "job_rerun", "job_notify"), _are_own_jobs),
+    "value_read": _are_own_jobs,
     **dict.fromkeys(("group_seek", "group_retry", "group_delete"), _is_own_group),
 }
 
@@ -273,6 +274,21 @@ def _check_shared(state: State, caller: Caller, leases: Iterable[int]) -> None:
             raise lost(lease_id)
 
 
+def check_owner(caller: Caller, ids: Iterable[str]) -> None:
+    """Raise PermissionDenied unless these large values belong to the caller, whether or not they exist."""
+    for id in () if caller.is_admin else ids:
+        if not id.startswith(f"{caller.name}/"):
+            raise PermissionDenied(
+                f"{caller.name} may not use the large value {id}", f"your own values start with {caller.name}/"
+            )
+
+
+def _check_values(state: State, caller: Caller, op: str, args: Args) -> None:
+    check_owner(caller, args["ids"] if "ids" in args else [args["id"]])
+    if "job" in args and PULL not in caller.on(args["queue"]):
+        raise _denied(state, caller, op, NamedQueue(args["queue"], frozenset([PULL])))
+
+
 def _check_internal_table(state: State, caller: Caller, op: str, args: Args) -> None:
     """Allow only admins to change the tables that hold all users' job code, notices and stored replies."""
     name = args["name"]
@@ -288,6 +304,7 @@ OTHERS: Mapping[str, Callable[[State, Caller, str, Args], None]] = {
     **dict.fromkeys(
         ("schedule", "schedule_remove", "schedule_pause", "schedule_resume", "schedule_run"), _check_schedule
     ),
+    **dict.fromkeys(("value_put", "value_release"), _check_values),
     "job_keep": _check_array,
     "schedule_add": _check_replaced,
     "transact": _check_transaction,

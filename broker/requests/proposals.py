@@ -84,6 +84,8 @@ class Bounds(NamedTuple):
     max_batch: int
     lease_max_ms: int
     state: State
+    max_value: int
+    max_body: int
 
 
 class Proposal(NamedTuple):
@@ -457,6 +459,11 @@ def _code_rows(declared: Mapping[str, Args], version: str, default: str, modules
             yield name, {}
 
 
+def _value_release(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
+    check_protocol(bounds.state, "stores large values", RESULTS_PROTOCOL)
+    return Proposal(cmd.ReleaseValues(args["ids"]), NO_PAYLOAD)
+
+
 def _keep(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
     check_protocol(bounds.state, "keeps the results of arrays", RESULTS_PROTOCOL)
     return Proposal(cmd.KeepArray(**args), NO_PAYLOAD)
@@ -555,7 +562,7 @@ PROPOSALS: Mapping[str, MakeProposal] = {
     "reclaim": _reclaim,
     "append": append, "call": _call, "nack": _nack, "reject": _reject, "extend": _extend, "complete": _complete,
     "job_progress": _progress, "job_log": _log, "job_save": _save, "transact": _transact, "hold": _hold,
-    "job_keep": _keep,
+    "job_keep": _keep, "value_release": _value_release,
     "restore": _restore, "restore_answers": _restore_answers, "schedule_give": _schedule_give,
     "tasks_declare": _tasks_declare, "release": _release,
 }  # fmt: skip

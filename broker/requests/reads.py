@@ -29,7 +29,7 @@ from ..state.queue_info import queue_info, table_info
 from ..state.state import EVERY_ROW, State
 from ..state.status_runs import counts_of_block, status_runs
 from ..state.tenants import tenants_info
-from . import access_reads, job_outcomes, job_reads, job_search, study_reads, table_reads
+from . import access_reads, job_outcomes, job_reads, job_search, study_reads, table_reads, value_reads
 from .demand import demand
 from .job_codes import job_codes, pool_code
 from .payload_reader import PayloadReader, ReadResult, delivery, left_out
@@ -96,7 +96,8 @@ def describe_schedule(
 ) -> ReadResult:
     """Describe a schedule. The reply's payload is the job that the schedule creates."""
     schedule = schedule_of(state, args["name"])
-    return ReadResult(schedule.info(state.clock, state.access), payload(schedule.entry_index))
+    job = payload.inlined(payload(schedule.entry_index), [schedule.entry_index])
+    return ReadResult(schedule.info(state.clock, state.access), job)
 
 
 def peek(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
@@ -208,8 +209,8 @@ READS: Mapping[str, Read] = {
     "job_arrays": study_reads.job_arrays, "pool_history": study_reads.pool_history,
     "job_info": job_reads.job_info, "job_saved": job_reads.saved_value, "whoami": access_reads.whoami,
     "users": access_reads.list_users, "roles": access_reads.list_roles, "keys": access_reads.list_keys,
-    "rows_get": table_reads.get_rows, "rows_scan": table_reads.scan_rows, "answered": table_reads.answered,
-    "audit": access_reads.audit,
+    "rows_get": table_reads.get_rows, "rows_scan": value_reads.scan_rows, "answered": table_reads.answered,
+    "audit": access_reads.audit, "value_read": value_reads.read_value,
 }  # fmt: skip
 WAITING_READS: Mapping[str, WaitingRead] = {
     "job_result": job_outcomes.job_result, "outcomes": job_outcomes.outcomes, "read": read, "call": job_outcomes.call,

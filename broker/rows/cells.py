@@ -38,6 +38,10 @@ ARRAY_END = b"E"  # When a job array finished. The key continues with the queue 
 ARRAY_MEMBERS = b"M"  # The arrays of a range of jobs. The key continues with the queue id and the first offset.
 POOL = b"P"  # A period in the history of pools. The key continues with the log index at which it began.
 AUDIT = b"r"  # An audit record. The key continues with the record's number.
+VALUE = b"V"  # A large value. The key continues with its id.
+VALUE_PART = b"p"  # The log index of a part of a large value. The key continues with the value's id and the part's end.
+UNHELD_VALUE = b"U"  # A large value that no log entry holds. The key continues with its id.
+HELD_VALUES = b"v"  # The large values that a log entry holds. The key continues with the log index.
 
 TABLE = b"T"  # A table's name, options and counts. The key continues with the table id.
 ROW = b"R"  # A row of a table. The key continues with the table id and the row's key.

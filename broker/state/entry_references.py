@@ -15,13 +15,14 @@ class EntryReferences:
     left.
     """
 
-    __slots__ = ("_latest", "shared", "unused", "used")
+    __slots__ = ("_latest", "dropped", "shared", "unused", "used")
 
     def __init__(self) -> None:
         self.shared: dict[int, int] = {}
         # A dictionary used as a set, because item assignment saves a method call per publish.
         self.used: dict[int, None] = {}
         self.unused: set[int] = set()
+        self.dropped: list[int] = []  # The entries that have lost their last reference in the current command.
         self._latest = 0  # The index of the most recent log entry that got its first reference.
 
     def add(self, entry_index: int, applied: int) -> None:
@@ -39,6 +40,7 @@ class EntryReferences:
         """Remove a reference to an entry."""
         if entry_index not in self.shared:
             self.unused.add(entry_index)
+            self.dropped.append(entry_index)
             self.used.pop(entry_index, None)
         elif self.shared[entry_index] == 1:
             del self.shared[entry_index]

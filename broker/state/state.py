@@ -22,9 +22,10 @@ from typing import Any, NamedTuple
 from ...peers.commands import JobKinds, Runs
 from ...peers.errors import InvalidArgument, NotFound
 from ...peers.job_status import JobStatus
+from ...peers.large_values import is_stub
 from ...peers.node_address import Address
 from ...peers.queue_options import QUEUE, Options
-from ...peers.version import STEPS_PROTOCOL, TASKS_PROTOCOL
+from ...peers.version import RESULTS_PROTOCOL, STEPS_PROTOCOL, TASKS_PROTOCOL
 from ..queues.consumer_group import Group
 from ..queues.dependents import ParentEnd
 from ..queues.fair_shares import FairShares
@@ -48,6 +49,7 @@ from .job_figures import JobFigures
 from .pool_history import PoolHistory
 from .schedules import Schedules
 from .sessions import Session
+from .values import Values
 
 SAVED = "penstock.saved"  # The name of the table that holds the values saved by jobs.
 # The rows and queues that are bound to one lease, as an ordered set of (table or queue id, row key).
@@ -118,6 +120,7 @@ class State(Meter):
         # Notices that jobs have finished, for the dependent jobs that have yet to be released or cancelled.
         self.parent_ends: deque[ParentEnd] = deque()
         self.references = EntryReferences()
+        self.values = Values(self.rows, self.references)
         self.schedules = Schedules()
         self.pools = PoolHistory(self.rows)
         self.access = AccessTable()
@@ -323,22 +326,33 @@ class State(Meter):
         table, key = self.tables.get(SAVED) or self.new_table(SAVED, Options()), _saved_key(queue, saved, name)
         before = table.stored(key)
         row = Row(value, self.applied, self.applied if before is None else before.created)
+        if is_stub(value) and self.protocol >= RESULTS_PROTOCOL:
+            self.references.add(self.applied, self.applied)  # The entry holds the large values of the row.
+        self._replace_saved(table, key, before, row)
+
+    def _replace_saved(self, table: Table, key: str, before: Row | None, row: Row | None) -> None:
+        if before is not None and is_stub(before.value) and self.values.held_by(before.version).ids:
+            self.references.drop(before.version)
         self.replace_row(table, key, before, row)
 
     def saved_value(self, queue: Queue, offset: int, name: str) -> bytes | None:
         """Return the value that a job has saved under `name`, or None."""
+        row = self.saved_row(queue, offset, name)
+        return None if row is None else row.value
+
+    def saved_row(self, queue: Queue, offset: int, name: str) -> Row | None:
+        """Return the row of a saved value. Its version is the index of the log entry that has saved it."""
         record, table = queue.job_records.at(offset), self.tables.get(SAVED)
         if record is None or record.saved is None or table is None:
             return None
-        row = table.stored(_saved_key(queue, record.saved, name))
-        return None if row is None else row.value
+        return table.stored(_saved_key(queue, record.saved, name))
 
     def delete_values(self, queue: Queue, saved: SavedValues) -> None:
         """Delete the values that a job has saved."""
         if (table := self.tables.get(SAVED)) is not None:
             for name in saved.names:
                 key = _saved_key(queue, saved, name)
-                self.replace_row(table, key, table.stored(key), None)
+                self._replace_saved(table, key, table.stored(key), None)
 
     def _sweep_job_records(self, queue: Queue) -> bool:
         """Delete a batch of obsolete job records and their saved values. Return whether more remain."""

@@ -100,7 +100,7 @@ def backup(options: Options, folder: Path, config: str | None, data: str | None)
     from ...broker.offline.backup import back_up  # Imported late, so that --help does not load lmdb.
 
     _, settings = of_existing_data(config, data)
-    made = back_up(Path(settings.node.data), folder)
+    made = back_up(Path(settings.node.data), folder, with_files=True)
     row = {"folder": str(folder), "bytes": made.bytes, "entries": made.entries, "rows": made.rows}
     output.one({**row, "damaged": len(made.damaged)}, options.json)
     for item in made.damaged:

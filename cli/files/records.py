@@ -28,12 +28,13 @@ from .stored import Line, Record, body_of, headers_of, requests
 if TYPE_CHECKING:
     from ...client import Client
 
-FORMATS: Final = (1, 2)
+FORMATS: Final = (1, 2, 3)
 RESTORE_REVISION: Final = 9  # The first protocol revision in which nodes can restore jobs with their original state.
 OF_QUEUES: Final = ("message", "ended", "end_of", "history", "saved", "id", "group")
 # The record types of an export that `penstock import` counts, and the names under which it prints the counts.
 COUNTED: Final = {"message": "messages", "ended": "ended", "group": "groups"}
 OF_SCHEDULES: Final = ("queue", "cron", "tz", "every_ms", "missed", "overlap")
+ANY_QUEUE: Final = "import"  # A request for a value names a queue only for its rights, and an admin has all of them.
 ROLE, USER, SCHEDULE = "role", "user", "schedule"
 
 
@@ -90,6 +91,9 @@ class Importer:
                     for table, rows in groupby(some, lambda line: line.record["table"]):
                         for part in parts(rows, lambda line: line.length, RESTORED_MAX):
                             self._write(table, [line.record for line in part])
+                case "part":
+                    for line in some:
+                        self._add_part(line.record)
                 case "once":
                     for part in parts(some, lambda line: line.length, RESTORED_MAX):
                         self._keep_answers([line.record for line in part])
@@ -202,7 +206,7 @@ class Importer:
                 "file, user and options",
             )
 
-    # -- table rows, stored answers and schedules ----------------------------------------------------------------------
+    # -- table rows, values, answers and schedules ---------------------------------------------------------------------
 
     def _write(self, table: str, records: list[Record]) -> None:
         with self._client.transaction(self._full(self._next_id())) as transaction:
@@ -211,6 +215,21 @@ class Importer:
                 if ttl is None or ttl > 0:
                     transaction.put(table, key, value, ttl=ttl)
                     self._counts["rows"] += 1
+
+    def _add_part(self, record: Record) -> None:
+        """Store a part of a large value. This session claims the value until the import's jobs hold it."""
+        queues, part, step = record.get("queues") or [ANY_QUEUE], body_of(record), self._client.max_message // 2
+        args = {
+            "id": record["part"],
+            "size": record["size"],
+            "code": record.get("code", False),
+            "shared": "queues" in record,
+        }
+        for at in range(0, len(part), step):
+            asked = {**args, "queue": queues[0], "start": record["start"] + at}
+            self._client._run(_request("value_put", asked, wire.pack_payload([part[at : at + step]])))
+        for queue in queues[1:] if not record["start"] else ():
+            self._client._run(_request("value_put", {**args, "queue": queue}, None))
 
     def _keep_answers(self, records: list[Record]) -> None:
         answers = [[record.get("user"), record["once"], record["until_ms"]] for record in records]
@@ -243,7 +262,7 @@ def _until_end(lines: Iterator[str]) -> Iterator[Line]:
         kind = next(iter(record), "")
         if kind == "end" and record["end"] == number - 1:
             return
-        if kind not in ("create", "table", "once", "schedule", *OF_QUEUES):
+        if kind not in ("create", "part", "table", "once", "schedule", *OF_QUEUES):
             raise InvalidArgument(f"line {number} is {shown(line.strip())}", "repeat the export")
         for field in ("text", "base64"):
             if not isinstance(record.get(field, ""), str):

@@ -175,7 +175,11 @@ def _init_joining(options: Options, directory: Path, node: int | None, joined: P
     # for this node alone.
     peers[new] = address = address_at(host, new, key_in(directory), None if config.has_users else "127.0.0.1")
     given, default = _shared_settings(config), _shared_settings(Config())
-    changes = [(rf"(?m)^{key} = \S+", f"{key} = {text}") for key, text in given.items() if text != default[key]]
+    changes = [
+        (rf"(?m)^{'# ' * (key == 'max_value')}{key} = \S+", f"{key} = {text}")
+        for key, text in given.items()
+        if text != default[key]
+    ]
     text = cluster_configuration(new, peers, (r"(?m)^join = false", "join = true "), *changes)
     write(directory / EXAMPLE, text)
     add = f"penstock cluster add {new} --client {address.client} --listen {address.listen} --publish {address.publish}"
@@ -196,6 +200,7 @@ def _shared_settings(config: Config) -> dict[str, str]:
         "heartbeat": f'"{cluster.heartbeat_ms}ms"',
         "map_size": str(storage.map_size_bytes),
         "max_message": str(storage.max_message_bytes),
+        "max_value": str(storage.max_value_bytes),
     }
 
 

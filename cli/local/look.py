@@ -20,6 +20,7 @@ from typing import Final, NamedTuple
 
 from ...broker.node.turn_context import Limits
 from ...broker.offline.stored_data import StoredData, opened
+from ...broker.storage.value_files import ValueFiles
 from ...testing.node_thread import NodeThread
 from ...testing.nodes import NEVER_MS
 from .layered_disk import NODE, LayeredDisk
@@ -53,6 +54,8 @@ def _start(thread: NodeThread, data: StoredData, folder: Path) -> None:
     around, state = thread.nodes.running[NODE].around, thread.nodes.running[NODE].context.state
     around.about |= {"cluster": "copy", "data": str(folder.absolute())}
     around.only_reads = True
+    if (files := ValueFiles.of(folder)) is not None:
+        thread.nodes.running[NODE].context.payload.read_file = files.read
     # Turn off authentication, since anyone who can read the directory can see all data anyway. Hide the live nodes'
     # addresses from clients.
     state.access, state.addresses = replace(state.access, realm=""), {}

@@ -32,15 +32,15 @@ from ...peers.system import system
 
 LOOK_S: Final = 0.1  # Seconds between checks of whether the user's program is still running.
 START_LOOK_S: Final = 0.005
-# The longest usable temporary directory path. Sockets are two levels below it, and a socket path is limited to
-# about 100 bytes.
+# The longest temporary directory path that is usable for sockets. They are two levels below it, and a socket path is
+# limited to about 100 bytes.
 DIRECTORY_BYTES_MAX: Final = 30
 STOP_S: Final = 15.0  # How long the broker of a study may take for its last checkpoint.
 SAVE_S: Final = 2.0  # How long the running calls of a study may take to save their state once the program has ended.
 POOL_STOP_S: Final = SAVE_S + CLEANUP_S + 0.5
 KEPT: Final = "36500d"  # How long a study keeps results.
 ABANDONED_S: Final = 90 * 86_400  # How long a study keeps an interrupted call that no program submits again.
-RESULT_BYTES_MAX: Final = 1_000 << 20
+RESULT_BYTES_MAX: Final = 1_000 << 20  # This limits only what is not a file, such as an exception.
 _ENDS: Final = {signal.SIGTERM, signal.SIGHUP, signal.SIGINT, signal.SIGCHLD, signal.SIGUSR1}
 
 
@@ -49,18 +49,18 @@ def main(asked: Mapping[str, Any]) -> int:
     if system.HAS_PRCTL:
         program_runner.adopt_orphans()
     usual = tempfile.gettempdir()
-    directory = Path(
-        tempfile.mkdtemp(prefix="penstock-", dir=usual if len(os.fsencode(usual)) <= DIRECTORY_BYTES_MAX else "/tmp")
-    )
+    directory = sockets = Path(tempfile.mkdtemp(prefix="penstock-"))
+    if len(os.fsencode(usual)) > DIRECTORY_BYTES_MAX:
+        sockets = Path(tempfile.mkdtemp(prefix="penstock-", dir="/tmp"))
     broker = pool = None
     for descriptor in asked["locks"]:
         os.set_inheritable(descriptor, False)
     try:
-        ranks, endpoint = cores_of() if asked["ranks"] is None else asked["ranks"], f"ipc://{directory}/socket"
+        ranks, endpoint = cores_of() if asked["ranks"] is None else asked["ranks"], f"ipc://{sockets}/socket"
         fork, data = partial(_fork, directory, asked["answer"]), Path(asked["study"] or directory / "data")
         children = {broker := fork(partial(_serve, data, endpoint, asked["study"] is not None))}
         is_ready = partial(_is_serving, data, endpoint)
-        run_pool = partial(_run_pool, directory, is_ready, endpoint, ranks, asked)
+        run_pool = partial(_run_pool, directory, sockets, is_ready, endpoint, ranks, asked)
         if ranks:
             children.add(pool := fork(run_pool))
         has_answered = False
@@ -89,7 +89,8 @@ def main(asked: Mapping[str, Any]) -> int:
         if broker is not None and asked["study"]:
             _stop(broker, signal.SIGINT, STOP_S)  # It writes a checkpoint, so its next start need not replay the log.
         _kill_descendants()
-        shutil.rmtree(directory, ignore_errors=True)
+        for own in {directory, sockets}:
+            shutil.rmtree(own, ignore_errors=True)
 
 
 def _kill_descendants() -> None:
@@ -166,7 +167,7 @@ def _serve(data: Path, endpoint: str, is_kept: bool, output: tuple[int, int]) ->
     storage = config.Storage(max_message_bytes=RESULT_BYTES_MAX)
     if not is_kept:  # The data does not outlive the user's program, so there is no need to wait for fsync.
         storage = config.Storage(max_message_bytes=RESULT_BYTES_MAX, durability="interval", interval_ms=1_000)
-    serve(config_file.override(config.Config(storage=storage), str(data), (endpoint,)), None)
+    serve(config_file.override(config.Config(storage=storage), str(data), (endpoint,)), None, is_private=True)
 
 
 def _open_study(endpoint: str) -> None:
@@ -184,6 +185,7 @@ def _open_study(endpoint: str) -> None:
 
 def _run_pool(
     directory: Path,
+    sockets: Path,
     is_ready: Callable[[], bool],
     endpoint: str,
     ranks: int,
@@ -193,7 +195,7 @@ def _run_pool(
     from ...compute.pool.config import PoolConfig
     from ...compute.pool.pool import run_pool
 
-    tempfile.tempdir = str(directory)
+    tempfile.tempdir = str(sockets)
     sys.path[:] = asked["path"]
     own = {name: os.environ[name] for name in ("PENSTOCK_ENDPOINT",) if name in os.environ}
     config = PoolConfig(

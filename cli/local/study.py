@@ -14,6 +14,7 @@ import click
 
 from ...peers.access import DEAD_SUFFIX
 from ...peers.errors import InvalidArgument, NotFound
+from ...peers.large_values import DIRECTORY
 from ...peers.units import size_text
 from ..common import output
 from ..common.options import CommandGroup, Options, duration
@@ -122,4 +123,5 @@ def _size_of(directory: str) -> int:
     """Return the bytes of a study's data, without the space that the broker has only reserved."""
     from ...client.code.study import DATA, OWN
 
-    return sum(path.stat().st_size for path in Path(directory, OWN, DATA).expanduser().glob("data.*"))
+    data = Path(directory, OWN, DATA).expanduser()
+    return sum(path.stat().st_size for pattern in ("data.*", f"{DIRECTORY}/*") for path in data.glob(pattern))

@@ -20,6 +20,7 @@ import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import cache, partial
+from itertools import chain
 from operator import is_
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
@@ -33,8 +34,8 @@ from ..connection.operations import pool_offers
 from ..connection.steps import Deadline, within
 from ..jobs.functions import VERSIONED_CALL, function_job, other_python, unpicklable
 from ..jobs.spec import JobSpec, PackedJob
+from ..large.parts import has_values
 from ..types.info import PoolOffer
-from . import rows
 from .constants import constants_of
 from .modules import Sources
 from .program import Program, Wishes, may_take_code
@@ -48,6 +49,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("penstock")
 
 ASK_S: Final = 2.0  # the seconds between requests for the list of pools, until a pool can run this Python's pickles
+CLOSE_S: Final = 5.0
 HEADER_S: Final = 0.02  # how long the calls of one `map` share a header
 NO_HEADER: Final[Mapping[str, str]] = {}
 # The job for a call, and a function to call with its future once the call has finished.
@@ -92,12 +94,15 @@ def _pickling() -> ModuleType:
 class CallMaker:
     """Makes the jobs for the calls of one executor. Thread-safe."""
 
-    def __init__(self, connection: Connection, queue: str, options: CallOptions) -> None:
+    def __init__(self, connection: Connection, queue: str, options: CallOptions, may_wait: Callable[[], bool]) -> None:
+        """`may_wait` returns whether earlier calls will finish while the calling thread waits for disk space."""
         self._connection, self._queue, self._options = connection, queue, options
         self._wishes = options.wishes or Wishes()
         self._program = Program(connection, queue, self._wishes)
         self._namespace = options.namespace or os.urandom(6).hex()
-        self._values = SharedValues(connection, self._program, options.delay_s)
+        self._values = SharedValues(connection, self._program.kept, options.delay_s, may_wait)
+        self._state_values: dict[str, list[str]] = {}  # for each stored part of the state, the parts that it names
+        self._with_values: tuple[object, list[str], Mapping[str, str]] = None, [], NO_HEADER  # the cache of `_listing`
         self._lock = threading.RLock()
         self._offers: list[PoolOffer] = []
         self._has_only_old_pools, self._may_take_code = False, True  # what the offers say about the pools
@@ -119,41 +124,66 @@ class CallMaker:
         self, spec: JobSpec, function: Any, prepared: Prepared | None, args: Sequence[Any], kwargs: Mapping[str, Any]
     ) -> Made:
         """Return the job for a call. Raises InvalidArgument if the call cannot be sent."""
-        options, final = self._options, "max_failures" not in spec.options
         used: list[str] = []
+        body, like = self.body_of(spec, function, prepared, args, kwargs, used)
+        return PackedJob(values.pack(body), like.header, like.args), partial(self.finished, used) if used else None
+
+    def body_of(
+        self, spec: JobSpec, function: Any, prepared: Prepared | None, args: Sequence[Any], kwargs: Mapping[str, Any],
+        used: list[str],
+    ) -> tuple[dict[str, Any], PackedJob]:  # fmt: skip
+        """Return the body for a call, and a job that lacks only this body. `used` gets the call's stored values."""
+        options, final = self._options, "max_failures" not in spec.options
         with self._lock:
-            if options.wishes is not None:
-                self._look_around()
-            if options.wishes is not None and options.is_pickled and not self._program.is_refused:
-                task, body, header = self._pickled(function, args, kwargs, prepared, final, used)
-            else:
-                task, body = function_job(function, args, kwargs, options.is_pickled, final, options.pickled_results)
-                has_bundle = options.wishes is not None and not options.is_pickled
-                header = self._header([body["function"].partition(":")[0]], False) if has_bundle else NO_HEADER
-                if header:
-                    inner = getattr(function, "func", function)
-                    self.state.update({id(inner): inner})
+            try:
+                if options.wishes is not None:
+                    self._look_around()
+                if options.wishes is not None and options.is_pickled and not self._program.is_refused:
+                    task, body, header = self._pickled(function, args, kwargs, prepared, final, used)
+                else:
+                    task, body = function_job(
+                        function, args, kwargs, options.is_pickled, final, options.pickled_results
+                    )
+                    has_bundle = options.wishes is not None and not options.is_pickled
+                    header = self._header([body["function"].partition(":")[0]], False) if has_bundle else NO_HEADER
+                    if header:
+                        inner = getattr(function, "func", function)
+                        self.state.update({id(inner): inner})
+            except BaseException:
+                self.release(used)
+                raise
             if self.state.digest and header:
                 header = self._add_state(header)
+            if used:
+                header = self._listing(header, used)
             if (same := self._packed) is None or same[0] is not spec or same[1] != task or same[2] is not header:
                 same = self._packed = spec, task, header, spec.with_headers(header)._replace(task=task).pack(b"")
                 if options.is_study:
                     same[3].args[SAVED_VALUES] = DISCARD
-        job = PackedJob(values.pack(body), same[3].header, same[3].args)
-        return job, partial(self._finished, used) if used else None
+        return body, same[3]
+
+    def _listing(self, header: Mapping[str, str], used: list[str]) -> Mapping[str, str]:
+        if self._with_values[0] is not header or self._with_values[1] != used:
+            self._with_values = header, [*used], self._program.listing(header, used)
+        return self._with_values[2]
 
     def _add_state(self, header: Mapping[str, str]) -> Mapping[str, str]:
         if self._with_state[0] is not header or self._with_state[1] != self.state.digest:
             place = os.path.join(self._wishes.secrets, self.state.digest)
-            self._with_state = header, self.state.digest, {**header, STATE: place}
+            parts = self._state_values.get(self.state.digest, [])
+            self._with_state = header, self.state.digest, self._program.listing({**header, STATE: place}, parts)
         return self._with_state[2]
 
     def _keep(self, data: Any) -> str:
-        return self._connection.run(self._program.keep(data, self._options.delay_s))
+        digest = self._connection.run(self._program.keep(data, self._options.delay_s))
+        if not self._wishes.secrets:  # A description has the hashes of its parts, which have the hashes of theirs.
+            named = [it for name, it in self._state_values.items() if type(data) is bytes and name.encode() in data]
+            self._state_values[digest] = [digest, *chain.from_iterable(named)]
+        return digest
 
-    def _finished(self, used: Sequence[str], future: Any) -> None:
-        """Release the large stored values of a call. A failed call keeps them, because its job may be retried."""
-        if future.cancelled() or future.exception() is None:
+    def finished(self, used: Sequence[str], future: Any) -> None:
+        """Release the stored values of a call. With an older broker, a failed call keeps them for a retry."""
+        if has_values(self._connection) or future.cancelled() or future.exception() is None:
             self.release(used)
 
     def prepare(self, function: Callable[..., Any]) -> Prepared | None:
@@ -199,6 +229,15 @@ class CallMaker:
                 self._header((), False)  # Only storing the bundle shows whether the broker refuses it.
             return self._options.wishes is not None and not self._program.is_refused
 
+    def takes_blocks(self) -> bool:
+        """Return whether all pools can run blocks of this executor's calls."""
+        options = self._options
+        with self._lock:
+            self._look_around()
+            if options.is_pickled and not (VERSIONED_CALL in self._runs and self.sends_code()):
+                return False
+            return options.is_local or (bool(self._offers) and all(offer.runs_blocks for offer in self._offers))
+
     def release(self, used: Sequence[str]) -> None:
         """Record that a call has finished using the stored values with these hashes.
 
@@ -206,16 +245,10 @@ class CallMaker:
         """
         self._values.release(used)
 
-    def remove(self) -> None:
-        """Delete the bundles and large values that this executor has stored.
-
-        If the broker is unreachable, they expire later.
-        """
+    def close(self, has_failures: bool) -> None:
+        """Release the bundles and large values of this executor. If the broker is unreachable, it does so later."""
         with self._lock, suppress(PenstockError):
-            steps = rows.remove(
-                self._connection, self._program.place.table, [*{*self._program.keys}, *self._values.keys]
-            )
-            self._connection.run(within(Deadline(ASK_S + len(self._values.keys)), steps))
+            self._connection.run(within(Deadline(CLOSE_S), self._program.kept.close(keeps_rows=has_failures)))
 
     def why_never(self) -> InvalidArgument | None:
         """Return an error if all of the queue's pools that run pickled calls have another Python version.
@@ -229,6 +262,8 @@ class CallMaker:
 
     def _look_around(self) -> None:
         now_s = time.monotonic()
+        if not self._program.kept.is_claimed:
+            self._claim_again()
         if now_s >= self._variables_s and not self._options.is_local:
             self._variables_s = now_s + ASK_S / 10
             warn_of_unsent_variables(self._wishes.env)
@@ -244,8 +279,18 @@ class CallMaker:
         if self._options.initializer is not None and self._start is None:
             findings = self._findings()
             pickled = self._dump(self._options.initializer, findings, None)
-            packed = self._values.pack(pickled, [], at_once=True)
-            self._program.initializer, self._start = values.pack(packed), findings
+            packed = self._values.pack(pickled, used := list[str](), at_once=True, is_code=True)
+            self._program.initializer, self._program.initial_values, self._start = values.pack(packed), used, findings
+
+    def _claim_again(self) -> None:
+        """Claim the stored values in a new session, and arrange to store again what the broker has lost."""
+        lost = {*self._connection.run(self._program.kept.claim_again())}
+        self._of_map = None, 0.0, NO_HEADER
+        if not lost.isdisjoint(self._program.initial_values):
+            self._start = None
+        if not lost.isdisjoint(self._state_values):
+            self._state_values = {}
+            self.state.store_again()
 
     def _findings(self) -> Findings:
         findings: Findings = _pickling().Findings(
@@ -253,17 +298,14 @@ class CallMaker:
         )
         return findings
 
-    def _dump(self, value: Any, findings: Findings, arguments: Sequence[Any] | None) -> Pickled:
-        """Pickle `value`, which is a function or a call's `(args, kwargs)`.
+    def _dump(self, value: Any, findings: Findings, kwargs: Mapping[str, Any] | None) -> Pickled:
+        """Pickle `value`, which is a function or, if `kwargs` is given, the positional arguments of a call."""
+        from .pickling import dump_arguments, dump_function
 
-        In the second case, `arguments` lists each argument.
-        """
-        from .pickling import dump, dump_function
-
-        if arguments is None and not callable(value):
+        if kwargs is None and not callable(value):
             raise InvalidArgument(f"{value!r} is no function", "give a function, followed by its arguments")
         try:
-            return dump_function(value, findings) if arguments is None else dump(value, findings, arguments)
+            return dump_function(value, findings) if kwargs is None else dump_arguments(value, kwargs, findings)
         except Exception as error:  # pickling runs user code, which can raise anything
             raise unpicklable(error) from error
 
@@ -292,7 +334,7 @@ class CallMaker:
         else:
             findings = self._findings()
             pickled = self._dump(function, findings, None) if prepared is None else prepared.pickled
-            arguments = arguments or self._dump((args, kwargs), findings, [*args, *kwargs.values()])
+            arguments = arguments or self._dump(args, findings, kwargs)
             for other in filter(None, (prepared and prepared.findings, self._start)):
                 findings.modules |= other.modules
                 findings.has_code |= other.has_code
@@ -309,8 +351,9 @@ class CallMaker:
             return *classic(), header
         if roots or not is_of_map:
             self.state.update(roots)
-        used += [] if prepared is None else prepared.used
-        self._values.hold(used)
+        if prepared is not None and prepared.used:
+            self._values.hold(prepared.used)
+            used += prepared.used
         body: dict[str, Any] = {
             "function": self._values.pack(pickled, used) if prepared is None else prepared.packed,
             "arguments": self._values.pack(arguments, used),

@@ -23,7 +23,7 @@ from contextlib import suppress
 from enum import Enum
 from hashlib import sha256
 from importlib import import_module
-from types import BuiltinFunctionType, CellType, CodeType, FunctionType, ModuleType
+from types import BuiltinFunctionType, CellType, CodeType, FunctionType, ModuleType, SimpleNamespace
 from typing import Any, Final, NamedTuple
 
 from ..jobs.spec import is_task
@@ -69,7 +69,8 @@ class Findings:
 
     def __init__(self, sends_mapped: bool = True, writes_mapped: bool = False, sends_state: bool = False) -> None:
         self.sends_state = sends_state
-        self.is_of_globals = False  # true while a function is pickled, and false for arguments
+        self.is_of_globals = False  # true while a function is pickled
+        self.is_of_arguments = False  # true while the arguments of a call are pickled
         # The functions, classes, modules and keys of imported objects in the call. Closures of one code count once.
         self.roots: dict[object, Any] = {}
         self.imports_tasks = False  # true if a copy of the globals of a task could not be pickled
@@ -225,6 +226,15 @@ def dump_atoms(args: Sequence[Any], kwargs: Mapping[str, Any]) -> Pickled | None
     return Pickled(pickle.dumps((args, kwargs), pickle.HIGHEST_PROTOCOL), [], [])
 
 
+def dump_arguments(args: Sequence[Any], kwargs: Mapping[str, Any], findings: Findings) -> Pickled:
+    """Pickle the arguments of a call. Each large argument is pickled separately."""
+    findings.is_of_arguments = True
+    try:
+        return dump((args, kwargs), findings, [*args, *kwargs.values()])
+    finally:
+        findings.is_of_arguments = False
+
+
 def dump(value: object, findings: Findings, apart: Collection[object] = ()) -> Pickled:
     """Pickle a value.
 
@@ -240,15 +250,15 @@ def dump(value: object, findings: Findings, apart: Collection[object] = ()) -> P
         return _Pickler(findings, io.BytesIO()).pickled(value)
 
 
-def dump_result(value: object) -> bytes:
-    """Pickle a result or an exception in a worker process.
+def dump_result(value: object) -> list[Any]:
+    """Pickle a result or an exception in a worker process, and return the pieces. Large arrays are not copied.
 
     Classes that came from the submitting program are pickled by reference, so that the program gets its own classes
     back.
     """
-    file = io.BytesIO()
-    _ResultPickler(file).dump(value)
-    return file.getvalue()
+    pieces: list[Any] = []
+    _ResultPickler(_Writer(pieces.append)).dump(value)
+    return pieces if len(pieces) == 1 else [it.raw() if type(it) is pickle.PickleBuffer else it for it in pieces]
 
 
 class _TooLong(Exception):
@@ -322,6 +332,8 @@ class _Pickler(reducers.Pickler):
                 return import_module, (name,)
         elif _is_mapped(obj):
             return _mapped(obj, findings)
+        elif findings.is_of_arguments and (writable := _as_writable(obj)):
+            return writable
         return super().reducer_override(obj)
 
     def _function(self, function: FunctionType) -> Any:
@@ -434,7 +446,7 @@ class _ResultPickler(reducers.Pickler):
     def reducer_override(self, obj: Any) -> Any:
         if issubclass(type(obj), type) and (key := unpickling.received_key(obj)) is not None:
             return unpickling.class_of, (key,)
-        return super().reducer_override(obj)
+        return _as_writable(obj) or super().reducer_override(obj)
 
     def _definition(self, obj: Any) -> Any:
         keys = [key for key, each in unpickling.received_definitions().items() if each is obj]
@@ -503,6 +515,19 @@ def _names_in_classes(code: CodeType) -> frozenset[str]:
     instructions = [each for body in inner for each in dis.get_instructions(body)]
     loaded, stored = ({it.argval for it in instructions if it.opname == name} for name in ("LOAD_NAME", "STORE_NAME"))
     return frozenset(name for name in loaded - stored if not name.startswith("__"))
+
+
+def _as_writable(value: Any) -> Any:
+    """Return how to pickle a read-only NumPy array so that it arrives writable. Return None for anything else."""
+    if type(value).__name__ != "ndarray" or type(value) is not getattr(numpy := sys.modules.get("numpy"), "ndarray", 0):
+        return None
+    if value.flags.writeable or not value.flags.forc or not value.nbytes:
+        return None  # NumPy pickles a copy of an array that is not contiguous.
+    if value.nbytes < LARGE_BYTES or value.dtype.kind not in "biufc":
+        return value.copy("K").__reduce_ex__(pickle.HIGHEST_PROTOCOL)
+    interface = {**value.__array_interface__, "data": (value.ctypes.data, False)}
+    alias = numpy.asarray(SimpleNamespace(__array_interface__=interface, base=value))  # type: ignore[union-attr]
+    return alias.__reduce_ex__(pickle.HIGHEST_PROTOCOL)
 
 
 def _is_mapped(value: object) -> bool:

@@ -7,24 +7,25 @@ import logging
 import os
 import sys
 import time
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from operator import attrgetter, is_
 from types import CodeType, ModuleType
 from typing import Any, Final, NamedTuple
 
-from ...peers.bundles import NO_USER, Reference
+from ...peers.bundles import Reference
 from ...peers.errors import InvalidArgument, LimitReached, PermissionDenied, ProtocolError, TooLarge
-from ...peers.headers import BUNDLE, BUNDLED, TARGET
+from ...peers.headers import BUNDLE, BUNDLED, TARGET, VALUES
+from ...peers.large_values import listed_in
 from ...peers.units import duration_ms, moment_ms, size_text
 from ..connection.base_connection import BaseConnection
 from ..connection.operations import pool_offers
 from ..connection.steps import Steps
 from ..jobs.functions import EVERYTHING
-from ..session.request import Request
 from ..types.info import PoolOffer
-from . import autoreload, rows
+from . import autoreload
 from .bundle import BUNDLE_BYTES_MAX, Bundle, digest_of, only_digests
+from .kept import Kept
 from .modules import Source, Sources, loaded_modules, own_path, reachable, sources_of, stamp_of
 from .surroundings import definitions_in, imports_of, library_versions, matching_files, named_variables, script
 
@@ -59,11 +60,10 @@ class Program:
     """
 
     def __init__(self, connection: BaseConnection, queue: str, wishes: Wishes) -> None:
-        self.place = Reference(queue, "", os.urandom(6).hex(), "", "")
+        self.kept = Kept(connection, Reference(queue, "", os.urandom(6).hex(), "", ""))
         self.initializer = b""
+        self.initial_values: list[str] = []  # the names of the initializer's large values
         self.is_refused = False  # true if the broker refuses to store this client's bundles
-        self.keys: list[str] = []  # the row keys of all stored bundles
-        self._connection = connection
         self._wishes = wishes
         self._directory = os.getcwd()
         self._modules: dict[str, ModuleType] = {}
@@ -78,7 +78,7 @@ class Program:
         self._bundle: Bundle | None = None
         self._stored: tuple[Bundle | None, bool] = None, False
         self._header: dict[str, str] = {}
-        self._expires_s = 0.0
+        self._digest = ""  # the hash of the stored bundle
 
     @property
     def has_modules(self) -> bool:
@@ -108,7 +108,7 @@ class Program:
     def header(self, bundle: Bundle, has_sources: bool, delay_s: float) -> dict[str, str] | None:
         """Return the job header that refers to this bundle, or None if `store` has to store the bundle first."""
         is_stored = self._stored[0] is bundle and self._stored[1] == has_sources
-        return self._header if self.is_refused or (is_stored and is_kept(self._expires_s, delay_s)) else None
+        return self._header if self.is_refused or (is_stored and self.kept.has(self._digest, delay_s)) else None
 
     def store(self, bundle: Bundle, has_sources: bool, delay_s: float) -> Steps[dict[str, str]]:
         """Store the bundle in the broker, and return the job header that refers to it.
@@ -120,31 +120,40 @@ class Program:
         _check_size(len(data))
         digest = digest_of(data)
         try:
-            yield from self.find_user()
-            self.keys += yield from rows.store(self._connection, self.place, digest, data, rows.KEPT_S + delay_s)
+            yield from self.kept.add(digest, data, delay_s, is_code=True, is_claimed=False)
         except _REFUSALS as error:
             if self._wishes.is_isolated:
                 raise
             self.is_refused, self._header = True, {}
             log.warning("the code of this program cannot be sent, so pools run their own files: %s", error)
             return self._header
-        reference = self.place._replace(digest=digest, version=bundle.version if has_sources else "")
-        self._header, self._stored = {BUNDLE: str(reference)}, (bundle, has_sources)
-        self._expires_s = time.time() + rows.KEPT_S + delay_s
+        reference = self.kept.place._replace(digest=digest, version=bundle.version if has_sources else "")
+        self._header = self.listing({BUNDLE: str(reference)}, [digest, *self.initial_values])
+        self._stored, self._digest = (bundle, has_sources), digest
         return self._header
 
-    def find_user(self) -> Steps[None]:
-        """Ask the broker for this client's user name, because the row keys of stored bundles must start with it."""
-        if not self.place.user:
-            user = (yield Request("whoami", {})).body["user"]
-            self.place = self.place._replace(user=user or NO_USER)
+    def store_again(self) -> Steps[None]:
+        """Store the latest bundle again, because the broker may have lost it."""
+        bundle, has_sources = self._stored
+        if bundle is not None:
+            yield from self.store(bundle, has_sources, 0)
+
+    def listing(self, header: Mapping[str, str], names: Iterable[str]) -> dict[str, str]:
+        """Return a job header that also lists the large values with these names, so that the job holds them."""
+        ids = dict.fromkeys([*listed_in(header), *self.kept.ids(names)])
+        return {**header, VALUES: " ".join(ids)} if ids else {**header}
+
+    def _stored_header(self, bundle: Bundle, has_sources: bool, delay_s: float) -> Steps[dict[str, str]]:
+        if not self.kept.is_claimed:
+            yield from self.kept.claim_again()
+        header = self.header(bundle, has_sources, delay_s)
+        return (yield from self.store(bundle, has_sources, delay_s)) if header is None else header
 
     def for_task(self, module: str, task: str, delay_s: float) -> Steps[dict[str, str]]:
         """Return the headers for the jobs of a task with `bundle=True`. Raises InvalidArgument."""
         if module == "__main__":
             module = self._add_script(task)
-        bundle = self.look([module])
-        header = self.header(bundle, True, delay_s) or (yield from self.store(bundle, True, delay_s))
+        header = yield from self._stored_header(self.look([module]), True, delay_s)
         return {**header, TARGET: f"{module}:{task}"}
 
     def for_map(self, function: Any, is_pickled: bool, delay_s: float) -> Steps[dict[str, str]]:
@@ -158,9 +167,9 @@ class Program:
         bundle = self.look([str(getattr(function, "__module__", "")), *imported])
         if not self.has_modules:
             return {}
-        has_sources = is_pickled or may_take_code((yield from pool_offers(self.place.queue)), self.place.queue)
-        header = self.header(bundle, has_sources, delay_s)
-        return (yield from self.store(bundle, has_sources, delay_s)) if header is None else header
+        queue = self.kept.place.queue
+        has_sources = is_pickled or may_take_code((yield from pool_offers(queue)), queue)
+        return (yield from self._stored_header(bundle, has_sources, delay_s))
 
     def keep(self, data: Any, delay_s: float) -> Steps[str]:
         """Store a part of the program's state for the workers, and return its hash."""
@@ -169,9 +178,8 @@ class Program:
             with suppress(FileExistsError), open(os.path.join(self._wishes.secrets, digest), "xb") as file:
                 file.write(data)
         else:
-            yield from self.find_user()
             try:
-                self.keys += yield from rows.store(self._connection, self.place, digest, data, rows.KEPT_S + delay_s)
+                yield from self.kept.add(digest, data, delay_s, is_code=True)
             except _REFUSALS:
                 if self._wishes.sends_state:
                     raise
@@ -236,17 +244,12 @@ class Program:
             libraries=self._libraries(),
             log_level=logging.getLogger().level,
             is_isolated=wishes.is_isolated,
-            only_for=self.place.program if wishes.is_exclusive else "",
+            only_for=self.kept.place.program if wishes.is_exclusive else "",
             is_local=wishes.inherited is not None,
         )
 
     def _libraries(self) -> tuple[tuple[str, str], ...]:
         return tuple(sorted(pair for pair in library_versions().items() if pair[0] not in self._sources))
-
-
-def is_kept(expires_s: float, delay_s: float) -> bool:
-    """Return whether stored code or data that expires at `expires_s` lasts long enough for a job with this delay."""
-    return time.time() + delay_s + rows.KEPT_S / 2 < expires_s
 
 
 def delay_of(options: Mapping[str, Any]) -> float:

@@ -1,4 +1,4 @@
-"""Stores bundles and large values in a queue's code table, as rows of at most 4 MiB, and reads them back."""
+"""Reads and writes a queue's code table. Before 0.5.0, it held bundles and large values as rows of at most 4 MiB."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ...peers.bundles import TABLE_OPTIONS, Reference
 from ...peers.errors import AlreadyExists, InvalidArgument, NotFound
+from ...peers.large_values import Buffer
 from ...peers.limits import CHANGES_MAX, DELAY_MAX_MS
 from ...peers.queue_options import TABLE
 from ..connection.steps import Steps
@@ -23,9 +24,7 @@ KEPT_DAYS: Final = 30
 KEPT_S: Final = KEPT_DAYS * 86_400
 
 
-def store(
-    connection: BaseConnection, place: Reference, digest: str, data: bytes | memoryview, kept_s: float
-) -> Steps[list[str]]:
+def store(connection: BaseConnection, place: Reference, digest: str, data: Buffer, kept_s: float) -> Steps[list[str]]:
     """Store `data` as rows of the queue's code table, and return their keys. A missing table is created."""
     size, keys = min(ROW_BYTES, connection.session.max_message * 3 // 4), []
 

@@ -1,112 +1,165 @@
-"""Stores each large value of an executor's calls once, and deletes the values that no call needs any more."""
+"""Stores each large value of an executor's calls once, and releases the values that no call needs any more."""
 
 from __future__ import annotations
 
+import logging
+import threading
 import time
-from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
+from ...peers.large_values import INLINE_BYTES, Buffer
 from ..connection.connection import Connection
+from ..large.files import STUDY_BYTES, Files, checksum_of, files_of, sample_of
 from . import rows
 from .bundle import digest_of
-from .program import Program, is_kept
+from .kept import Kept
 
 if TYPE_CHECKING:
     from .pickling import Pickled
 
-# A large value that is used for the first time is sent inside the job, up to this many bytes for each pickle.
-INLINE_BYTES: Final = 4 << 20
-IDLE_BYTES: Final = 256 << 20  # up to this many bytes of stored values that no call uses are kept for later calls
+log = logging.getLogger("penstock")
+
+IDLE_BYTES: Final = 256 << 20  # Up to this many bytes of values that several calls have used are kept for later calls.
 SEEN_MAX: Final = 10_000
+CANDIDATES_MAX: Final = 2  # The most files with the same sample that a value is compared with.
+ROOM_S, WARN_S = 0.02, 10.0
 
 
 @dataclass(slots=True)
 class _Stored:
-    keys: list[str]
     size: int
-    expires_s: float
+    is_repeated: bool
     users: int = 0
 
 
 class SharedValues:
-    """The large values that one executor has stored in the broker. Only the method `release` is thread-safe."""
+    """The large values that one executor has stored. Any thread may call `release`, and one at a time the rest."""
 
-    def __init__(self, connection: Connection, program: Program, delay_s: float) -> None:
-        self._connection, self._program, self._delay_s = connection, program, delay_s
-        self._stored: dict[str, _Stored] = {}  # the most recently used value is last
-        self._seen: dict[str, None] = {}
-        self._released: deque[str] = deque()
+    def __init__(self, connection: Connection, kept: Kept, delay_s: float, may_wait: Callable[[], bool]) -> None:
+        self._connection, self._kept, self._delay_s = connection, kept, delay_s
+        self._files = files_of(connection)
+        self._may_wait = may_wait
+        self._stored: dict[str, _Stored] = {}
+        self._idle: dict[str, int] = {}  # the sizes of the stored values without users, the oldest first
+        self._used_bytes = 0  # the size of the stored values that have users
+        # For each hash or sample that was seen lately, the names under which such values were stored.
+        self._seen: dict[str, list[str]] = {}
+        self._lock = threading.RLock()  # It is never held while this thread waits.
 
-    @property
-    def keys(self) -> list[str]:
-        """The keys of the table rows that hold the stored values."""
-        return [key for stored in self._stored.values() for key in stored.keys]
+    def pack(self, pickled: Pickled, used: list[str], at_once: bool = False, is_code: bool = False) -> list[Any]:
+        """Return a pickle in the form that `unpickling.load` reads, with names in place of the stored values.
 
-    def pack(self, pickled: Pickled, used: list[str], at_once: bool = False) -> list[Any]:
-        """Return a pickle in the form that `unpickling.load` reads, with hashes in place of the stored values.
-
-        A large value is stored in the broker when it is used for the second time, or immediately if `at_once` is true.
-        Its hash is added to `used`, and the value is kept until that hash is passed to `release`.
+        A large value is stored when it is used for the second time, or immediately if `at_once` is true. Its name is
+        added to `used`, and the value is kept until that name is passed to `release`.
         """
         if not pickled.is_large:
             return [pickled.data, [], []]
-        inline_bytes = 0 if at_once else min(INLINE_BYTES, self._connection.session.max_message // 4)
+        quarter, files = self._connection.session.max_message // 4, self._files
+        # Values that are used for the first time are sent inside the job, up to this many bytes together.
+        inline_bytes = 0 if at_once else STUDY_BYTES * files.is_durable if files else min(INLINE_BYTES, quarter)
 
-        def piece(data: bytes | memoryview) -> bytes | str:
+        def piece(data: Buffer) -> bytes | str:
             nonlocal inline_bytes
-            if len(data) < min(rows.LARGE_BYTES, self._connection.session.max_message // 4):
+            if len(data) < min(rows.LARGE_BYTES, quarter):
                 return bytes(data)
-            digest = digest_of(data)
-            if digest not in self._seen and digest not in self._stored and len(data) <= inline_bytes:
+            mark = sample_of(data) if files else digest_of(data)
+            names = self._seen.pop(mark, None)
+            self._seen[mark] = names or []
+            if len(self._seen) > SEEN_MAX:
+                del self._seen[next(iter(self._seen))]
+            if names is None and mark not in self._stored and len(data) <= inline_bytes:
                 inline_bytes -= len(data)
-                self._remember(digest)
                 return bytes(data)
-            self._use(digest, data)
-            used.append(digest)
-            return digest
+            if files:
+                return self._use_file(files, mark, data, used, is_code)
+            self._use(mark, len(data), names is not None, used)
+            if is_code or not self._kept.has(mark, self._delay_s):
+                self._connection.run(self._kept.add(mark, data, self._delay_s, is_code))
+            return mark
 
         def packed(part: Pickled) -> list[Any]:
             return [piece(part.data), [*map(piece, part.buffers)], [*map(packed, part.parts)]]
 
-        found = packed(pickled)
-        self._remove_idle()
-        return found
+        return packed(pickled)
 
-    def hold(self, digests: Iterable[str]) -> None:
+    def _use_file(self, files: Files, sample: str, data: Buffer, used: list[str], is_code: bool) -> str:
+        """Return the name of a file with exactly these bytes, which is written unless there is one."""
+        names = self._seen[sample]
+        for name in names[::-1]:
+            # Count this call first, so that the file cannot be deleted after the comparison.
+            if self._use(name, None, True, used):
+                if self._kept.has(name, 0) and files.has_contents(name, data):
+                    return name
+                self.release([used.pop()])
+        self._wait_for_room(files, len(data))
+        # An earlier run of a study may have stored the same bytes under this name.
+        name = checksum_of([data]) + sample if files.is_durable else files.new_name([data])
+        is_repeated = bool(names) and (name in names or not files.is_durable)
+        while True:
+            self._use(name, len(data), is_repeated, used)
+            if self._connection.run(self._kept.add(name, data, 0, is_code)):
+                names[:] = [*(it for it in names if it != name), name][-CANDIDATES_MAX:]
+                return name
+            self.release([used.pop()])
+            name = files.new_name([data])
+
+    def _wait_for_room(self, files: Files, size: int) -> None:
+        """Wait for earlier calls to finish while their arguments take more space than is left on the disk."""
+        warn_s = time.monotonic() + WARN_S
+        while (missing := size + self._used_bytes - files.room_bytes()) > 0:
+            self._drop_idle(0)
+            if not self._may_wait():
+                return
+            if time.monotonic() > warn_s:
+                log.warning("waiting for running calls, because %s lacks %d MiB", files.directory, missing >> 20)
+                warn_s = float("inf")
+            self._connection.check()
+            time.sleep(ROOM_S)
+
+    def _use(self, name: str, size: int | None, is_repeated: bool, used: list[str]) -> bool:
+        """Count one more user of a value, and add it to `used`. Without `size`, return False if it is not stored."""
+        with self._lock:
+            if name not in self._stored:
+                if size is None:
+                    return False
+                self._stored[name] = _Stored(size, is_repeated)
+            self._stored[name].is_repeated |= is_repeated
+            self.hold([name])
+        used.append(name)
+        return True
+
+    def hold(self, names: Iterable[str]) -> None:
         """Count one more call that uses these stored values."""
-        for digest in digests:
-            self._stored[digest].users += 1
+        with self._lock:
+            for name in names:
+                stored = self._stored[name]
+                self._idle.pop(name, None)
+                self._used_bytes += 0 if stored.users else stored.size
+                stored.users += 1
 
-    def release(self, digests: Iterable[str]) -> None:
-        """Record that a call has finished using the stored values with these hashes."""
-        self._released.extend(digests)
+    def release(self, names: Iterable[str]) -> None:
+        """Record that a call has finished using the stored values with these names."""
+        with self._lock:
+            for name in names:
+                stored = self._stored[name]
+                stored.users -= 1
+                if not stored.users:
+                    self._used_bytes -= stored.size
+                    if stored.is_repeated:
+                        self._idle[name] = stored.size
+                    else:
+                        self._drop(name)
+            self._drop_idle(IDLE_BYTES)
 
-    def _remember(self, digest: str) -> None:
-        self._seen[digest] = None
-        if len(self._seen) > SEEN_MAX:
-            del self._seen[next(iter(self._seen))]
+    def _drop_idle(self, most: int) -> None:
+        with self._lock:
+            excess = sum(self._idle.values()) - most
+            while excess > 0:
+                excess -= self._idle.pop(name := next(iter(self._idle)))
+                self._drop(name)
 
-    def _use(self, digest: str, data: bytes | memoryview) -> None:
-        stored = self._stored.get(digest)
-        if stored is None or not is_kept(stored.expires_s, self._delay_s):
-            kept_s = rows.KEPT_S + self._delay_s
-            self._connection.run(self._program.find_user())
-            keys = self._connection.run(rows.store(self._connection, self._program.place, digest, data, kept_s))
-            stored = _Stored(keys, len(data), time.time() + kept_s, stored.users if stored else 0)
-        stored.users += 1
-        self._stored.pop(digest, None)
-        self._stored[digest] = stored
-
-    def _remove_idle(self) -> None:
-        while self._released:
-            self._stored[self._released.popleft()].users -= 1
-        idle = {digest: stored for digest, stored in self._stored.items() if not stored.users}
-        excess = sum(stored.size for stored in idle.values()) - IDLE_BYTES
-        for digest, stored in idle.items():
-            if excess <= 0:
-                break
-            del self._stored[digest]
-            excess -= stored.size
-            self._connection.run(rows.remove(self._connection, self._program.place.table, stored.keys))
+    def _drop(self, name: str) -> None:
+        del self._stored[name]
+        self._kept.release([name])

@@ -12,6 +12,7 @@ import threading
 import time
 import weakref
 from abc import ABC, abstractmethod
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Literal, Self
 
@@ -66,6 +67,8 @@ class BaseConnection(ABC):
         # data.
         self.seen = 0
         self.compared_rates: set[tuple[str, str]] = set()  # the (queue, rate) pairs that were checked at submission
+        self.user_name = ""  # the owner of this client's large values, once it is known
+        self.claims: Counter[str] = Counter()  # how many parts of the program need the claim on each large value
         known = None if credentials is None else credentials.token.address
         self.session = Session(endpoints, hello, retry_for_ms, random.Random(), self.now_ms(), known, network_id())
         self.credentials = credentials

@@ -327,7 +327,7 @@ def save_value(queue: str, offset: int, lease: int, name: str, data: bytes) -> S
 
 
 def saved_value(queue: str, offset: int, name: str) -> Steps[bytes | None]:
-    """Return the packed value that a job has saved under this name, or None."""
+    """Return the packed value that a job has saved under this name, which may be a stub, or None."""
     answer = yield _request("job_saved", queue=queue, offset=offset, name=name)
     return wire.unpack_payload(answer.data)[0][0] if answer.data else None
 
@@ -394,7 +394,12 @@ def pool_offers(queue: str | None = None) -> Steps[list[PoolOffer]]:
     while more:
         body = (yield _request("pools", after=after)).body
         found += [
-            PoolOffer(PoolInfo.from_body(item), frozenset(map(tuple, item.get("runs", ()))), item.get("path", ""))
+            PoolOffer(
+                PoolInfo.from_body(item),
+                frozenset(map(tuple, item.get("runs", ()))),
+                item.get("path", ""),
+                "blocks" in item,
+            )
             for item in body["items"]
             if queue is None or queue in item["queues"]
         ]

@@ -61,8 +61,11 @@ class Deadline:
         self._end_s = None if self.timeout_s is None else time.monotonic() + self.timeout_s
 
     def bound(self, request: Request) -> None:
-        """Make the request fail with Timeout if it is still unanswered shortly after the deadline."""
-        if self._end_s is not None:
+        """Make the request fail with Timeout if it is still unanswered shortly after the deadline.
+
+        A timeout limits the wait for a job, and not the download of its large result.
+        """
+        if self._end_s is not None and request.op != "value_read":
             request.deadline_ms = math.ceil(self._end_s * 1000) + LATE_MS  # on the clock of `BaseConnection.now_ms`
 
     @property

@@ -25,7 +25,7 @@ from ..types.info import ACKED
 from ..types.job_ids import Span
 from .completions import OUTCOMES_MAX, WAIT_MS, must_exist, not_ended, outcomes_in, present_cursor, statuses
 from .idle import Patience, explained
-from .outcomes import JobOutcome, Unpacker
+from .outcomes import JobOutcome, Unpacker, fetch_large
 
 REQUESTS_MAX: Final = 100  # the maximum number of concurrent requests about one array
 HELD_BYTES: Final = 64 << 20  # out-of-order results beyond this size go to a temporary file
@@ -225,6 +225,7 @@ class ArrayReading(_Awaited):
         self, queue: str, spans: Sequence[Span], deadline: Deadline, cursor: int = 0, unpack: Unpacker | None = None
     ) -> None:
         super().__init__(queue, spans, deadline)
+        self.keeps_stubs = False  # If true, large results are not downloaded.
         self._unpack = unpack
         self._missing: set[int] | None = None  # offsets still to be read; None until the jobs are known to exist
         self._stream = _Stream(queue, spans, cursor, has_bodies=True)
@@ -245,6 +246,8 @@ class ArrayReading(_Awaited):
             self._missing = {offset for first, count in self._spans for offset in range(first, first + count)}
         outcomes, has_more = yield from self._stream.read(self._wait_ms())
         found = [outcome for outcome in outcomes if outcome.offset in self._missing]
+        if not self.keeps_stubs:
+            yield from fetch_large(found)
         for outcome in found if self._unpack is not None else ():
             outcome._unpack = self._unpack
         if found:

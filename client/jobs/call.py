@@ -22,7 +22,7 @@ from ..connection.traced_steps import Pack, traced
 from ..session.request import OneWayRequest, Request
 from . import idle, other_code
 from .idle import why_late
-from .outcomes import PARK_MS, JobOutcome
+from .outcomes import PARK_MS, JobOutcome, fetch_large
 from .spec import JobSpec
 
 TTL_OVER = "its time to live was over"  # the broker's reason for a job whose ttl has expired
@@ -68,8 +68,9 @@ def _call(
             raise Timeout(f"job {queue}/{offset} is {status} and did not end {late}", hint)
         wait_ms = deadline.wait_ms(PARK_MS)
         request = yield Request("job_result", {**job_args, "wait_ms": wait_ms}, wait_ms=wait_ms, orphaned=abandon)
-    yield OneWayRequest("job_forget", job_args)
     outcome = JobOutcome.from_answer(queue, offset, request)
+    yield from fetch_large([outcome])
+    yield OneWayRequest("job_forget", job_args)
     yield from other_code.mark(queue, request.body, [outcome])
     outcome._unpack = spec.unpack
     return outcome.result()

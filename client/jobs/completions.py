@@ -8,27 +8,28 @@ jobs that finished without an outcome (acked by a plain consumer, or expired). `
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Sequence
-from typing import Generic, TypeVar
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+from typing import Any, Generic, TypeVar
 
 from ...peers import wire
 from ...peers.errors import NotFound, PermissionDenied, Timeout
 from ...peers.job_status import UNFINISHED, JobStatus
-from ...peers.limits import STATUSES_MAX
+from ...peers.limits import RANGES_MAX, STATUSES_MAX
 from ...peers.units import Duration
 from ..connection.steps import Deadline, Steps, within
 from ..session.request import Request
 from ..types.checks import several
 from ..types.info import ACKED, JobInfo
-from ..types.job_ids import spans_of
+from ..types.job_ids import Span, spans_of
 from ..types.queues import unfinished
 from . import other_code
 from .idle import Patience, explained
 from .job import BaseJob
-from .outcomes import JobOutcome
+from .outcomes import JobOutcome, fetch_large
 
 WAIT_MS = 1_000  # how long to wait for outcomes before checking for jobs that finished without a stored outcome
 OUTCOMES_MAX = 5_000  # the maximum number of outcomes in one reply
+OTHERS_BYTES = 64 << 10  # a waiting program tolerates this many bytes of other programs' results in one reply
 
 J = TypeVar("J", bound=BaseJob)
 
@@ -54,13 +55,49 @@ class OutcomeStream:
         self.cursor = cursor
         self.logged: Sequence[int] = ()  # the offsets of the jobs in the latest reply that have log lines
         self._queue = queue
+        self._is_choosy = False  # true if most results probably belong to other programs
 
     def read(self, wait_ms: int) -> Steps[list[JobOutcome]]:
-        """Return the next outcomes, or [] if no job finishes within `wait_ms`."""
-        args = {"queue": self._queue, "after": self.cursor, "limit": OUTCOMES_MAX, "wait_ms": wait_ms}
+        """Return the next outcomes, or [] if no job finishes within `wait_ms`. Large results are stubs."""
+        return (yield from self._read(wait_ms, {}))
+
+    def _read(self, wait_ms: int, more: Mapping[str, Any]) -> Steps[list[JobOutcome]]:
+        args = {"queue": self._queue, "after": self.cursor, "limit": OUTCOMES_MAX, "wait_ms": wait_ms, **more}
         answer = yield Request("outcomes", args, wait_ms=wait_ms)
         found = yield from outcomes_in(self._queue, answer)
         self.cursor, self.logged = int(answer.body["next"]), answer.body.get("logged", ())
+        return found
+
+    def read_own(self, wait_ms: int, own: Callable[[], Container[int]], may_filter: bool) -> Steps[list[JobOutcome]]:
+        """Like `read`, but avoid the results of other programs. `own` returns the offsets of the caller's jobs.
+
+        The outcomes of other jobs are returned too, but may lack their results. After a reply that had nothing, or that
+        had large results of other jobs, the outcomes are first read without results. `may_filter` is false for a broker
+        that cannot do that.
+        """
+        before, was_choosy = self.cursor, self._is_choosy
+        found = yield from self._read(wait_ms, {"bodies": False} if was_choosy else {})
+        offsets = own()
+        if not was_choosy:
+            wasted = sum([len(it.data) for it in found if it.data and it.offset not in offsets])
+            self._is_choosy = may_filter and (not found or wasted > OTHERS_BYTES)
+            return found
+        wanted = sorted([it.offset for it in found if it.offset in offsets])
+        self._is_choosy = len(wanted) < len(found) or not found
+        others = [it for it in found if it.offset not in offsets]
+        return others + (yield from self._with_results(before, self.cursor, spans_of(wanted)))
+
+    def _with_results(self, cursor: int, end: int, spans: Sequence[Span]) -> Steps[list[JobOutcome]]:
+        """Read the outcomes of some jobs again, with their results. They lie between the two log positions."""
+        found: list[JobOutcome] = []
+        for first in range(0, len(spans), RANGES_MAX):
+            jobs, after = spans[first : first + RANGES_MAX], cursor
+            count = len(found) + sum([count for _, count in jobs])
+            while after < end and len(found) < count:
+                args = {"queue": self._queue, "after": after, "limit": OUTCOMES_MAX, "wait_ms": 0, "jobs": jobs}
+                answer = yield Request("outcomes", args)
+                found += yield from outcomes_in(self._queue, answer)
+                after = int(answer.body["next"]) if answer.body["outcomes"] or answer.body.get("more") else end
         return found
 
 
@@ -145,6 +182,7 @@ class Completions(Generic[J]):
             yield from self._patience.look({name: spans_of(sorted(offsets)) for name, offsets in self._waiting.items()})
         outcomes = yield from self._streams[queue].read(self._deadline.wait_ms(wait_ms // len(self._waiting)))
         ended: list[J] = []
+        yield from fetch_large(outcome for outcome in outcomes if outcome.offset in waiting)
         for outcome in outcomes or (yield from ended_without_outcome(queue, waiting)):
             for job in waiting.pop(outcome.offset, ()):
                 job.ended(outcome)
@@ -215,6 +253,7 @@ def _drain(queue: str, deadline: Deadline) -> Steps[list[JobOutcome]]:
         waiting = unfinished(body)
         wait_ms = deadline.wait_ms(WAIT_MS) if waiting else 0
         while outcomes := (yield from stream.read(wait_ms)):
+            yield from fetch_large(outcomes)
             found.update((outcome.offset, outcome) for outcome in outcomes)
             wait_ms = 0
             patience.renew()

@@ -13,15 +13,22 @@ import sys
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Sequence
 from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
-from typing import Any, NamedTuple, TypeAlias
+from copy import copy
+from functools import partial
+from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 from ...peers.errors import JobFailed, NoQuorum, PenstockError, SessionExpired, Timeout
-from ...peers.headers import TASK
+from ...peers.headers import CALL, TASK
 from ...peers.job_status import IN_HAND, UNFINISHED, JobStatus
+from ...peers.large_values import MARK, MARK_AT
+from ...peers.version import PROTOCOLS, TASKS_PROTOCOL
 from ..connection.operations import cancel_jobs
+from ..connection.steps import Steps
+from ..large.files import files_of
+from ..large.stubs import least_spread, opened_pickle, whole, with_stubs
 from ..messages.producer import Producer
 from ..messages.receipt import Receipt
 from ..types.job_errors import INITIALIZER_FAILED, is_crash, kind_of, original
@@ -35,6 +42,7 @@ from .keeping import keep_together
 from .outcomes import REASON_OF_CANCEL, JobOutcome, Unpacker
 from .printed import LogPrinter
 from .spec import PackedJob
+from .spent import SpentResults
 
 log = logging.getLogger("penstock")
 
@@ -44,6 +52,9 @@ NOT_LEASED = UNFINISHED - IN_HAND
 LOOKS = {PATIENCE_S * 1000 // WAIT_MS * 10**times for times in range(5)}
 LOOK_EACH = 5  # check the pools' Python versions each time that this many requests for outcomes return nothing
 PRINT_S = 1.0
+FILTER_REVISION = PROTOCOLS[TASKS_PROTOCOL].revision  # Such a broker can send outcomes without their results.
+
+T = TypeVar("T")
 
 
 def broken_pool(cause: Exception) -> Exception:
@@ -74,6 +85,19 @@ def _unpickled(classes: namesakes.Reached | None, load: Callable[..., Any], *arg
         raise process_lost(f"unpickling the outcome of a call raised {error!r}") from error
     finally:
         namesakes.reached.reset(token)
+
+
+def exception_of(outcome: JobOutcome, error: Exception, pickled: bool, classes: namesakes.Reached | None) -> Exception:
+    """Return the exception that a future raises for an outcome with this `error`. Unpickling can raise anything."""
+    raised: Exception | None = _unpickled(classes, original, outcome.data, pickled)
+    if raised is not None:
+        raised.__cause__ = error
+        return raised
+    if kind_of(outcome.data) == INITIALIZER_FAILED:
+        return broken_pool(error)
+    if isinstance(error, JobFailed) and is_crash(outcome.data, outcome.reason):
+        return process_lost(error.message, error.traceback, error.rank)
+    return error
 
 
 class _Known(NamedTuple):
@@ -109,6 +133,9 @@ class JobFuture(Future[Any]):
     """
 
     _unread: Unread | None = None
+    _is_streamed = False  # true if the result is read only once, so that the broker need not keep it for long
+    _is_withdrawn = False  # true once the program has tried to cancel the call
+    _rest: Sequence[JobFuture] = ()  # for a block of calls, the futures of the calls that it has left to single jobs
 
     def __init__(self, reader: FutureReader, receipt: Receipt | _Known, pickled: bool = False) -> None:
         super().__init__()
@@ -154,23 +181,17 @@ class JobFuture(Future[Any]):
         error: Exception | None = outcome.error
         try:
             if error is None:
-                value = _unpickled(self._classes, pickle.loads, outcome.value) if self._pickled else outcome.value
+                value = self._reader.value_of(outcome, self._pickled, self._classes)
             else:
-                raised = _unpickled(self._classes, original, outcome.data, self._pickled)
+                error = exception_of(outcome, error, self._pickled, self._classes)
         except Exception as exception:  # unpickling can raise anything
             self.fail(exception)
             return
         if error is None:
             with suppress(InvalidStateError):  # the future was cancelled at the same moment
                 self.set_result(value)
-            return
-        if raised is not None:
-            raised.__cause__, error = error, raised
-        elif kind_of(outcome.data) == INITIALIZER_FAILED:
-            error = broken_pool(error)
-        elif isinstance(error, JobFailed) and is_crash(outcome.data, outcome.reason):
-            error = process_lost(error.message, error.traceback, error.rank)
-        self.fail(error)
+        else:
+            self.fail(error)
 
     def fail(self, error: Exception) -> None:
         """Resolve the future with an exception. The executor calls this; applications do not."""
@@ -216,7 +237,7 @@ class StoredResult:
 
     def result(self, timeout: float | None = None) -> Any:
         _mark_read(self)
-        return _unpickled(self._classes, pickle.loads, self._outcome.value) if self._pickled else self._outcome.value
+        return self._reader.value_of(self._outcome, self._pickled, self._classes)
 
     def future(self) -> JobFuture:
         """Return a real future that has this result."""
@@ -240,6 +261,11 @@ def _with_twins(future: JobFuture | None) -> Iterator[JobFuture]:
         future = future._twin
 
 
+def _is_call(job: PackedJob) -> bool:
+    """Return whether a job is a pickled call, whose maker has already decided which values to store."""
+    return str((job.header or {}).get(TASK)).startswith(CALL)
+
+
 def _settle(future: JobFuture, outcome: JobOutcome) -> None:
     try:
         future.settle(outcome)
@@ -259,7 +285,7 @@ def withdraw(futures: Collection[JobFuture | StoredResult], running: bool = Fals
     """
     for future in futures:  # Nobody will read these results, so an equal call need not be another sample.
         _mark_read(future)
-    waiting = [future for future in futures if isinstance(future, JobFuture) and not future.done()]
+    waiting = [it for each in futures if isinstance(each, JobFuture) for it in (each, *each._rest) if not it.done()]
     if waiting:
         with suppress(PenstockError):
             if running:
@@ -283,6 +309,8 @@ class FutureReader:
         # the error for all futures, set when the broker of `Executor.local` has exited
         self.lost: Exception | None = None
         self.interrupt_study: Callable[[], None] | None = None  # `LocalBroker.interrupt`, if this is a study
+        self.spent = SpentResults(producer._connection, self.queue)
+        self._least_spread = least_spread(producer._connection)
         self._printer = LogPrinter(self.queue, prints)
         self._is_patient = is_patient
         self._printed_s = 0.0
@@ -295,6 +323,7 @@ class FutureReader:
         self._rewind: int | None = None  # the earliest log position from which adopted jobs need outcomes
         self._arrays: deque[list[Receipt | _Known]] = deque()  # the jobs of each `map` that is not declared yet
         self._reading = False
+        self._thread: threading.Thread | None = None
         self._idle_reads = 0  # the number of consecutive requests for outcomes that returned none
 
     def submit(
@@ -303,19 +332,72 @@ class FutureReader:
         pickled: bool = False,
         begun: Begun | None = None,
         unpack: Unpacker | None = None,
+        make: Callable[[FutureReader, Receipt, bool], JobFuture] = JobFuture,
     ) -> JobFuture:
         """Submit a job, and return its future.
 
         The future is appended to `begun` before this method can block, so that the caller can cancel it after Ctrl-C.
         """
+        if len(job.body) >= self._least_spread and not (
+            _is_call(job) and len(job.body) < self._producer._connection.session.max_message // 2
+        ):
+            return self._submit_large(job, pickled, begun, unpack, make)
+        return self._submit(job, pickled, begun, unpack, make)
+
+    def _submit(
+        self,
+        job: PackedJob,
+        pickled: bool,
+        begun: Begun | None,
+        unpack: Unpacker | None,
+        make: Callable[..., JobFuture],
+    ) -> JobFuture:
         # Hold the lock, or the reader thread could read the job's outcome before its future is in `_sent`.
         with self._changed:
             if self._shape.args is not job.args:
                 self._shape = Shape(job.args)
             receipt = self._producer._gather_at_once(job.body, job.header, self._shape)
-            future = self._add(JobFuture(self, receipt, pickled), job, unpack, begun)
+            future = self._add(make(self, receipt, pickled), job, unpack, begun)
         self._producer._wait_if_crowded()
         return future
+
+    def _submit_large(self, job: PackedJob, *arguments: Any) -> JobFuture:
+        """Store the large arguments in a job's body, and then submit the job."""
+
+        def send(bodies: list[bytes]) -> Steps[JobFuture]:
+            future = self._submit(job._replace(body=bodies[0]), *arguments)
+            self._producer.send_open()  # The job must reach the broker before its values are released.
+            yield from ()
+            return future
+
+        return self._run(with_stubs(self._producer._connection, self.queue, [job.body], send))
+
+    def value_of(self, outcome: JobOutcome, pickled: bool, classes: namesakes.Reached | None) -> Any:
+        """Return the value of a job that is done. `classes` is set if the outcome comes from another call."""
+        if outcome.data is None or not outcome.data.startswith(MARK, MARK_AT):
+            return _unpickled(classes, pickle.loads, outcome.value) if pickled else outcome.value
+        stub, outcome = outcome.data, copy(outcome)
+        if not pickled:
+            outcome.data = self._download(partial(whole, self.queue, outcome.offset, stub))
+            return outcome.value
+        outcome._warn_of_other_code()
+        files = files_of(self._producer._connection)
+        with opened_pickle(self._download, files, self.queue, outcome.offset, stub, classes is not None) as file:
+            return _unpickled(classes, pickle.load, file)
+
+    def _download(self, steps: Callable[[], Steps[T]]) -> T:
+        """Read a part of a large result. Keep trying during an outage, as for the outcomes themselves."""
+        while True:
+            try:
+                return self._run(steps())
+            except (Timeout, NoQuorum, SessionExpired) as error:
+                if not threading.main_thread().is_alive():
+                    raise
+                log.warning("a result of %r cannot be read: %s; trying again", self.queue, error)
+
+    def will_progress(self) -> bool:
+        """Return whether futures are pending, and can finish while the calling thread waits."""
+        return self._reading and threading.current_thread() is not self._thread
 
     def adopt(
         self, offset: int, cursor: int, job: PackedJob | None, pickled: bool, unpack: Unpacker | None
@@ -345,7 +427,8 @@ class FutureReader:
         if not self._reading:
             self._reading = True
             self._printed_s = time.monotonic()
-            threading.Thread(target=self._read, name=f"futures of {self.queue}").start()
+            self._thread = threading.Thread(target=self._read, name=f"futures of {self.queue}")
+            self._thread.start()
 
     def keep(self, calls: Begun) -> None:
         """Let the reader thread declare the calls of a `map` as one array, once their jobs are stored."""
@@ -370,6 +453,8 @@ class FutureReader:
         in any case, and its result is refused. A future that has only joined a job is cancelled without that job.
         """
         futures = [*futures]
+        for future in futures:
+            future._is_withdrawn = True
         joined = [future for future in futures if future._is_joined and not future.done()]
         for future in joined:
             future._end_cancelled()
@@ -497,24 +582,31 @@ class FutureReader:
         return min([future._receipt.log_index for _, future in stored], default=None)
 
     def _settle(self, stream: OutcomeStream) -> None:
-        outcomes = self._run(stream.read(WAIT_MS))
+        may_filter = not self._is_patient and self._producer._connection.session.revision >= FILTER_REVISION
+        outcomes = self._run(stream.read_own(WAIT_MS, self._own, may_filter))
         self._idle_reads = 0 if outcomes else self._idle_reads + 1
         if self._idle_reads % LOOK_EACH == 1:
             self._fail_for_other_python()
         if self._idle_reads in LOOKS and self._waiting and not self._is_patient:
             self._warn_if_not_taken()
-        self._admit()  # some of the outcomes just read may belong to jobs that were sent during the read
         self._print(stream.logged)
         for outcome in outcomes or self._run(ended_without_outcome(self.queue, list(self._waiting))):
             with self._changed:
                 future = self._waiting.pop(outcome.offset, None)
+            is_spent = future is not None and (future._is_streamed or self.spent.takes_all)
             while future is not None:
                 _settle(future, outcome)
                 future._twin, future = None, future._twin
+            if is_spent:
+                self.spent.add(outcome)
         if not outcomes:
             with self._changed:  # Stop waiting for other programs' jobs if all futures that joined them are cancelled.
                 for offset in [at for at, it in self._waiting.items() if all(map(Future.done, _with_twins(it)))]:
                     del self._waiting[offset]
+
+    def _own(self) -> Container[int]:
+        self._admit()  # some of the outcomes just read may belong to jobs that were sent during the read
+        return self._waiting
 
     def _print(self, logged: Iterable[int]) -> None:
         """Print the logs of jobs that have just finished and, once a second, the new lines of running jobs."""

@@ -26,11 +26,12 @@ from ..connection import operations
 from ..connection.base_connection import BaseConnection, Consistency
 from ..connection.steps import Deadline, Steps, once_each, within
 from ..connection.sync_methods import SyncMethods
+from ..large.stubs import saved_whole
 from ..session.request import OneWayRequest, Request
 from ..types.info import JobInfo, Reason
 from . import other_code
 from .idle import explained, with_idle_warning
-from .outcomes import PARK_MS, JobOutcome, Unpacker
+from .outcomes import PARK_MS, JobOutcome, Unpacker, fetch_large
 from .read_ahead import read_ahead_of
 
 if TYPE_CHECKING:
@@ -116,13 +117,12 @@ class BaseJob:
     def _saved(self, name: str) -> Steps[Any]:
         from ..values.saved_types import SavedTypes  # imported here because few programs need it
 
-        data = yield from operations.saved_value(self.queue, self.offset, name)
+        data = yield from saved_whole(self.queue, self.offset, name)
         if data is None:
             return None
-        shapes = yield from operations.saved_value(self.queue, self.offset, SAVED_TYPES)
-        types = SavedTypes(shapes)
+        types = SavedTypes((yield from saved_whole(self.queue, self.offset, SAVED_TYPES)))
         is_missing = name in types.shapes and not types.entry(name, data)
-        if is_missing and data != (yield from operations.saved_value(self.queue, self.offset, name)):
+        if is_missing and data != (yield from saved_whole(self.queue, self.offset, name)):
             return (yield from self._saved(name))  # The job has replaced the value and its types in the meantime.
         return types.unpack(data, types.entry(name, data), is_needed=False)
 
@@ -153,6 +153,7 @@ class BaseJob:
             if status not in UNFINISHED:
                 outcome = JobOutcome.from_answer(self.queue, self.offset, request)
                 yield from other_code.mark(self.queue, request.body, [outcome])
+                yield from fetch_large([outcome])
                 self.ended(outcome)
             elif deadline.over:
                 late = f"within {deadline.timeout_s:g} s" if deadline.timeout_s else "yet"

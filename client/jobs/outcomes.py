@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any, TypeAlias
 
 from ...peers import values, wire
 from ...peers.errors import JobCancelled, JobFailed, NotFound, PenstockError
 from ...peers.job_status import JobStatus, status_in
+from ...peers.large_values import MARK, MARK_AT
+from ..connection.steps import Steps
+from ..large.stubs import whole
 from ..session.request import Request
 from ..types.info import ACKED
 from ..types.job_errors import job_failed
@@ -59,8 +62,12 @@ class JobOutcome:
     def value(self) -> Any:
         """The value that the task returned, or `None` if the job did not succeed."""
         if self._other_code:
-            other_code.warn(self.id, *self._other_code)
+            self._warn_of_other_code()
         return (self._unpack or values.unpack)(self.data) if self.status == _DONE and self.data else None
+
+    def _warn_of_other_code(self) -> None:
+        if self._other_code:
+            other_code.warn(self.id, *self._other_code)
 
     @property
     def _has_result(self) -> bool:
@@ -79,8 +86,7 @@ class JobOutcome:
             case JobStatus.DONE:
                 return NotFound(f"job {self.id} is done, and has no result: {ACKED}", "only `complete` stores a result")
             case JobStatus.DEAD:
-                if self._other_code:
-                    other_code.warn(self.id, *self._other_code)
+                self._warn_of_other_code()
                 return job_failed(self.id, self.data, self.reason)
             case JobStatus.CANCELLED:
                 why = "" if self.reason == REASON_OF_CANCEL else self.reason or ""
@@ -99,3 +105,13 @@ class JobOutcome:
 
     def __repr__(self) -> str:
         return f"<JobOutcome {self.id} {self.status}>"
+
+
+def fetch_large(outcomes: Iterable[JobOutcome]) -> Steps[None]:
+    """Download the results that these outcomes have as stubs. An outcome whose result is gone by now has expired."""
+    for outcome in outcomes:
+        if outcome.data and outcome.data.startswith(MARK, MARK_AT) and outcome.status == _DONE:
+            try:
+                outcome.data = yield from whole(outcome.queue, outcome.offset, outcome.data)
+            except NotFound:
+                outcome.status, outcome.data, outcome.reason = JobStatus.EXPIRED, None, None

@@ -14,6 +14,7 @@ from weakref import WeakKeyDictionary
 from ...peers import wire
 from ...peers.errors import InvalidArgument, NotFound, PermissionDenied, ProtocolError
 from ...peers.job_status import JobStatus
+from ...peers.large_values import is_stub
 from ..connection.base_connection import BaseConnection
 from ..connection.steps import Steps
 from ..session.request import Request
@@ -66,7 +67,7 @@ class ReadAhead:
             bodies = iter(wire.unpack_payload(answer.data)[0] if answer.data else ())
             for start, count, status, reason in answer.body["outcomes"]:
                 for offset, body in zip(range(start, start + count), bodies, strict=False):
-                    if status == JobStatus.DONE and body and not reason:
+                    if status == JobStatus.DONE and body and not reason and not is_stub(body):
                         found[offset] = JobOutcome(queue, offset, status, body, None)
             yield from other_code.mark(queue, answer.body, [*found.values()])
         self._fetched = key, until_s, found

@@ -16,6 +16,7 @@ from ..connection import operations
 from ..connection.base_connection import BaseConnection
 from ..connection.steps import Steps, once_each
 from ..connection.sync_methods import SyncMethods
+from ..large.stubs import with_stubs
 from ..types.headers import Header
 from ..types.info import ScheduleInfo
 from ..types.message_options import PoolOptions, RepeatableOptions
@@ -128,7 +129,8 @@ class Schedules(SyncMethods, BaseSchedules[Job]):
         if (cron is None) == (every is None):
             raise InvalidArgument(f"cron is {shown(cron)}, every is {shown(every)}", "give one of them")
         asked |= {"cron": cron} if every is None else {"every_ms": duration_ms(every, "every")}
-        return self._run(with_queue(self._connection, spec, partial(_add, asked, packed, header, body is None)))
+        steps = partial(_add, self._connection, asked, packed, header, body is None)
+        return self._run(with_queue(self._connection, spec, steps))
 
     def list(self) -> list[ScheduleInfo]:
         """Return all schedules, sorted by name."""
@@ -180,7 +182,9 @@ class Schedules(SyncMethods, BaseSchedules[Job]):
         return self._run(once_each(once, self._run_now(name)))
 
 
-def _add(asked: Mapping[str, Any], body: bytes, header: Header, is_job: bool) -> Steps[ScheduleInfo]:
+def _add(
+    connection: BaseConnection, asked: Mapping[str, Any], body: bytes, header: Header, is_job: bool
+) -> Steps[ScheduleInfo]:
     former = None
     with suppress(NotFound, PermissionDenied):
         former = (yield from operations.describe_schedule(asked["name"])) if asked["replace"] else None
@@ -189,7 +193,11 @@ def _add(asked: Mapping[str, Any], body: bytes, header: Header, is_job: bool) ->
     with suppress(ProtocolError):  # An older broker may not know the requests about pools.
         if is_job and TASK not in (header or {}) and (task := (yield from _inferred_task(asked["queue"], former))):
             header = {**(header or {}), TASK: task, INFERRED: True}
-    return (yield from operations.add_schedule(asked, wire.pack_payload([body], [header] if header else None)))
+
+    def add(bodies: list[bytes]) -> Steps[ScheduleInfo]:
+        return operations.add_schedule(asked, wire.pack_payload(bodies, [header] if header else None))
+
+    return (yield from with_stubs(connection, asked["queue"], [body], add) if is_job else add([body]))
 
 
 def _strict(headers: Mapping[str, Any]) -> dict[str, Any]:

@@ -12,6 +12,7 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from ...peers.errors import PenstockError
+from ...peers.large_values import inline_size
 from ...peers.limits import RANGES_MAX
 from ...peers.runs import RunFields, within
 
@@ -71,6 +72,8 @@ class Settlement:
         if bodies is not None and self.bodies is not None:
             self.bodies += bodies
             self.size += sum(map(len, bodies))
+            if len(bodies) == 1:  # A pool completes a job with a large result by itself.
+                self.size += inline_size(bodies[0]) - len(bodies[0])
 
     def request_args(self) -> dict[str, Any]:
         """Return the arguments of the request for this settlement."""

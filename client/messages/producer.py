@@ -19,6 +19,7 @@ from ..connection.base_connection import BaseConnection
 from ..connection.closing import Closing
 from ..connection.steps import Deadline, Steps, Wait
 from ..connection.sync_methods import SyncMethods
+from ..large.stubs import with_stubs
 from ..session.request import Request
 from ..types.checks import as_bytes, several
 from ..types.headers import Header, Headers, many_headers, one_header, with_own, with_own_each
@@ -122,11 +123,15 @@ class BaseProducer(Generic[R]):
 
         This generator is for internal use.
         """
-        batch = Batch(Shape(args) if args else None)
-        batch.bodies, batch.headers = bodies, headers
-        receipt = self._send_batch(batch)
-        yield from self._room()
-        return receipt
+
+        def send(bodies: list[bytes]) -> Steps[R]:
+            batch = Batch(Shape(args) if args else None)
+            batch.bodies, batch.headers = bodies, headers
+            receipt = self._send_batch(batch)
+            yield from self._room()
+            return receipt
+
+        return with_stubs(self._connection, self.queue, bodies, send) if "jobs" in args else send(bodies)
 
     def _send_all(
         self,

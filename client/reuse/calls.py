@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 from ...peers.job_status import JobStatus
+from ...peers.large_values import is_stub, pieces_of, refs_in
 from ...peers.reuse import CONTINUE, FOUND_MAX, SAVED_VALUES, Stored
 from ..code.calls import Made
 from ..connection.steps import Deadline, Steps
@@ -17,6 +18,7 @@ from ..jobs.futures import Begun, FutureReader, JobFuture, StoredResult, Unread
 from ..jobs.outcomes import JobOutcome, Unpacker
 from ..jobs.spec import JobSpec
 from ..jobs.submit import SUBMIT_BYTES, Batch
+from ..large.files import Files, files_of
 from ..types.job_ids import spans_of
 from .earlier import find_earlier
 from .inputs import trailer_of
@@ -84,8 +86,12 @@ def _submit(target: Target, planned: Sequence[Planned], tally: Tally, begun: Beg
     if stored.has_earlier:
         reader._run(find_earlier(stored, calls, spec.reuse))
     done = sorted({call.offset for call in calls if call.offset is not None and call.state == Stored.DONE})
-    results = reader._run(_results(reader.queue, done, spec.unpack))
-    if is_pickled and (records := {at: it for at, each in results.items() if (it := trailer_of(each.data or b""))}):
+    # The results of a study are loaded when they are read, even after its executor has been shut down.
+    files = files_of(reader._producer._connection)
+    results = reader._run(
+        _results(reader.queue, done, spec.unpack, files if is_pickled and files and files.is_durable else None)
+    )
+    if is_pickled and (records := {at: it for at, each in results.items() if (it := _record_of(each.data or b""))}):
         recorded = [call for call in calls if call.offset in records]
         stored.check_inputs(recorded, [records[call.offset] for call in recorded])
     futures: list[JobFuture | StoredResult | None] = [None] * len(calls)
@@ -121,11 +127,24 @@ def _submit(target: Target, planned: Sequence[Planned], tally: Tally, begun: Beg
     tally.add([call.state for call in calls])
 
 
-def _results(queue: str, offsets: Sequence[int], unpack: Unpacker | None) -> Steps[dict[int | None, JobOutcome]]:
+def _results(
+    queue: str, offsets: Sequence[int], unpack: Unpacker | None, files: Files | None
+) -> Steps[dict[int | None, JobOutcome]]:
+    """Return the results that still exist. With `files`, large results stay in their files."""
     reading, found = ArrayReading(queue, spans_of(offsets), Deadline(None), 0, unpack), dict[int | None, JobOutcome]()
+    reading.keeps_stubs = files is not None
     while not reading.over:
         found |= {it.offset: it for it in (yield from reading.more()) if it.status == JobStatus.DONE and it.data}
+    for offset, outcome in [*found.items()] if files is not None else ():
+        if files and outcome.data and is_stub(outcome.data) and not files.has(*refs_in(pieces_of(outcome.data))[0]):
+            del found[offset]
     return found
+
+
+def _record_of(result: bytes) -> bytes:
+    """Return the record of a call's inputs. In a stub, it is part of the last piece."""
+    last = pieces_of(result)[-1] if is_stub(result) else result
+    return trailer_of(last) if isinstance(last, bytes) else b""
 
 
 def _batches(planned: Sequence[Planned], calls: Sequence[Wanted], most: int) -> Iterator[tuple[Batch, dict[int, Made]]]:

@@ -35,6 +35,7 @@ from ...peers.errors import (
     Unauthenticated,
     from_body,
 )
+from ...peers.large_values import VALUES_REVISION, WITH_STUBS
 from ...peers.users.addresses import Address
 from .error_messages import with_python_names
 from .failure_detector import SILENCE_MS, FailureDetector, Next
@@ -88,6 +89,8 @@ class Session:
         self.epoch = 0
         self.timeout_ms = 60_000
         self.max_message, self.max_batch = 64 * 2**20, 10_000
+        self.max_value = self.max_body = 0  # the largest value, and the largest body with its values
+        self.files: Mapping[str, Any] | None = None  # where a private broker keeps large values
         self.revision = 1  # the protocol revision that the current node supports
         self.read_only = bool(hello.get("read_only"))
         self.known_nodes = KnownNodes(endpoints, address, machine)
@@ -305,6 +308,8 @@ class Session:
             self._window.size, self._window.parked_max = int(limits["window"]), int(limits["parked"])
             self.timeout_ms = int(limits["session_timeout_ms"])
             self.max_message, self.max_batch = int(limits["max_message"]), int(limits["max_batch"])
+            self.max_value, self.max_body = int(limits.get("max_value", 0)), int(limits.get("max_body", 0))
+            self.files = body.get("files") if (self.endpoint or "").startswith("ipc://") else None
             self.revision = int(body.get("revision", 1))
             self._window.frame_max = self.max_message
         except (KeyError, TypeError, ValueError) as error:
@@ -344,6 +349,8 @@ class Session:
             self._send(request, now_ms)
 
     def _send(self, request: Request, now_ms: int) -> None:
+        if request.op in WITH_STUBS and self.revision >= VALUES_REVISION:  # Only now is the revision certain.
+            request.args = {**request.args, "inline_max": 0}
         try:
             self.sends.append(self._window.send(request, self.link, now_ms))
         except (InvalidArgument, TooLarge) as error:

@@ -160,12 +160,13 @@ class PoolOffer(NamedTuple):
     """What a pool can run.
 
     `runs` has (queue, task) pairs, and is empty if the pool or the broker is older than 0.4.0. `path` is the PATH in
-    which the pool looks for commands.
+    which the pool looks for commands. `runs_blocks` is true if it can run a block of an executor's calls.
     """
 
     info: PoolInfo
     runs: frozenset[tuple[str, str]]
     path: str
+    runs_blocks: bool = False
 
 
 class Reason(NamedTuple):

@@ -12,9 +12,10 @@ from typing import Any, cast
 from ...client import Client, Job
 from ...client.connection.operations import ask, job_message, pool_offers
 from ...client.jobs.functions import EVERYTHING, PYTHON, VERSIONED_CALL, appendix_of, other_python
+from ...client.large.stubs import whole
 from ...peers import values, wire
 from ...peers.bundles import reference_in
-from ...peers.errors import NotFound, PermissionDenied
+from ...peers.errors import InvalidArgument, NotFound, PermissionDenied
 from ...peers.headers import BUNDLED, CALL, COMMAND, FIRST_JOB, FUNCTION, PICKLED, REUSE, TARGET, TASK, pool_option
 from ...peers.log_lines import STDERR
 from ..process.lone_mpi import lone_mpi
@@ -89,7 +90,7 @@ def prepared(
     with ExitStack() as stack:
         bundle = None
         if reference is not None and reference.version:
-            bundle = fetch_bundle(origin, reference)
+            bundle = fetch_bundle(origin, reference, metadata)
             stack.enter_context(entered(bundle, reference.digest, is_current))
         if name == BUNDLED:
             task = bundled_task(headers.get(TARGET))
@@ -135,6 +136,7 @@ def _fetch(job: Job[Any]) -> tuple[Mapping[str, Any], bytes, dict[str, Any]]:
         raise NotFound(f"the arguments of job {job.id} are no longer kept", hint)
     (body,), headers = wire.unpack_payload(answer.data)
     own = {name: value for name, value in ((headers or [None])[0] or {}).items() if name != REUSE}
+    body = job._run(whole(job.queue, job.offset, body))
     return answer.body, body, {**own, FIRST_JOB: job.id}  # With FIRST_JOB, the job finds the steps that it has saved.
 
 
@@ -165,6 +167,10 @@ def _modules_of_pools(job: Job[Any]) -> list[str]:
 
 def _loaded(name: str, arguments: Mapping[str, Any]) -> tuple[Any, Any, Any]:
     """Return the function of an executor's call with its arguments."""
+    if "block" in arguments:
+        raise InvalidArgument(
+            "this job is a block of calls", "debug the single job of the call that crashed, or map without chunksize"
+        )
     if name == FUNCTION:
         function = AllowedModules([EVERYTHING]).find(arguments["function"])
         return function, arguments.get("args", ()), arguments.get("kwargs") or {}

@@ -44,6 +44,10 @@ class JobSource(Protocol):
         """Return the maximum size of a packed result, in bytes."""
 
     @property
+    def inline_max(self) -> int:
+        """Return the size above which workers store and fetch a result or a body themselves, as a large value."""
+
+    @property
     def outage(self) -> str:
         """Return a readable description of the broker if it is unreachable, or "" if it is reachable."""
 

@@ -19,6 +19,7 @@ from typing import Any
 
 from ...client import Consumer
 from ...client.connection.base_connection import BaseConnection
+from ...client.large.parts import has_values
 from ...client.messages import at_exit
 from ...client.messages.ack_batcher import Settlement
 from ...client.messages.ack_sender import AckSender, reject_args
@@ -37,6 +38,7 @@ from ...peers.errors import (
     Timeout,
     TooLarge,
 )
+from ...peers.large_values import MISSING
 from ...peers.units import size_text
 from ...peers.version import PROTOCOLS, RESULTS_PROTOCOL
 from ..tasks.result_error import DID_RUN
@@ -153,6 +155,13 @@ class KeepingSender(AckSender):
                 return
             log.error("the broker refused %d results of %r: %s", settlement.count, delivery.queue, error)
             settlement.op, settlement.args, settlement.bodies = "reject", reject_args("", unstorable(error)), None
+            self._send(settlement)
+        elif error.message.startswith(MISSING) and settlement.op == "complete":
+            if settlement.count > 1:
+                self._split(settlement)
+                return
+            log.warning("%s has to be computed again: %s", _described(delivery.queue, settlement), error.message)
+            settlement.op, settlement.args, settlement.bodies = "release", {}, None
             self._send(settlement)
         elif error.retryable or isinstance(error, QueueFull):
             if (now_ms := self.connection.now_ms()) >= self._log_ms:
@@ -307,6 +316,11 @@ class PoolConsumer(Consumer):
     _SENDER, _PREFETCHER = KeepingSender, KeepingPrefetcher
     _ack_sender: KeepingSender
     _prefetcher: KeepingPrefetcher
+    inline_max = 0  # A larger body arrives as a stub.
+
+    def _source_args(self) -> dict[str, Any]:
+        args = super()._source_args()
+        return args | {"inline_max": self.inline_max} if has_values(self._connection) else args
 
     @property
     def has_undelivered(self) -> bool:

@@ -195,6 +195,7 @@ class _Run:
 
         reporter.runs, reporter.defaults = plan.runs, plan.defaults
         source = QueueSource(client, plan.accepted, plan.config.lease, plan.only_tasks, full_names(plan.tasks))
+        source.is_spread = bool(plan.config.hosts)
         supervisor = Supervisor(plan, source, first_state(plan), write, self._tracing, self._ending, self._output)
         supervisor.beat = self._state_file.beat
         supervisor.stop_on_signals()

@@ -11,16 +11,19 @@ from bisect import insort
 from collections import deque
 from collections.abc import Callable, Collection, Mapping, Sequence
 from math import ceil, inf
-from operator import itemgetter
+from operator import itemgetter, methodcaller
 from types import MappingProxyType
 from typing import Any
 
 from ...client import Client, Consumer, Message
 from ...client.connection.background import Background
+from ...client.large.files import FILE_BYTES, STUDY_BYTES, files_of
+from ...client.large.parts import PAYLOAD_BYTES
 from ...client.messages.message import places_of, runs_of
 from ...peers.errors import Timeout, TooLarge
 from ...peers.headers import CHECKED, FOR_POOLS, ONLY_TASK, TARGET, TASK, TIME_LIMIT, client_header
 from ...peers.job_needs import Room
+from ...peers.large_values import INLINE_BYTES, MARK, MARK_AT
 from ...peers.runs import RUNS_REVISION, Run
 from ...peers.units import Duration
 from ..dispatch.job_source import JobSpec
@@ -35,6 +38,7 @@ from .stand_ins import StandIns
 
 _ALIKE = FOR_POOLS | {TASK}
 _FIRST = itemgetter(0)
+_IS_STUB = methodcaller("startswith", MARK, MARK_AT)
 
 
 class QueueSource:
@@ -54,6 +58,8 @@ class QueueSource:
         full_names: Mapping[tuple[str, str], str] = MappingProxyType({}),
     ) -> None:
         self.reclaims = True  # If this is false before the first `take`, an ended lease loses its jobs.
+        # Set this before the first `take` if ranks on other hosts may be unable to reach the broker.
+        self.is_spread = False
         self._only_tasks = only_tasks
         self._stand_ins = StandIns(client, only_tasks, full_names)
         self._client = client
@@ -78,6 +84,13 @@ class QueueSource:
         return self._client.max_message
 
     @property
+    def inline_max(self) -> int:
+        if (files := files_of(self._client._connection)) is not None:
+            return STUDY_BYTES if files.is_durable else FILE_BYTES
+        most = self._client.max_message - PAYLOAD_BYTES
+        return most if self.is_spread else min(INLINE_BYTES, most)
+
+    @property
     def outage(self) -> str:
         connection = self._client._connection
         return "" if connection.stands else connection.session.missing
@@ -92,6 +105,7 @@ class QueueSource:
                 self._client._connection, queues, tasks=tasks, lease=self._lease, prefetch=0, renew=True
             )
             consumer.on_cancelled = self._add_cancelled
+            consumer.inline_max = self.inline_max
             consumer._ack_sender.reclaims = self.reclaims
             self._opened = consumer
             if self._wake is not None:
@@ -175,6 +189,9 @@ class QueueSource:
             messages, results = [messages[place] for place in live], [results[place] for place in live]
             if not messages:
                 return
+        if any(map(_IS_STUB, results)):  # Large results must not all land in one log entry.
+            self._complete_each(messages, results)
+            return
         try:
             self._consumer.complete_packed_many(messages, results)
         except TooLarge:  # The ranks also check the size, but the broker may have restarted with a lower limit.

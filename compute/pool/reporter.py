@@ -61,9 +61,9 @@ class PoolReporter:
                 info = info_of(self.state, self._meter)._replace(code=self._code)
                 path = os.environ.get("PATH", "") if any(task == COMMAND for _, task in self.runs) else ""
                 is_plain = len(path) <= PATH_MAX and path.isprintable()
-                offer = {"runs": self.runs[:WANTED_MAX], "path": path if is_plain else ""}
+                offer: dict[str, object] = {"runs": self.runs[:WANTED_MAX], "path": path if is_plain else ""}
                 if self._client._connection.session.revision >= PROTOCOLS[RESULTS_PROTOCOL].revision:
-                    offer["defaults"] = self.defaults
+                    offer |= {"defaults": self.defaults, "blocks": True}
                 self._client._run(operations.report_pool(info, self._client._connection.session.revision, offer))
             except PenstockError as error:
                 if not self._stopping.is_set() and not error.retryable:

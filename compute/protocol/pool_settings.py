@@ -41,7 +41,7 @@ class PoolSettings:
 
     `folder` is the directory of the pool's sockets and shared files, and `module` is the module of its tasks. If
     `logs_prints` is true, what jobs print also goes to their logs. `JobOrigin` explains `daemon_endpoints`,
-    `result_max` and `ending`, and `PoolConfig` explains most other fields.
+    `result_max`, `inline_max` and `ending`, and `PoolConfig` explains most other fields.
     """
 
     folder: str
@@ -60,6 +60,7 @@ class PoolSettings:
     has_lone_mpi: bool = True  # False if MPI is known not to start without a launcher.
     world: int = 0  # A number that tells the pool's MPI worlds apart.
     why_shared: str = ""  # If jobs have to share one MPI world, the reason.
+    inline_max: int = sys.maxsize
 
     def load_tasks(self) -> Tasks:
         """Import the tasks of the pool."""
@@ -100,7 +101,8 @@ class PoolSettings:
         return Path(self.folder, "bundles", digest)
 
     def origin(self, tracing: Tracing | None = None) -> JobOrigin:
-        return JobOrigin(tuple(self.daemon_endpoints), self.result_max, tracing, Ending(*self.ending), self.folder)
+        endpoints, ending = tuple(self.daemon_endpoints), Ending(*self.ending)
+        return JobOrigin(endpoints, self.result_max, tracing, ending, self.folder, self.inline_max)
 
     @property
     def slots_file(self) -> Path:

@@ -67,7 +67,7 @@ class BundledJobs:
     def _enter(self, reference: Reference, running: Running, keep_state: Callable[[], None]) -> None:
         """Load a bundle. If it cannot be read, this process stays as it is, and the next job tries its own copy."""
         try:
-            bundle = fetch_bundle(running.origin, reference)
+            bundle = fetch_bundle(running.origin, reference, running.first_metadata)
         except PermissionDenied as error:
             raise InvalidArgument(
                 f"the pool cannot read the bundle of this job: {error.message}",

@@ -9,12 +9,21 @@ from contextlib import AbstractContextManager, closing, contextmanager, nullcont
 from contextvars import Context, copy_context
 from functools import lru_cache, partial
 from itertools import count
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from ...client.types.job_errors import reason_of
 from ...client.values.plain_values import is_converted
-from ...peers.errors import CommandFailed, Interrupted, InvalidArgument, JobCancelled, ProtocolError
+from ...peers.errors import (
+    CommandFailed,
+    Interrupted,
+    InvalidArgument,
+    JobCancelled,
+    ProtocolError,
+    StorageFull,
+    TooLarge,
+)
 from ...peers.headers import CHECKED, ONLY_TASK, POSITIONAL, RECORDED, REUSE, TARGET, TYPED, pool_option
+from ...peers.large_values import MARK, MARK_AT, InPieces, pack_stub
 from ...peers.log_lines import NOTE
 from ...peers.values import has_marked_keys, pack, unpack, unpack_marked
 from ..protocol.frames import Fault
@@ -27,7 +36,7 @@ from ..tasks.functions import FinalError
 from ..tasks.hooks import Hooks
 from ..tasks.job_metadata import Headers, JobMetadata
 from ..tasks.recorded_calls import RecordedCall, recorded_call
-from ..tasks.result_error import DID_RUN, ResultError, check_batch, result_error_in, unsendable
+from ..tasks.result_error import DID_RUN, PICKLE_HINT, ResultError, check_batch, result_error_in, unsendable
 from ..tasks.retry_later import OtherVersion, RetryLater
 from ..tasks.saved_values import JobOrigin
 from ..tasks.task import Task
@@ -38,7 +47,8 @@ NOTES_MAX: Final = 100
 _BY_TASK: Final = "submit the task itself, or add --tasks MODULE to the command"
 _NOT_RECORDED: Final = nullcontext()
 _STRINGS: Final = frozenset({str})
-_PICKLE_HINT: Final = "; with Executor(pickled_results=True), a call may return any object"
+
+T = TypeVar("T")
 
 
 class Calling:
@@ -60,6 +70,8 @@ class Calling:
 
     def call(self, task: Task[..., Any], body: bytes, headers: Headers, leading: tuple[Any, ...] = ()) -> bytes:
         """Run one job, and return its packed result. Exceptions from the task or a hook propagate."""
+        if body.startswith(MARK, MARK_AT):
+            body = self.origin.whole(_running_job(), body)
         if task._of_submitter or (headers and REUSE in headers):
             _check_submitter(task)
         if not self.hooks.of_job:
@@ -71,6 +83,8 @@ class Calling:
     async def acall(self, task: Task[..., Any], body: bytes, headers: Headers) -> bytes:
         """Run one job in the current event loop."""
         mark_coroutine()
+        if body.startswith(MARK, MARK_AT):
+            body = await _in_thread(self.origin.whole, _running_job(), body)
         if task._of_submitter or (headers and REUSE in headers):
             _check_submitter(task)
 
@@ -84,10 +98,11 @@ class Calling:
                         result = await result
                 mark_returned()
                 if recorded is not None and (record := recorded.finish()):
-                    from asyncio import to_thread
-
-                    await to_thread(recorded.store, record)
-            return pack_result(result, self.origin, task)
+                    await _in_thread(recorded.store, record)
+            data = _packed(result, task)
+            if type(data) is bytes and len(data) <= min(self.origin.inline_max, self.origin.result_max):
+                return data
+            return await _in_thread(_sendable, data, self.origin, 0)
 
         return await (self.hooks.acall(_first_job(), call) if self.hooks.of_job else call())
 
@@ -246,6 +261,18 @@ def _first_job() -> CurrentJob:
     return running.first_job()
 
 
+def _running_job(index: int = 0) -> JobMetadata:
+    running = running_call()
+    assert running is not None
+    return running.metadata[index]
+
+
+async def _in_thread(function: Callable[..., T], *arguments: Any) -> T:
+    from asyncio import to_thread
+
+    return await to_thread(function, *arguments)
+
+
 def arguments_of(body: bytes) -> dict[str, Any]:
     """Decode a job's body. Raises InvalidArgument unless it is a dictionary of keyword arguments."""
     try:
@@ -289,29 +316,55 @@ def _has(headers: Mapping[str, Any] | None, name: str) -> bool:
     return headers is not None and headers.get(name) is True
 
 
-def pack_result(result: Any, origin: JobOrigin, task: Task[..., Any]) -> bytes:
-    """Serialize a task's result. Raises ResultError if it cannot be packed or is larger than the broker allows."""
+def pack_result(result: Any, origin: JobOrigin, task: Task[..., Any], index: int = 0) -> bytes:
+    """Serialize the result of the running call's job with this index. A large result is stored, and gives a stub.
+
+    Raises ResultError if the result cannot be packed, or is larger than the broker allows.
+    """
+    data = _packed(result, task)
+    if type(data) is bytes and len(data) <= origin.inline_max and len(data) <= origin.result_max:
+        return data
+    return _sendable(data, origin, index)
+
+
+def _packed(result: Any, task: Task[..., Any]) -> bytes | InPieces:
+    if type(result) is InPieces:
+        return result
     try:
         try:
-            data = pack(result)
+            return pack(result, InPieces)
         except InvalidArgument:
             if task._returns is None:
                 if is_converted(type(result)):
                     hint = f"annotate the task with `-> {type(result).__name__}`"
                     raise InvalidArgument("its type is not the return annotation of the task", hint) from None
                 raise
-            data = pack_converted(result, task._returns)
+            return pack_converted(result, task._returns)
     except InvalidArgument as error:
         # The serializer's traceback would not help.
-        raise unsendable(error, _PICKLE_HINT if pool_option(task.name) else "") from None
+        raise unsendable(error, PICKLE_HINT if pool_option(task.name) else "") from None
     except BaseException as error:  # Converting a value runs its own code, which can raise anything.
         raise unsendable(error) from error
-    if len(data) > origin.result_max:
+
+
+def _sendable(data: bytes | InPieces, origin: JobOrigin, index: int) -> bytes:
+    """Return a packed result in its inline form, or store it and return its stub. Raises ResultError."""
+    buffers, head, tail = data if isinstance(data, InPieces) else InPieces([data])
+    size = len(head) + sum(map(len, buffers)) + len(tail)
+    limit, setting = origin.result_max, "max_message"
+    try:
+        if size > origin.inline_max and (ref := origin.store(_running_job(index), buffers, size <= limit)):
+            return pack_stub([head, ref, tail])
+    except TooLarge:
+        limit, setting = origin.client._connection.session.max_body, "max_value, which follows a lowered max_message"
+    except StorageFull as error:
+        raise ResultError(f"{DID_RUN}: {error}") from None
+    if size > limit:
         raise ResultError(
-            f"{DID_RUN}: the result has {len(data)} bytes, but the broker's limit is {origin.result_max}: write it "
-            "to a file and return the path, or raise [storage] max_message"
+            f"{DID_RUN}: the result has {size} bytes, but the broker's limit is {limit}: write it "
+            f"to a file and return the path, or raise [storage] {setting}"
         )
-    return data
+    return b"".join([head, *buffers, tail])
 
 
 def batch_outcomes(
@@ -326,11 +379,11 @@ def batch_outcomes(
     Raises ResultError unless there is exactly one result per job.
     """
     outcomes: list[bytes | Fault] = []
-    for place, answer in zip(places, check_batch(task.name, answers, len(places)), strict=True):
+    for index, (place, answer) in enumerate(zip(places, check_batch(task.name, answers, len(places)), strict=True)):
         try:
             if isinstance(answer, BaseException):
                 raise answer
-            outcomes.append(pack_result(answer, origin, task))
+            outcomes.append(pack_result(answer, origin, task, index))
         except BaseException as error:
             outcomes.append(exception(place, error))
     return outcomes

@@ -7,22 +7,28 @@ and other jobs keep running. `compute/dispatch/mpi_calls.py` explains how failur
 from __future__ import annotations
 
 import time
+from array import array
 from contextlib import nullcontext
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
+from ...peers.large_values import is_stub
 from ...peers.runs import ALONE, Run
 from ..process.job_meter import meter
 from ..protocol.frames import Fault, Frame, Kind, pack_results, unpack
 from ..tasks.current_job import Running
-from ..tasks.job_metadata import BatchMetadata
+from ..tasks.job_metadata import BatchMetadata, JobMetadata
+from ..tasks.saved_values import JobOrigin
 from ..tasks.task_module import Tasks
 from .calling import Calling
+from .mpi_waiting import wait
 from .progress_reporter import JobReporter
 from .supervisor_link import SupervisorLink
 from .world_member import WorldMember
 
 if TYPE_CHECKING:
     from ...client.tracing import Tracing
+
+BCAST_BYTES_MAX = 1 << 30  # MPI counts bytes in 32-bit integers.
 
 
 class CollectiveMember:
@@ -51,7 +57,7 @@ class CollectiveMember:
         name, bodies, metadata, members = unpack(frame.payload)
         meter.start()
         began = time.perf_counter()
-        comm, _ = self._world.join(tuple(members))
+        comm, carrier = self._world.join(tuple(members))
         self._link.running = frame.chunk, self._world.begin()
         results: list[bytes | None] = [None]
         faults: list[Fault] = []
@@ -60,8 +66,9 @@ class CollectiveMember:
             reporter = JobReporter(self._link.reports, frame.batch, silent=comm.Get_rank() != 0)
             part = nullcontext() if self._tracing is None else self._tracing.member(job.headers)
             running = Running(calling.origin, (job,), reporter, frame.first, comm=comm, task=name)
+            body = _shared_body(carrier, calling.origin, job, bodies[0]) if is_stub(bodies[0]) else bodies[0]
             with part, running, self._world.guarded(task, job):
-                results = [calling.call(task, bodies[0], job.headers, (comm,)) or None]
+                results = [calling.call(task, body, job.headers, (comm,)) or None]
         except BaseException as error:
             is_cancelled = self._link.reports.cancel_flags.holds(frame.batch, frame.first)
             faults = [calling.fault(frame.first, error, frame.rank, name, None if is_cancelled else job)]
@@ -70,3 +77,19 @@ class CollectiveMember:
         # The supervisor fills in the times, because the clocks of the ranks' hosts may differ.
         payload = pack_results(results, faults, [Run(frame.first, 1, 0, 0, ALONE, None, *meter.used())])
         self._world.end(frame._replace(kind=Kind.MEMBER_RESULT, seconds=seconds, payload=payload), bool(faults))
+
+
+def _shared_body(carrier: Any, origin: JobOrigin, job: JobMetadata, stub: bytes) -> Any:
+    """Return a large body on all ranks. Only the first rank downloads it, and raises an exception if it cannot."""
+    size, body = array("q", [-1]), b""
+    try:
+        if carrier.Get_rank() == 0:
+            size[0] = len(body := origin.whole(job, stub))
+    finally:
+        wait(carrier.Ibcast(size))
+    if size[0] < 0:
+        raise RuntimeError("the first rank could not read the arguments")
+    whole = body or bytearray(size[0])
+    for start in range(0, size[0], BCAST_BYTES_MAX):
+        carrier.Bcast(memoryview(whole)[start : start + BCAST_BYTES_MAX])
+    return whole

@@ -19,6 +19,7 @@ from dataclasses import astuple
 from itertools import accumulate, pairwise
 from typing import Any
 
+from ...peers.large_values import is_stub
 from ..process.job_meter import meter
 from ..process.lone_mpi import is_finalized
 from ..protocol.frames import Fault, Frame, Jobs, Kind, pack, unpack, unpack_jobs
@@ -118,11 +119,12 @@ class BatchMember:
         any_cancelled = not flags.empty
         arguments, left_out = [], {}
         converts = task._signature is not None and task._signature.converts
-        for place, body, job in jobs:
+        for place, given, job in jobs:
             if any_cancelled and flags.holds(frame.batch, place):
                 left_out[place] = Fault(place, job_cancelled(frame.rank))
                 continue
             try:
+                body = self._calling.origin.whole(job, given) if is_stub(given) else given
                 arguments.append(checked_arguments(task, body, job.headers) if converts else arguments_of(body))
             except Exception as error:  # For example, the body holds a data frame whose library is not installed here.
                 left_out[place] = exception(place, error)

@@ -20,6 +20,7 @@ from typing import Any
 
 from ...peers.errors import Interrupted
 from ...peers.headers import COMMAND
+from ...peers.large_values import is_stub
 from ...peers.runs import ALONE, SHARED, Run
 from ..process.job_meter import MEASURED_S, meter, wall_us
 from ..process.runners import runners
@@ -43,6 +44,7 @@ class TaskCaller(ABC):
         self._origin = calling.origin
         self._rank = rank
         self._tasks = tasks
+        self._origin.pack_error = lambda error, job, task: calling.fault(0, error, rank, task, job).error
 
     @abstractmethod
     def may_begin(self, frame: Frame, first: int, size: int) -> bool:
@@ -126,6 +128,7 @@ class TaskCaller(ABC):
         self, task: Task[..., Any], bodies: Sequence[bytes], jobs: Sequence[JobMetadata], first: int
     ) -> list[bytes | Fault]:
         """Call a batch task, and return the outcome of each job. Exceptions from the task propagate."""
+        bodies = [self._origin.whole(job, it) if is_stub(it) else it for it, job in zip(bodies, jobs, strict=True)]
         if task._signature is not None and task._signature.converts:
             arguments = [checked_arguments(task, body, job.headers) for body, job in zip(bodies, jobs, strict=True)]
         else:

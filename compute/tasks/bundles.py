@@ -19,22 +19,23 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from ...client.code import modules, rows
+from ...client.code import modules
 from ...client.code.bundle import Bundle
 from ...client.code.modules import Source, Sources
 from ...client.code.surroundings import definitions_in
 from ...peers.bundles import Reference
 from ...peers.errors import InvalidArgument, shown
 from .frozen import FrozenModules, root_of, show_in_tracebacks
+from .job_metadata import JobMetadata
+from .listed_values import download
 from .saved_values import JobOrigin
 from .task import Task, refusing_jobs
 
 
-def fetch_bundle(origin: JobOrigin, reference: Reference) -> Bundle:
-    """Download a bundle from the broker, and verify it. Raises InvalidArgument or PermissionDenied."""
+def fetch_bundle(origin: JobOrigin, reference: Reference, job: JobMetadata | None = None) -> Bundle:
+    """Download the bundle of a job, and verify it. Raises InvalidArgument or PermissionDenied."""
     parts: list[bytes] = []
-    connection = origin.client._connection
-    connection.run(rows.fetch(connection, reference, reference.digest, parts.append))
+    download(origin, reference, job, reference.digest, parts.append)
     bundle = Bundle.unpack(b"".join(parts))
     if reference.version and reference.version != bundle.version:
         raise InvalidArgument("the bundle of this job has another version than the job states", "submit the job again")

@@ -137,6 +137,7 @@ class CurrentJob:
         each rank its own numbers.
         """
         id = self._saved.first_id if self._saved.is_of_study else self.id
+        id += "" if self._saved.call is None else f"#{self._saved.call}"
         return int.from_bytes(sha256(id.encode()).digest()[:16], "big")
 
     @property
@@ -195,9 +196,9 @@ class CurrentJob:
         result is saved, the next attempt calls the function again; `step_id` helps with that case. If the function
         raises an exception, nothing is saved, and the same attempt may try the step again.
 
-        A job can save 100 values of at most 1 MiB each. They are deleted with the job's outcome, and `Job.retry` passes
-        them on unless you give `fresh`. In a collective job, all ranks must call `step`; the first rank calls the
-        function, and all ranks get its result.
+        A job can save 100 values, each as large as a result. They are deleted with the job's outcome, and `Job.retry`
+        passes them on unless you give `fresh`. In a collective job, all ranks must call `step`; the first rank calls
+        the function, and all ranks get its result.
 
         Args:
             name: A name that is unique within the job, even in a loop, such as `f"mail {person}"`. Steps are matched by
@@ -247,13 +248,13 @@ class CurrentJob:
         return f"{self._saved.first_id}/{name}"
 
     def save(self, state: Any) -> None:
-        """Save the job's state, such as the path of its last checkpoint, replacing the previous state.
+        """Save the job's state, such as its last checkpoint, replacing the previous state.
 
         The next attempt finds the state in `saved`. In a collective job, all ranks must call `save`, and the first
         rank's value is stored.
 
         Args:
-            state: Any value that a job can return, of at most 1 MiB.
+            state: Any value that a job can return.
 
         Raises:
             InvalidArgument: The value is too large, or cannot be sent.
@@ -375,6 +376,7 @@ class Running:
     notices = 0  # How often the process has tried to interrupt the task.
     polls_notices = False  # Whether the task watches `notices`, and needs no exception.
     coroutine: asyncio.Task[Any] | None = None  # The asyncio task to cancel instead of raising an exception.
+    call: int | None = None  # If the job is a block of calls, the number of the running call.
     record_so_far: Callable[[], bytes] | None = None  # Returns the inputs of a call that is being recorded.
 
     def __init__(
@@ -457,7 +459,7 @@ class Running:
         """Return the jobs of this call, or the first `count` of them."""
         origin, metadata, reporter, first, limit_s, comm, task = self._call
         if self._saved is None:
-            self._saved = [SavedValues(origin, each, comm, self._inputs) for each in metadata]
+            self._saved = [SavedValues(origin, each, comm, self._inputs, self.call) for each in metadata]
         return [
             CurrentJob(origin, each, saved, reporter, place, limit_s, task)
             for place, (each, saved) in enumerate(zip(metadata[:count], self._saved, strict=False), first)

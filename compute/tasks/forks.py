@@ -29,6 +29,11 @@ def _after_fork_in_child() -> None:
 after_fork_in_child(_after_fork_in_child)
 
 
+def generation() -> int:
+    """Return a number that differs between a process and the children that it forks."""
+    return _forks
+
+
 class OnlyParent:
     """A context manager for user code.
 

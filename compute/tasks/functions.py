@@ -13,22 +13,28 @@ import pickle
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing, suppress
 from functools import cache, partial
-from typing import Any
+from types import FunctionType, ModuleType
+from typing import Any, Final
 
 from ...client.jobs.functions import EVERYTHING, PYTHON, VERSIONED_CALL, appendix_of, other_python
 from ...client.types.job_errors import ARGUMENTS_MAX, WithoutInit, keep_pickle
+from ...peers import values
 from ...peers.bundles import Reference, reference_in
 from ...peers.errors import InvalidArgument, PenstockError
 from ...peers.headers import AS_TASK, BUNDLED, CALL, FUNCTION, PICKLED, REUSE, STUDY
+from ...peers.large_values import InPieces
 from ..process.lone_mpi import lone_mpi
+from .blocks import NUMBERS, Call, Outcomes, run_block
 from .current_job import mark_returned, running_call
 from .ending import Killed
 from .import_faults import missing_module_hint, other_module
 from .local_tasks import as_task
 from .programs import InitializerFailed, programs
 from .recorded_calls import recorded_call
-from .result_error import DID_RUN, unsendable
+from .result_error import DID_RUN, PICKLE_HINT, ResultError, unsendable
 from .task import Task
+
+_IMMUTABLE: Final = NUMBERS | {str, bytes}
 
 
 class FinalError(Exception):
@@ -100,8 +106,9 @@ def function_tasks(queue: str, allow: Sequence[str]) -> dict[str, Task[..., Any]
     modules = AllowedModules(allow)
 
     def call_function(
-        function: str, args: Sequence[Any] = (), kwargs: Mapping[str, Any] | None = None, final: bool = False
-    ) -> Any:
+        function: str, args: Sequence[Any] = (), kwargs: Mapping[str, Any] | None = None, final: bool = False,
+        block: bool = False,
+    ) -> Any:  # fmt: skip
         programs.meet(function.partition(":")[0])
         try:
             found, running = modules.find(function), running_call()
@@ -110,6 +117,8 @@ def function_tasks(queue: str, allow: Sequence[str]) -> dict[str, Task[..., Any]
 
                 mark_other_code(found)
             programs.compare_state()
+            if block:
+                return _call(_named_block, (found, args, kwargs or {}), {}, final)
             if (recorded := recorded_call(running)) is None:
                 return _call(found, args, kwargs or {}, final)
             with closing(recorded):
@@ -150,10 +159,59 @@ def _call_pickled(call: bytes, final: bool = False, pickled_results: bool = Fals
 
 def _call_of_bundle(
     function: Any, arguments: Any, namespace: str, final: bool = False, pickled_results: bool = False,
-    state: bool = False,
+    state: bool = False, block: bool = False,
 ) -> Any:  # fmt: skip
     """Run a pickled call. `state` only makes older pools refuse a call that needs the state of its program."""
+    if block:
+        return _call_loaded(
+            partial(_loaded_block, function, arguments, namespace, pickled_results), final, pickled_results
+        )
     return _call_loaded(partial(programs.load, function, arguments, namespace), final, pickled_results)
+
+
+def _named_block(function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> Outcomes:
+    """Run a block of calls of a function that was sent by its name. Each call gets a copy of a partial's arguments."""
+    bound = values.pack([args[:-1], kwargs])
+
+    def load(item: bytes) -> Call:
+        first, named = values.unpack(bound)
+        return function, [*first, *values.unpack(item)], named
+
+    return run_block(args[-1], None, load, _packed_result, bool)
+
+
+def _loaded_block(function: Any, arguments: Any, namespace: str, pickled_results: bool) -> tuple[Any, Any, Any]:
+    """Load a block of pickled calls, and return the call that runs it."""
+    loaded, (items,), _ = programs.load(function, arguments, namespace)
+    same = loaded if _is_unchanging(loaded) else None
+
+    def load(item: Any) -> Call:
+        if same is not None and type(item) is bytes:
+            return same, *pickle.loads(item)
+        data = pickle.dumps((item, {})) if type(item) is tuple else item
+        return programs.load(function, [data, [], []] if type(data) is bytes else data, namespace)
+
+    if not pickled_results:
+        return run_block, (items, same, load, _packed_result, bool), {}
+    return run_block, (items, same, load, lambda result: b"".join(_pickled_result(result)), _attach_pickle), {}
+
+
+def _is_unchanging(function: Any) -> bool:
+    """Return whether a call cannot change an unpickled function, so that the next call need not unpickle it again."""
+    if type(function) is partial:
+        inner, held = function.func, [*function.args, *function.keywords.values()]
+        return _IMMUTABLE.issuperset(map(type, held)) and _is_unchanging(inner)
+    if type(function) is FunctionType:
+        held = [*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()]
+        return not function.__closure__ and _IMMUTABLE.issuperset(map(type, held))
+    return isinstance(function, type) or isinstance(getattr(function, "__self__", None), ModuleType)
+
+
+def _packed_result(result: Any) -> bytes:
+    try:
+        return values.pack(result)
+    except InvalidArgument as error:
+        raise unsendable(error, PICKLE_HINT) from None
 
 
 def _call_loaded(load: Callable[[], tuple[Any, Any, Any]], final: bool, pickled_results: bool) -> Any:
@@ -197,36 +255,45 @@ def _no_bundle(**arguments: Any) -> None:
 
 
 @cache
-def _result_pickler() -> Callable[[object], bytes]:
+def _result_pickler() -> Callable[[object], list[Any]]:
     from ...client.code.pickling import dump_result  # cloudpickle is a slow import
 
     return dump_result
 
 
-def _with_pickled_result(function: Callable[..., Any]) -> Callable[..., bytes]:
-    dump_result = _result_pickler()
+def _with_pickled_result(function: Callable[..., Any]) -> Callable[..., bytes | InPieces]:
+    _result_pickler()  # The import must not count as something that the call has done.
 
-    def attach(error: Exception, to: Exception) -> Exception:
-        with suppress(Exception):  # If the exception cannot be pickled, only its text is sent.
-            keep_pickle(to, _pickled_error(error, dump_result))
-        return to
-
-    def call(*args: Any, **kwargs: Any) -> bytes:
+    def call(*args: Any, **kwargs: Any) -> bytes | InPieces:
         try:
             result = function(*args, **kwargs)
         except Exception as error:
-            attach(error, to=error)
+            _attach_pickle(error)
             raise
         mark_returned()
-        try:
-            return dump_result(result)
-        except Exception as error:  # The future raises pickle's own error, as with `ProcessPoolExecutor`.
-            error.add_note(DID_RUN)
-            raise attach(error, to=unsendable(error)) from error
-        except BaseException as error:
-            raise unsendable(error) from error
+        pieces = _pickled_result(result)
+        return pieces[0] if len(pieces) == 1 else InPieces.of_bytes(pieces)
 
     return call
+
+
+def _pickled_result(result: Any) -> list[Any]:
+    """Return the pieces of a result's pickle. Raises ResultError."""
+    try:
+        return _result_pickler()(result)
+    except Exception as error:  # The future raises pickle's own error, as with `ProcessPoolExecutor`.
+        error.add_note(DID_RUN)
+        _attach_pickle(error, to=(failure := unsendable(error)))
+        raise failure from error
+    except BaseException as error:
+        raise unsendable(error) from error
+
+
+def _attach_pickle(error: BaseException, to: Exception | None = None) -> None:
+    """Send an exception as a pickle along with itself, or with `to`. If it cannot be pickled, only its text is sent."""
+    if isinstance(error, Exception) and not isinstance(error, ResultError):
+        with suppress(Exception):
+            keep_pickle(to or error, _pickled_error(error, lambda value: b"".join(_result_pickler()(value))))
 
 
 def _pickled_error(error: Exception, dumps: Callable[[Any], bytes]) -> bytes:

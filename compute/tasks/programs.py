@@ -5,17 +5,14 @@ This is the program's code bundle, its global variables, and its large argument 
 
 from __future__ import annotations
 
-import mmap
-import os
 import socket
 import sys
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from ...client.code import modules, rows, unpickling
+from ...client.code import modules, unpickling
 from ...client.code.bundle import Bundle, digest_of
 from ...client.code.surroundings import library_versions
 from ...client.code.unpickling import Namespace
@@ -26,16 +23,13 @@ from ...peers.headers import BUNDLE, STATE
 from ...peers.log_lines import NOTE
 from .bundles import fetch_bundle, may_import_script, place_of_script
 from .current_job import Running, running_call
-from .saved_values import JobOrigin
+from .listed_values import buffer_of
 
 if TYPE_CHECKING:
     from .program_state import ProgramStates
 
 NAMESPACES_MAX: Final = 16  # A worker process keeps the global variables of this many submitting programs.
 MET_MAX: Final = 1_000
-CACHE_BYTES: Final = 4 << 30  # The most bytes of large argument values that are cached on disk for one code bundle.
-# Smaller cache files are read instead of memory-mapped, since each mapping takes a file descriptor.
-MAPPED_BYTES: Final = 1 << 20
 SHOWN_MAX: Final = 5
 
 
@@ -158,7 +152,7 @@ class Programs:
             packed = self.entered.bundle.initializer
         else:
             reference = reference_in(running.headers)
-            packed = b"" if reference is None or self.is_pool else fetch_bundle(running.origin, reference).initializer
+            packed = b"" if reference is None or self.is_pool else _bundle_of(running, reference).initializer
         if not packed:
             if len(self._started) >= MET_MAX:
                 self._started.clear()
@@ -180,59 +174,22 @@ class Programs:
             raise InvalidArgument(
                 "the call refers to a stored value, but not to a bundle", "submit it with an executor"
             )
-        if self.entered is None:
-            data = bytearray()
-            _read(running.origin, reference, digest, data.extend)
-            return data
-        return _cached(running.origin, reference, digest, self.entered.cache / "values")
+        cache = None if self.entered is None else self.entered.cache / "values"
+        # A part of the state may be fetched only when a later job imports its module.
+        return buffer_of(running.origin, reference, (running_call() or running).first_metadata, digest, cache)
 
 
 programs: Final = Programs()
 
 
-def _read(origin: JobOrigin, reference: Reference, digest: str, write: Callable[[bytes], object]) -> None:
-    connection = origin.client._connection
-    connection.run(rows.fetch(connection, reference, digest, write))
-
-
-def _cached(origin: JobOrigin, reference: Reference, digest: str, directory: Path) -> Any:
-    import fcntl  # Windows lacks this module, and `penstock.testing` does not call this function.
-
-    path = directory / digest
-    try:
-        file = path.open("rb")
-    except FileNotFoundError:
-        directory.mkdir(parents=True, exist_ok=True)
-        with (directory.parent / "lock").open("wb") as lock:  # one process downloads for all ranks
-            with suppress(OSError):  # some network file systems have no locks
-                fcntl.flock(lock, fcntl.LOCK_EX)
-            if not path.exists():
-                _make_room(directory)
-                draft = directory.parent / f"draft-{os.getpid()}"
-                with draft.open("wb") as writing:
-                    _read(origin, reference, digest, writing.write)
-                draft.rename(path)
-            file = path.open("rb")
-    with file:
-        os.utime(file.fileno())
-        if os.fstat(file.fileno()).st_size < MAPPED_BYTES:
-            return bytearray(file.read())
-        return mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_COPY)
-
-
-def _make_room(directory: Path) -> None:
-    """Delete the least recently used files until the cache fits in CACHE_BYTES. Existing memory mappings stay valid."""
-    size = 0
-    for entry in sorted(os.scandir(directory), key=lambda entry: -entry.stat().st_mtime):
-        size += entry.stat().st_size
-        if size > CACHE_BYTES:
-            os.unlink(entry.path)
+def _bundle_of(running: Running, reference: Reference) -> Bundle:
+    return fetch_bundle(running.origin, reference, running.first_metadata)
 
 
 def _compare_files(running: Running, reference: Reference, module: str) -> None:
     """Write a warning to the job's log if the pool's own modules differ from the submitter's copies."""
     try:
-        theirs = fetch_bundle(running.origin, reference).modules
+        theirs = _bundle_of(running, reference).modules
     except (InvalidArgument, PermissionDenied) as error:
         running.log([f"{NOTE}{_this_pool()} runs its own files, and cannot compare them with the program's: {error}"])
         return

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ...client.reuse.inputs import READ, UNKNOWN, Record, unseen_warning, with_trailer
 from ...peers.headers import RECORDED
+from ...peers.large_values import InPieces
 from ...peers.limits import SAVED_BYTES
 from ..inputs.origins import task_packages
 from .current_job import Running
@@ -82,9 +83,13 @@ class RecordedCall:
             for earlier in filter(None, [job._saved.earlier_inputs() for job in running.jobs()]):
                 recorder.resume(self._recording, earlier)
 
-    def finish_pickled(self, result: bytes) -> bytes:
+    def finish_pickled(self, result: bytes | InPieces) -> bytes | InPieces:
         """Return a pickled result with the record appended."""
-        return with_trailer(result, record) if (record := self._record()) else result
+        if not (record := self._record()):
+            return result
+        if isinstance(result, InPieces):
+            return InPieces.of_bytes(result.buffers, with_trailer(b"", record))
+        return with_trailer(result, record)
 
     def finish(self, comm: Any = None) -> bytes:
         """Return the record to pass to `store`. All ranks of a collective job must call this with their `comm`."""

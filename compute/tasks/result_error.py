@@ -9,6 +9,7 @@ from ...client.types.job_errors import words_of
 from ...peers.errors import InvalidArgument
 
 DID_RUN: Final = "the function did run, so the job is not retried"
+PICKLE_HINT: Final = "; with Executor(pickled_results=True), a call may return any object"
 
 
 class ResultError(TypeError):

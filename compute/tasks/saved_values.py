@@ -12,8 +12,9 @@ import os
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from hashlib import sha256
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from ...client.values.saved_types import SavedTypes
@@ -22,13 +23,16 @@ from ...peers.errors import (
     InvalidArgument,
     LeaseLost,
     NotFound,
+    PenstockError,
     PermissionDenied,
     SessionExpired,
     StorageFull,
+    TooLarge,
     shown,
 )
 from ...peers.headers import FIRST_JOB, STUDY
 from ...peers.job_status import JobStatus
+from ...peers.large_values import Buffer, Ref, pack_stub
 from ...peers.limits import SAVED_BYTES, SAVED_NAME_MAX
 from ...peers.reuse import INPUTS, OTHER_CODE, SAVED_TYPES
 from ...peers.values import pack, unpack
@@ -40,7 +44,7 @@ if TYPE_CHECKING:
     from ...client.tracing import Tracing
 
 # How long to retry saving a value during a broker outage. Giving up would make the job repeat finished work.
-RETRY_FOR = "365d"
+RETRY_FOR_S = 365 * 86_400
 RECLAIM_S = 15.0  # After an outage, the pool gets this long to reclaim the job's lease.
 FULL_PAUSE_S = 1.0
 STARTED = "penstock.started"  # The name of the value that `keep_first_id` saves.
@@ -52,8 +56,9 @@ Saved = tuple[bytes, Any]  # a packed value, and its entry in `SavedTypes`
 class JobOrigin:
     """The broker that a process's jobs come from, and the settings that apply to all these jobs.
 
-    `result_max` is the size of the largest result that the broker accepts. `tracing` creates the jobs' spans, or is
-    None. `ending` is the pool's end time. `pool_directory` is the pool's temporary directory, or "" outside a pool.
+    `result_max` is the size of the largest result that fits into a message, and a result above `inline_max` is stored
+    as a large value. `tracing` creates the jobs' spans, or is None. `ending` is the pool's end time. `pool_directory`
+    is the pool's temporary directory, or "" outside a pool.
     """
 
     def __init__(
@@ -63,7 +68,9 @@ class JobOrigin:
         tracing: Tracing | None = None,
         ending: Ending = NEVER,
         pool_directory: str = "",
+        inline_max: int = sys.maxsize,
     ) -> None:
+        self.inline_max = inline_max
         self.pool_directory = pool_directory
         self.ending = ending
         self.endpoints = endpoints
@@ -71,6 +78,8 @@ class JobOrigin:
         self.tracing = tracing
         # While a job is being debugged, the values that it saves stay in this dictionary instead of the broker.
         self.saved_here: dict[str, bytes] | None = None
+        # Logs and packs the exception of one call in a block, given the job and the name of its task.
+        self.pack_error: Callable[[BaseException, JobMetadata, str], bytes] | None = None
         self._client: Client | None = None
         self._pid = 0
         self._lock = threading.Lock()
@@ -78,13 +87,40 @@ class JobOrigin:
     @property
     def client(self) -> Client:
         """A client for the broker, created on first use and reused for later jobs."""
+        return self._connected(RETRY_FOR_S)
+
+    def _connected(self, patience_s: float) -> Client:
         from ...client import connect
 
         with self._lock:
             if self._client is None or self._pid != os.getpid():  # a task may fork
-                self._client = connect(self.endpoints, name="penstock-task", retry_for=RETRY_FOR)
+                self._client = connect(self.endpoints, name="penstock-task", retry_for=patience_s)
+                if patience_s < RETRY_FOR_S:
+                    self._client._connection.retry_for(RETRY_FOR_S * 1000)
                 self._pid = os.getpid()
             return self._client
+
+    def store(self, job: JobMetadata, buffers: Sequence[Buffer], fits_inline: bool) -> Ref | None:
+        """Store a large value for a running job. Return None if the caller has to send it inline instead.
+
+        That is so for an older broker. If the value `fits_inline`, it is also so while the broker is unreachable or
+        full, because the pool can then hold the result. Raises TooLarge, LeaseLost or StorageFull.
+        """
+        from .large_results import PATIENCE_S, store  # Imported late to keep startup fast.
+
+        try:
+            client = self._connected(PATIENCE_S / 2 if fits_inline else RETRY_FOR_S)
+        except PenstockError:
+            if fits_inline:
+                return None
+            raise
+        return store(client._connection, job, buffers, fits_inline)
+
+    def whole(self, job: JobMetadata, body: bytes) -> bytes:
+        """Return the inline form of a job's body, which is a stub."""
+        from ...client.large.stubs import whole  # Imported late to keep startup fast.
+
+        return self.read(lambda client: client._run(whole(job.queue, job.offset, body)))
 
     def read(self, ask: Callable[[Client], T]) -> T:
         """Return what `ask` reads from the broker, even if an outage outlasts the client's session."""
@@ -106,14 +142,19 @@ class SavedValues:
     """The values that one job has saved, by name.
 
     In a collective job, all ranks of `comm` make the same calls. The first rank does the work and broadcasts the value.
-    `inputs` returns the packed record of what the call has used so far, or b"" if there is none.
+    `inputs` returns the packed record of what the call has used so far, or b"" if there is none. If the job is a block
+    of calls, `call` is the number of the call that these values belong to.
     """
 
     def __init__(
-        self, origin: JobOrigin, job: JobMetadata, comm: Any = None, inputs: Callable[[], bytes] = bytes
-    ) -> None:
+        self, origin: JobOrigin, job: JobMetadata, comm: Any = None, inputs: Callable[[], bytes] = bytes,
+        call: int | None = None,
+    ) -> None:  # fmt: skip
+        self.call = call
+        self.is_used = False  # Whether the broker has a value of this call.
         self._inputs, self._kept_inputs = inputs, b""
         self.first_id: str = (job.headers or {}).get(FIRST_JOB) or f"{job.queue}/{job.offset}"
+        self.first_id += "" if call is None else f"#{call}"
         self.is_of_study = STUDY in (job.headers or {})
         # Whether a step was refused. The task may catch that exception, and must then not save it as a failure.
         self._is_cut_off = False
@@ -177,12 +218,18 @@ class SavedValues:
             return None
         if (here := self._origin.saved_here) is not None and name in here:
             return here[name]
-        from ...client.connection.operations import saved_value  # Imported late to keep startup fast.
+        from ...client.large.stubs import saved_whole  # Imported late to keep startup fast.
 
         def ask(client: Client) -> bytes | None:
-            return client._run(saved_value(self._job.queue, self._job.offset, name))
+            return client._run(saved_whole(self._job.queue, self._job.offset, self._stored_name(name)))
 
-        return self._origin.read(ask)
+        data = self._origin.read(ask)
+        self.is_used |= data is not None
+        return data
+
+    def _stored_name(self, name: str) -> str:
+        """Return the name under which the broker has a value. Each call of a block has its own names."""
+        return name if self.call is None else f"{self.call}:{sha256(name.encode()).hexdigest()[:32]}"
 
     def save(self, name: str, make: Callable[[], Any]) -> Saved:
         """Call `make`, save its result under `name`, and return the packed result."""
@@ -258,11 +305,7 @@ class SavedValues:
             data, entry = self._types.pack(value)
         except InvalidArgument as error:
             raise InvalidArgument(f"{what} cannot be saved: {error.message}", error.hint) from error
-        if len(data) > SAVED_BYTES:
-            raise InvalidArgument(
-                f"{what} has {len(data)} bytes, at most {SAVED_BYTES} are saved",
-                "write large data to a file, and save its path",
-            )
+        stored = self._as_stored(data, what)
         if self.is_of_study and name not in self._names:
             from .study_checks import warn_of_changed_types  # Imported late to keep startup fast.
 
@@ -272,10 +315,25 @@ class SavedValues:
         if entry or name in self._types.shapes:  # The types come first, so that no value is ever stored without them.
             with self._lock:
                 self._store(SAVED_TYPES, self._types.add(name, data, entry, self._read(name)))
-                self._store(name, data)
+                self._store(name, stored)
         else:
-            self._store(name, data)
+            self._store(name, stored)
         return data, entry
+
+    def _as_stored(self, data: bytes, what: str) -> bytes:
+        """Return a packed value, or its stub after storing it as a large value. Raises InvalidArgument."""
+        if len(data) <= SAVED_BYTES or self._origin.saved_here is not None:
+            return data
+        try:
+            ref = self._origin.store(self._job, [data], fits_inline=False)
+        except TooLarge as error:
+            raise InvalidArgument(f"{what} cannot be saved: {error.message}", error.hint) from None
+        if ref is None:
+            raise InvalidArgument(
+                f"{what} has {len(data)} bytes, and a broker before 0.5.0 saves at most {SAVED_BYTES}",
+                "write large data to a file, and save its path",
+            )
+        return pack_stub([ref])
 
     def _store(self, name: str, data: bytes) -> None:
         if self._origin.saved_here is not None:
@@ -283,7 +341,7 @@ class SavedValues:
             return
         from ...client.connection.operations import save_value  # Imported late to keep startup fast.
 
-        job, patience_s = self._job, 0.0
+        job, patience_s, name, self.is_used = self._job, 0.0, self._stored_name(name), True
         while True:
             asked_s = time.monotonic()
             try:

@@ -63,11 +63,13 @@ def propose(
     request_crc: int = 0,
     act: Act | None = None,
     once: str = "",
+    values: tuple[str, ...] = (),
 ) -> Entry:
     """Append a command to the log. The next `Ready` broadcasts it."""
     assert raft.role is Role.PRIMARY, raft.role
     assert not raft.transferee, raft.transferee
-    entry = Entry(raft.log.last + 1, raft.term, stamp_ms, session, sequence, command, payload, request_crc, act, once)
+    index = raft.log.last + 1
+    entry = Entry(index, raft.term, stamp_ms, session, sequence, command, payload, request_crc, act, once, values)
     raft.log.append((entry,))
     if type(command) is SetMembers:
         raft.note_members((entry,))

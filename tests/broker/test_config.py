@@ -38,7 +38,7 @@ def test_the_shipped_file_names_every_key_with_its_default() -> None:
         if section.name not in ("compute", "notify"):
             items = dataclasses.fields(getattr(Config(), section.name))
             keys = {item.metadata["key"] or item.name for item in items if "read" in item.metadata}
-            assert set(tables[section.name]) == keys - {"advertise"}  # it has no default that fits every host
+            assert set(tables[section.name]) == keys - {"advertise", "max_value"}  # They have no fixed default.
 
 
 def test_sizes_and_durations_are_read_as_people_write_them() -> None:

@@ -109,8 +109,8 @@ def test_a_message_that_cannot_be_delivered_becomes_a_dead_letter_and_blocks_no_
 ) -> None:
     right = leasing.delivery
 
-    def broken(pieces: Any, payloads: Any) -> Any:
-        found = right(pieces, payloads)
+    def broken(*arguments: Any) -> Any:
+        found = right(*arguments)
         if b"poison" in (found[1] or b""):
             raise ValueError("a bug")
         return found

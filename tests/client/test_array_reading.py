@@ -131,6 +131,7 @@ def test_arrays_can_be_read_from_a_node_of_an_earlier_release(broker: Broker, mo
     # A copy: an item that monkeypatch deletes comes back at the end of the table, whose order other tests see.
     earlier = {op: it for op, it in operations.OPERATIONS.items() if op != "job_ranges"} | {"outcomes": stream}
     monkeypatch.setattr("penstock.broker.node.request_handler.OPERATIONS", earlier)
+    client._connection.session.revision = 8
     assert client.job_array("q/1-3").results(LIMIT_S) == [10, 20, 30]
     assert jobs.wait(LIMIT_S) == {"done": 6}
     assert client.job_array("q/1-3").statuses() == {"done": 3}

@@ -18,9 +18,11 @@ from penstock.client.code import modules, pickling, program, unpickling
 from penstock.client.code.bundle import Bundle
 from penstock.client.code.modules import Source
 from penstock.client.code.surroundings import definitions_in, matching_files
+from penstock.client.jobs.spec import JobSpec
 from penstock.compute.dispatch.chunks import ChunkScheduler
 from penstock.compute.dispatch.placement import ProcessKind
 from penstock.compute.tasks import bundles
+from penstock.compute.tasks.job_metadata import JobMetadata
 from penstock.compute.tasks.saved_values import JobOrigin
 from penstock.peers.bundles import TABLE_OPTIONS, code_of_owner, pool_client_name, reference_in
 from penstock.testing.fixtures import broker as broker
@@ -94,12 +96,16 @@ def test_a_bundle_is_verified_by_its_digest_and_has_a_size_limit(broker, monkeyp
     sender = program.Program(client._connection, "q", program.Wishes())
     bundle = Bundle({"model": Source("/model.py", b"RATE = 2")})
     reference = reference_in(client._run(sender.store(bundle, True, 86_400)))
-    origin, table = JobOrigin(broker.endpoints), client.table(reference.table)
+    origin = JobOrigin(broker.endpoints)
     assert bundles.fetch_bundle(origin, reference) == bundle
-    (row,) = table.scan()
-    table.put(row.key, row.value.replace(b"RATE = 2", b"RATE = 3"))
-    with pytest.raises(penstock.InvalidArgument, match="does not match its digest"):
-        bundles.fetch_bundle(origin, reference)
+    forged = reference._replace(digest="0" * 32)
+    client._run(sender.kept.add(forged.digest, bundle.pack(), 0, is_code=True))
+    client.create_queue("q")
+    header = sender.listing({}, [forged.digest])
+    job = client._run(client._submit_one(JobSpec("q", None, {}, header), b"\x80"))
+    for named_by in (None, JobMetadata("q", job.offset, 1, header)):
+        with pytest.raises(penstock.InvalidArgument, match="does not match its digest"):
+            bundles.fetch_bundle(origin, forged, named_by)
     origin.close()
     monkeypatch.setattr(program, "BUNDLE_BYTES_MAX", 50)
     with pytest.raises(penstock.TooLarge, match="a bundle may have"):

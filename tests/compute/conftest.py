@@ -73,6 +73,7 @@ class MemorySource:
     """A queue in memory. `outcomes`: by number, ("done", result), ("failed", error) or ("rejected", error)."""
 
     result_max = 2**20
+    inline_max = sys.maxsize
     outage = ""
     has_undelivered = False
 

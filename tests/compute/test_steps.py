@@ -60,8 +60,8 @@ async def fetched(value: int) -> int:
 
 
 @penstock.task(queue="work")
-def too_large() -> None:
-    penstock.current_job().step("read", bytes, 2**20)
+def unsavable() -> None:
+    penstock.current_job().step("read", object)
 
 
 @pytest.fixture
@@ -109,9 +109,9 @@ def test_a_step_may_be_a_coroutine(broker: Broker) -> None:
 
 
 def test_a_step_whose_result_cannot_be_saved_is_not_run_again(broker: Broker) -> None:
-    job = too_large.submit(broker.connect())
-    assert broker.run_tasks("work", too_large) == Ran(failed=1)
-    with pytest.raises(penstock.JobFailed, match="at most 1048576 are saved"):
+    job = unsavable.submit(broker.connect())
+    assert broker.run_tasks("work", unsavable) == Ran(failed=1)
+    with pytest.raises(penstock.JobFailed, match="did run, but its result cannot be saved"):
         job.result(WAIT_S)
 
 

@@ -119,6 +119,11 @@ EXAMPLES: dict[type[Any], st.SearchStrategy[Any]] = {
     cmd.SetWatch: st.builds(cmd.SetWatch, text, st.booleans()),
     cmd.KeepArray: st.builds(cmd.KeepArray, text, ranges, numbers, st.none() | numbers),
     cmd.ForgetArrays: st.builds(cmd.ForgetArrays, numbers, st.lists(numbers, max_size=3).map(tuple)),
+    cmd.PutValue: st.builds(
+        cmd.PutValue, text, numbers, numbers, numbers, text, st.booleans(), st.none() | st.just((1, 2, 3))
+    ),
+    cmd.ReleaseValues: st.builds(cmd.ReleaseValues, st.lists(text, max_size=3).map(tuple)),
+    cmd.FreeValue: st.builds(cmd.FreeValue, text),
     cmd.GiveSchedule: st.builds(cmd.GiveSchedule, text, text),
     cmd.DiscardEntries: st.builds(cmd.DiscardEntries, st.lists(numbers, max_size=3).map(tuple)),
     cmd.SkipEntries: st.builds(cmd.SkipEntries, st.lists(numbers, max_size=3).map(tuple)),

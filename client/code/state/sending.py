@@ -89,6 +89,11 @@ class StateSender:
             return
         self._search()
 
+    def store_again(self) -> None:
+        """Store the whole state again, because the broker has lost a part of it."""
+        self._pickles, self._described = {}, {}
+        self._search()
+
     def parts_of(self, functions: list[Any], mark: object) -> tuple[dict[str, bytes], frozenset[str]]:
         """Return the digests of the state that these functions can reach, and some names. `mark` is their fingerprint.
 

@@ -1,0 +1,58 @@
+"""The commands that store, release and delete large values."""
+
+from __future__ import annotations
+
+from ...peers import commands as cmd
+from ...peers.entry import Entry
+from ...peers.errors import InvalidArgument
+from ...peers.large_values import missing
+from ..state.sessions import Body
+from ..state.state import State
+from ..state.values import Value
+
+QUEUES_MAX = 100  # The most queues in whose code tables one value appears.
+
+
+def put(state: State, entry: Entry, command: cmd.PutValue) -> Body:
+    """Claim a value, and add the part in the payload if there is one. The reply says how many bytes are stored."""
+    id, before = command.id, state.values.get(command.id)
+    value = before or Value(command.size)
+    if value.size != command.size:
+        raise InvalidArgument(f"the value {id} has {value.size} bytes, and not {command.size}", "give it another id")
+    if command.start > value.stored:
+        raise missing(id)
+    if command.job is not None:
+        value = value._replace(job=command.job)
+    elif entry.session not in value.sessions:
+        value = value._replace(sessions=(*[it for it in value.sessions if it in state.sessions], entry.session))
+    if command.queue and command.queue not in value.queues:
+        value = value._replace(queues=(*value.queues, command.queue)[-QUEUES_MAX:])
+    if command.start == value.stored < command.end:
+        if entry.payload:
+            state.values.add_part(id, command.end, entry.index)
+        value = value._replace(stored=command.end)
+    state.values.put(id, value._replace(is_code=value.is_code or command.is_code), before)
+    state.changes += 1
+    return {"stored": value.stored}
+
+
+def release(state: State, entry: Entry, command: cmd.ReleaseValues) -> Body:
+    """End the claims of the session, and of any job, on these values."""
+    for id in command.ids:
+        if (value := state.values.get(id)) is not None:
+            others = tuple([it for it in value.sessions if it != entry.session])
+            state.values.put(id, value._replace(sessions=others, job=None), value)
+    return {}
+
+
+def free(state: State, entry: Entry, command: cmd.FreeValue) -> Body:
+    """Delete a portion of a value whose claims have ended."""
+    if (value := state.values.get(command.id)) is not None and not value.holders:
+        state.values.free(command.id, value)
+    return {}
+
+
+def hold(state: State, entry: Entry) -> None:
+    """Make an entry that has just been applied hold the values that it names, if the entry is still needed."""
+    if entry.index in state.references.used:
+        state.values.hold(entry.index, entry.values)

@@ -1,0 +1,164 @@
+"""Builds the commands that store large values, and checks the values that other requests name.
+
+The primary lists those values in the log entry, so that the state machine never parses a body. It also counts their
+sizes in the command, so that the limits of queues and of deliveries apply to them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+from ...peers import commands as cmd
+from ...peers.commands import Command, JobKinds
+from ...peers.errors import InvalidArgument, LeaseLost, LimitReached, StorageFull, TooLarge, shown
+from ...peers.headers import VALUES
+from ...peers.job_needs import marked_large
+from ...peers.large_values import (
+    FILES,
+    ID,
+    PART_BYTES,
+    Ref,
+    inline_size,
+    is_stub,
+    missing,
+    pieces_of,
+    refs_in,
+    size_of,
+    too_large,
+)
+from ...peers.units import size_text
+from ...peers.version import RESULTS_PROTOCOL
+from ...peers.wire import Headers, pack_payload, unpack_payload
+from ..state.access import Caller
+from ..state.job_status import job_queue
+from ..state.state import State
+from .permissions import check_owner
+from .proposals import NO_PAYLOAD, Args, Bounds, Proposal, bodies, check_protocol
+
+# The operations whose payloads have bodies, results or saved values.
+NAMING: Final = frozenset(
+    {"append", "call", "complete", "transact", "schedule_add", "job_save", "job_rerun", "restore"}
+)
+NAMED_MAX: Final = 100_000  # The most values that one request names.
+UNHELD_MAX: Final = 200_000  # The most values without a holder, whose ids are kept in memory.
+
+
+def put(args: Args, payload: bytes | None, bounds: Bounds, room_bytes: int, has_files: bool) -> Proposal:
+    """Build the command for `value_put`. `room_bytes` is the free storage, and `has_files` means a private broker."""
+    state, id, size, start = bounds.state, args["id"], args["size"], args["start"]
+    check_protocol(state, "stores large values", RESULTS_PROTOCOL)
+    check_id(id)
+    known = state.values.get(id)
+    stored, is_file = 0 if known is None else known.stored, has_files and id.startswith(f"{FILES}/")
+    if known is None and len(state.values.unheld) >= UNHELD_MAX:
+        raise LimitReached(f"{UNHELD_MAX} large values belong to no job", "submit or release some", retryable=True)
+    if size > bounds.max_value and not is_file:
+        raise too_large("a value", size, bounds.max_value)
+    if size - stored > room_bytes and not is_file and known is None:
+        raise StorageFull(
+            f"a value needs {size_text(size)}, but the storage has room for only {size_text(max(0, room_bytes))}",
+            "delete results with `penstock job forget`, free some of its disk, or give a larger [storage] map_size",
+        )
+    claim = args["queue"] if args["shared"] or args["code"] else "", args["code"], _job_of(state, args)
+    if payload is None or is_file:
+        return Proposal(cmd.PutValue(id, size, 0, size if is_file else 0, *claim), NO_PAYLOAD)
+    raw, (part,), _ = bodies(payload, 1, bounds)
+    end = start + len(part)
+    if len(part) > PART_BYTES or end > size:
+        raise InvalidArgument(
+            f"the part has the bytes {start} to {end} of {size}", f"send parts of at most {PART_BYTES} bytes, in order"
+        )
+    if start < stored:  # Another client of this user is writing the same value.
+        raw, start = pack_payload([part[stored - start :]]) if end > stored else NO_PAYLOAD, stored
+    return Proposal(cmd.PutValue(id, size, start, end, *claim), raw)
+
+
+def _job_of(state: State, args: Args) -> tuple[int, int, int] | None:
+    """Return the claim of the job that writes a value, or None if the session claims it."""
+    if "job" not in args:
+        return None
+    queue, (offset, lease) = job_queue(state, args["queue"]), args["job"]
+    if offset >= queue.next or queue.groups[""].has_ended(offset):
+        raise LeaseLost(f"job {queue.name}/{offset} has finished", "it was cancelled, or another consumer has run it")
+    return queue.id, offset, lease
+
+
+def check_id(id: str) -> None:
+    if not ID.fullmatch(id):
+        raise InvalidArgument(f"{shown(id)} is not the id of a value", "give USER/ and 32 hexadecimal digits")
+
+
+def with_values(op: str, proposal: Proposal, bounds: Bounds, caller: Caller | None) -> tuple[Proposal, dict[str, None]]:
+    """Check the values that a proposal's payload names. Return a proposal that counts their sizes, and their ids.
+
+    Raises InvalidArgument, NotFound, PermissionDenied or TooLarge.
+    """
+    state, (some, headers) = bounds.state, unpack_payload(proposal.payload)
+    refs = [ref for body in filter(is_stub, some) for ref in _checked_refs(body, bounds, op == "restore")]
+    listed = {it[VALUES]: None for it in headers or () if it and type(it.get(VALUES)) is str}
+    sizes: dict[str, int | None] = {id: None for text in listed for id in text.split()}
+    if len(sizes) + len(refs) > NAMED_MAX:
+        raise TooLarge(f"the request names {len(sizes) + len(refs)} large values", f"name at most {NAMED_MAX}")
+    if caller is not None and op != "job_rerun":  # The broker itself has copied those jobs, whose owner it has checked.
+        check_owner(caller, [*sizes, *(ref.id for ref in refs)])
+    found, new_bytes = dict[str, None](), 0
+    for id, size in (*sizes.items(), *refs):
+        check_id(id)
+        value = state.values.get(id)
+        if value is not None and value.stored == value.size and size in (None, value.size):
+            found[id] = None
+            # Jobs share a listed value, so only its first job counts its size.
+            new_bytes += value.size if size is None and not value.holders and not value.is_code else 0
+        elif op != "restore":  # An import keeps a job whose value was already lost.
+            raise missing(id)
+    command = _weighed(proposal.command, some, headers, bounds, new_bytes) if refs or new_bytes else proposal.command
+    return Proposal(command, proposal.payload), found
+
+
+def _checked_refs(stub: bytes, bounds: Bounds, is_import: bool) -> list[Ref]:
+    pieces = pieces_of(stub)
+    refs = refs_in(pieces)
+    if (size := size_of(pieces)) > bounds.max_body and not is_import and not refs[0].id.startswith(f"{FILES}/"):
+        raise too_large("a body", size, bounds.max_body)
+    return refs
+
+
+def _weighed(command: Any, some: Sequence[bytes], headers: Headers, bounds: Bounds, more: int) -> Command:
+    """Return a command whose sizes include the values that its bodies name, and `more` bytes."""
+    if isinstance(command, cmd.Call | cmd.Replace | cmd.Rerun):
+        return command._replace(
+            append=tuple(_weighed(cmd.AppendMessages(*command.append), some, headers, bounds, more))
+        )
+    if isinstance(command, cmd.AppendMessages | cmd.AddSchedule):
+        queue, largest = bounds.state.queues.get(command.queue), max(map(inline_size, some))
+        if queue is not None and largest > (most := queue.options.max_message or largest):
+            raise TooLarge(
+                f"a body has {largest} bytes, {queue.name} takes at most {most}",
+                "send smaller ones, or raise max_message of the queue",
+            )
+        return command._replace(size=command.size + _added(some) + more, kinds=_kinds(command.kinds, some, bounds))
+    if isinstance(command, cmd.Complete):
+        return command._replace(size=command.size + _added(some[: sum([count for _, count in command.ranges])]))
+    if isinstance(command, cmd.Restore):
+        messages, at = [], 0
+        for it in command.messages:
+            own, at = some[at : at + it.count], at + it.count
+            messages.append(it._replace(size=it.size + _added(own), kinds=_kinds(it.kinds, own, bounds)))
+        return command._replace(messages=tuple(messages))
+    unchanged: Command = command
+    return unchanged
+
+
+def _added(some: Sequence[bytes]) -> int:
+    return sum([inline_size(body) - len(body) for body in some])
+
+
+def _kinds(kinds: JobKinds, some: Sequence[bytes], bounds: Bounds) -> JobKinds:
+    """Mark the kinds of the jobs that have no inline form, so that older pools leave them alone."""
+    are_large = [inline_size(body) > bounds.max_message for body in some]
+    if not any(are_large) or kinds == ():
+        return kinds
+    each = kinds if isinstance(kinds, tuple) else (kinds,) * len(some)
+    marked = tuple([marked_large(kind) if is_large else kind for kind, is_large in zip(each, are_large, strict=True)])
+    return marked if len(marked) > 1 else marked[0]

@@ -1,0 +1,77 @@
+"""Reads large values: through a job that names them, or as rows of a code table for pools before 0.5.0."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import islice
+
+from msgpack import packb, unpackb
+
+from ...peers.access import PULL, READ, TABLE_SUFFIX
+from ...peers.errors import NotFound
+from ...peers.large_values import PART_BYTES, ids_in, listed_in
+from ...peers.wire import pack_payload
+from ..queues.queue import Queue
+from ..state.access import Caller
+from ..state.job_status import job_queue
+from ..state.state import State
+from . import table_reads
+from .job_details import place_of
+from .kept_messages import Message, kept_messages, stored_messages
+from .payload_reader import PayloadReader, ReadResult
+from .proposals import Args
+
+
+def read_value(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
+    """Return a part of a value that the job names. The caller's right to read the job has been checked."""
+    queue, offset, id = job_queue(state, args["queue"]), args["offset"], args["id"]
+    may_read_saved = caller is None or not caller.on(queue.name).isdisjoint((READ, PULL))
+    holders = _holders(state, queue, offset, payload, may_read_saved) if offset < queue.next else ()
+    if not any(id in ids and id in state.values.held_by(entry_index).ids for entry_index, ids in holders):
+        raise NotFound(
+            f"job {queue.name}/{offset} does not have the large value {id}",
+            "the job has finished or was forgotten, or it has saved another value",
+        )
+    size, data = payload.value(id, args["start"], PART_BYTES)
+    return ReadResult({"size": size}, pack_payload([data]))
+
+
+def _holders(
+    state: State, queue: Queue, offset: int, payloads: PayloadReader, with_saved: bool
+) -> Iterator[tuple[int, list[str]]]:
+    """Yield the log index of a job's result, of its message and of each saved value, with the ids that each names."""
+    outcome = queue.outcomes.at(offset)
+    outcome = outcome and outcome.part(offset, offset + 1)
+    if outcome is not None and outcome.start >= 0 and outcome.each:
+        yield outcome.entry_index, ids_in(payloads.messages(outcome.entry_index, outcome.start, 1)[0][0])
+    dead_offset = outcome.dead_offset if outcome is not None and outcome.dead_offset >= 0 else None
+    if (place := place_of(state, queue, offset, dead_offset)) is not None:
+        entry_index = place[0].entry_index
+        yield entry_index, _in_message(next(stored_messages(payloads, entry_index, place[1], 1, None)))
+    elif outcome is not None:
+        entry_index = outcome.entry_index if outcome.message is None else outcome.message[0]
+        yield entry_index, _in_message(next(kept_messages(outcome, payloads)))
+    record = queue.job_records.at(offset)
+    for name in record.saved.names if with_saved and record is not None and record.saved is not None else ():
+        if (row := state.saved_row(queue, offset, name)) is not None:
+            yield row.version, ids_in(row.value)
+
+
+def _in_message(message: Message | None) -> list[str]:
+    return [*ids_in(message.body), *listed_in(unpackb(message.headers, strict_map_key=False))] if message else []
+
+
+def scan_rows(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
+    """Scan a table. An older pool that asks a code table for `USER/PROGRAM/DIGEST/` gets the parts of that value."""
+    table, prefix, names = args["table"], args["prefix"], args["prefix"].split("/")
+    id = f"{names[0]}/{names[2]}" if table.endswith(TABLE_SUFFIX) and len(names) == 4 and not names[3] else ""
+    value = state.values.get(id) if id else None
+    if value is None or value.stored < value.size or table.removesuffix(TABLE_SUFFIX) not in value.queues:
+        return table_reads.scan_rows(state, args, now_ms, payload, caller)
+    last = args["after"].removeprefix(prefix)
+    start = int(last) + PART_BYTES if last.isascii() and last.isdecimal() else 0
+    starts = [*islice(range(start, value.size, PART_BYTES), min(2, args["limit"]))]
+    items = [[f"{prefix}{at:016d}", 1, 1, None] for at in starts]
+    body = {"items": items, "more": bool(starts) and starts[-1] + PART_BYTES < value.size, "at": state.applied}
+    parts = [] if args["keys_only"] else [packb(payload.value(id, at, PART_BYTES)[1]) for at in starts]
+    return ReadResult(body, None if args["keys_only"] else pack_payload(parts))

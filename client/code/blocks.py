@@ -1,0 +1,166 @@
+"""Sends the calls of a `map` with `chunksize` in blocks. `compute/tasks/blocks.py` is the worker's side.
+
+A block is a job whose body has the flag `block`, and whose only argument is a list with the arguments of its calls.
+Whatever a block has not run, for example because a call keeps crashing the worker, is submitted again as single jobs.
+"""
+
+from __future__ import annotations
+
+import io
+import pickle
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import CancelledError
+from contextlib import suppress
+from functools import partial
+from itertools import chain, islice
+from typing import Any, Final
+
+from ...peers import values
+from ...peers.headers import TASK
+from ...peers.job_status import JobStatus
+from ..jobs.functions import VERSIONED_CALL
+from ..jobs.futures import Begun, FutureReader, JobFuture, exception_of
+from ..jobs.outcomes import JobOutcome
+from ..jobs.spec import JobSpec, PackedJob
+from ..types.job_errors import INITIALIZER_FAILED, kind_of
+from .calls import CallMaker, Prepared
+from .rows import LARGE_BYTES
+
+# With one of these options, each call needs a job of its own.
+OF_SINGLE_JOBS: Final = frozenset({"time_limit", "max_failures", "ttl"})
+NUMBERS: Final = frozenset({type(None), bool, int, float})
+
+
+def _nothing(first: int) -> list[JobFuture]:
+    return []
+
+
+class BlockFuture(JobFuture):
+    """The future of a block. `singles` submits the block's calls from a given number on, and returns their futures."""
+
+    def __init__(self, count: int, singles: Callable[[int], list[JobFuture]], *arguments: Any) -> None:
+        super().__init__(*arguments)
+        self._count, self._singles = count, singles
+
+    def settle(self, outcome: JobOutcome) -> None:
+        if outcome.status == JobStatus.DEAD and kind_of(outcome.data) != INITIALIZER_FAILED:
+            self.set_result(([], {}, {}))
+        else:
+            super().settle(outcome)
+
+    def set_result(self, result: Any) -> None:
+        if len(result[0]) < self._count and not self._is_withdrawn and not self.done():
+            self._rest = self._singles(len(result[0]))
+        self._singles = _nothing  # It refers to the arguments of all calls.
+        super().set_result(result)
+
+    def results(self, timeout: float | None) -> Iterable[Any]:
+        """Wait for the block, and return the results of the calls that it has run. A failed call raises in its turn."""
+        plain, packed, errors = self.result(timeout)
+        is_whole = len(plain) + len(self._rest) == self._count
+        return plain if is_whole and not packed and not errors else self._decoded(plain, packed, errors, is_whole)
+
+    def _decoded(
+        self, plain: list[Any], packed: dict[int, bytes], errors: dict[int, bytes], is_whole: bool
+    ) -> Iterator[Any]:
+        for number, value in enumerate(plain):
+            if number in errors:
+                outcome = JobOutcome(self._reader.queue, self._receipt.wait(), JobStatus.DEAD, errors[number], None)
+                assert outcome.error is not None
+                raise exception_of(outcome, outcome.error, self._pickled, None)
+            yield (pickle.loads if self._pickled else values.unpack)(packed.pop(number)) if number in packed else value
+        if not is_whole:
+            raise CancelledError
+
+
+class _NotPlain(Exception):
+    """Interrupts a `_PlainPickler`."""
+
+
+class _PlainPickler(pickle.Pickler):
+    """A pickler for built-in data, which cannot refer to the program's code."""
+
+    def reducer_override(self, obj: Any) -> Any:
+        raise _NotPlain
+
+
+class Blocks:
+    """Submits the calls of one `map` as blocks of up to `size` calls."""
+
+    def __init__(
+        self, maker: CallMaker, reader: FutureReader, spec: JobSpec, function: Any, prepared: Prepared | None, size: int
+    ) -> None:
+        self._maker, self._reader, self._spec, self._size = maker, reader, spec, size
+        self._function, self._prepared = function, prepared
+        self._is_pickled, self._has_code = maker._options.is_pickled, False
+
+    def submit(self, calls: Iterator[Iterable[Any]], is_ready: bool, begun: Begun) -> JobFuture | None:
+        """Submit the next block, and return its future, or None if there are no more calls.
+
+        Unless the calls are ready, taking the next call may change the arguments of an earlier one.
+        """
+        used, items = list[str](), list[Any]()
+        try:
+            self._collect(map(tuple, islice(calls, self._size)), is_ready, items, used)
+            future = self._send(items, used, begun) if items else None
+        except BaseException:
+            self._maker.release(used)
+            raise
+        if future is not None and used:
+            future.add_done_callback(partial(self._release, used))
+        return future
+
+    def _collect(self, calls: Iterable[tuple[Any, ...]], is_ready: bool, items: list[Any], used: list[str]) -> None:
+        """Add the arguments of each call to `items`: a tuple of numbers as it is, and anything else serialized."""
+        if is_ready and self._is_pickled:
+            calls = [*calls]
+            if NUMBERS.issuperset(map(type, chain.from_iterable(calls))):
+                items += calls
+                return
+        for args in calls:
+            if not self._is_pickled:
+                items.append(values.pack([*args]))
+            else:
+                items.append(args if NUMBERS.issuperset(map(type, args)) else self._pickled(args, used))
+
+    def _pickled(self, args: tuple[Any, ...], used: list[str]) -> bytes | list[Any]:
+        with suppress(_NotPlain, RecursionError):
+            _PlainPickler(file := io.BytesIO(), pickle.HIGHEST_PROTOCOL).dump((args, {}))
+            if file.tell() < LARGE_BYTES:
+                return file.getvalue()
+        body, like = self._maker.body_of(self._spec, self._function, self._prepared, args, {}, own := list[str]())
+        used += own
+        self._has_code |= (like.header or {}).get(TASK) == VERSIONED_CALL
+        packed: list[Any] = body["arguments"]
+        return packed
+
+    def _send(self, items: list[Any], used: list[str], begun: Begun) -> JobFuture:
+        body, like = self._maker.body_of(self._spec, self._function, self._prepared, (items,), {}, own := list[str]())
+        used += own
+        if used or self._has_code:
+            header = self._maker._program.listing(like.header or {}, used)
+            like = like._replace(header=header | ({TASK: VERSIONED_CALL} if self._has_code else {}))
+        make = partial(BlockFuture, len(items), partial(self._singles, body, like, items))
+        job = like._replace(body=values.pack({**body, "block": True}))
+        return self._reader.submit(job, self._maker._options.pickled_results, begun, None, make)
+
+    def _singles(self, body: dict[str, Any], like: PackedJob, items: list[Any], first: int) -> list[JobFuture]:
+        """Submit the calls of a block from the number `first` on as single jobs. This needs no lock of the executor."""
+        futures = []
+        for item in items[first:]:
+            if not self._is_pickled:
+                own: dict[str, Any] = {"args": [*body["args"][:-1], *values.unpack(item)]}
+            else:
+                data = pickle.dumps((item, {})) if type(item) is tuple else item
+                own = {"arguments": [data, [], []] if type(data) is bytes else data}
+            job = like._replace(body=values.pack(body | own))
+            futures.append(self._reader.submit(job, self._maker._options.pickled_results))
+        return futures
+
+    def _release(self, used: list[str], block: Any) -> None:
+        """Release the stored values of a block once its single jobs, if it has any, are done too."""
+        for future in block._rest[-1:]:
+            # Each job holds its values at the broker, and the last job is sent after all others.
+            future.add_done_callback(lambda _: self._maker.release(used))
+        if not block._rest:
+            self._maker.release(used)

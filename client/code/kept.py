@@ -1,0 +1,125 @@
+"""Keeps a program's code and large arguments where its workers can read them.
+
+They are large values (`peers/large_values.py`), which the program claims until it releases them. A broker before 0.5.0
+has no such values, so there they are rows of the queue's code table, which expire.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable
+from typing import Any, NamedTuple
+
+from ...peers.bundles import Reference
+from ...peers.large_values import Buffer
+from ..connection.base_connection import BaseConnection
+from ..connection.steps import AllOf, Steps
+from ..large import parts
+from ..large.files import Files, files_of
+from ..session.request import Request
+from . import rows
+
+
+class _Item(NamedTuple):
+    """Something that is kept: either a value, with the arguments that claim it, or rows."""
+
+    claim: dict[str, Any] | None
+    keys: list[str]
+    expires_s: float
+
+
+class Kept:
+    """What one program keeps for the jobs of one queue, by name. Any thread may call `release`."""
+
+    def __init__(self, connection: BaseConnection, place: Reference) -> None:
+        self.place = place
+        self._connection = connection
+        self._items: dict[str, _Item] = {}
+        self._unneeded: list[str] = []  # the keys of the rows that were released
+        self._epoch = 0  # the session in which the values were claimed
+
+    def has(self, name: str, delay_s: float) -> bool:
+        """Return whether this name is kept long enough for a job with this delay."""
+        item = self._items.get(name)
+        return item is not None and (item.claim is not None or time.time() + delay_s + rows.KEPT_S / 2 < item.expires_s)
+
+    def ids(self, names: Iterable[str]) -> list[str]:
+        """Return the ids that a job must list to hold these names. Rows and unclaimed files have none."""
+        return [str(item.claim["id"]) for item in map(self._items.get, names) if item is not None and item.claim]
+
+    def add(self, name: str, data: Buffer, delay_s: float, is_code: bool, is_claimed: bool = True) -> Steps[bool]:
+        """Keep `data` under its name. Return False if a file of this name has other contents.
+
+        The files of a temporary executor need not be claimed. They are then kept as long as the executor.
+        """
+        connection, files = self._connection, files_of(self._connection)
+        self._epoch = self._epoch or connection.session.epoch
+        self.place = self.place._replace(user=(yield from parts.owner_of(connection)))
+        id = f"{self.place.user}/{name}"
+        if not parts.has_values(connection):
+            yield from self.remove_unneeded()
+            keys = yield from rows.store(connection, self.place, name, data, rows.KEPT_S + delay_s)
+            self._items[name] = _Item(None, keys, time.time() + rows.KEPT_S + delay_s)
+            return True
+        if files is not None and not (is_claimed or files.is_durable):
+            files.write(name, [data])
+            self._items[name] = _Item({}, [], 0)
+            return True
+        claim = {"queue": self.place.queue, "id": id, "size": len(data), "code": is_code, "shared": True}
+        if not self.ids([name]):
+            parts.count_claim(connection, id)
+        self._items[name] = _Item(claim, [], 0)
+        try:
+            if files is not None:
+                return (yield from self._write(files, claim, name, data))
+            yield from parts.send(connection, claim, [data])
+        except BaseException:
+            self.release([name])
+            raise
+        return True
+
+    def _write(self, files: Files, claim: dict[str, Any], name: str, data: Buffer) -> Steps[bool]:
+        if not files.is_durable:
+            yield from files.claim_and_write(self._connection, claim, [data])
+            return True
+        yield Request("value_put", claim)  # From now on, the broker does not delete an existing file.
+        if files.has(name, len(data)):
+            return files.has_contents(name, data)
+        files.write(name, [data])
+        return True
+
+    @property
+    def is_claimed(self) -> bool:
+        """Whether the client still has the session in which it has claimed the values."""
+        return self._epoch in (0, self._connection.session.epoch)
+
+    def claim_again(self) -> Steps[list[str]]:
+        """Claim the values in the current session. Forget those that the broker has lost, and return their names."""
+        epoch, files = self._connection.session.epoch, files_of(self._connection)
+        requests = {name: Request("value_put", item.claim) for name, item in [*self._items.items()] if item.claim}
+        yield AllOf([*requests.values()])
+        sizes = {name: int(it.args["size"]) for name, it in requests.items()}
+        lost = [
+            it
+            for it, size in sizes.items()
+            if not (files.has(it, size) if files else requests[it].body["stored"] == size)
+        ]
+        self.release(lost)
+        self._epoch = epoch
+        return lost
+
+    def release(self, names: Iterable[str]) -> None:
+        """Stop keeping these names. The broker keeps a value while a job holds it."""
+        items = [item for name in names if (item := self._items.pop(name, None)) is not None]
+        self._unneeded += [key for item in items for key in item.keys]
+        parts.release(self._connection, [str(item.claim["id"]) for item in items if item.claim])
+
+    def remove_unneeded(self) -> Steps[None]:
+        """Delete the rows that were released."""
+        keys, self._unneeded = self._unneeded, []
+        return rows.remove(self._connection, self.place.table, keys)
+
+    def close(self, keeps_rows: bool) -> Steps[None]:
+        """Release everything. With `keeps_rows`, the rows stay until they expire, because a job may be retried."""
+        self.release([name for name, item in [*self._items.items()] if not (keeps_rows and item.keys)])
+        return self.remove_unneeded()

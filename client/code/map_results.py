@@ -1,0 +1,87 @@
+"""The iterators that an executor's `map` returns. They keep no result that the program has read."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Collection, Iterator
+from concurrent.futures import Future
+from contextlib import contextmanager
+from queue import Empty, SimpleQueue
+from typing import Any
+
+from ..connection.steps import Deadline
+from ..jobs.futures import Begun, JobFuture, StoredResult, withdraw
+from .blocks import BlockFuture
+
+
+def in_order(begun: Begun, calls: Iterator[object], deadline: Deadline) -> Iterator[Any]:
+    """Yield the results in the order of `begun`. Taking an item of `calls` adds the next job to `begun`."""
+    extra = 0  # the number of single jobs at the start of `begun` that a block has left
+
+    def take() -> Any:
+        nonlocal extra
+        result = begun[0].result(deadline.left_s)
+        begun.popleft()
+        if not (extra := max(0, extra - 1)):
+            next(calls, None)
+        return result
+
+    with withdrawn(begun):
+        while begun:
+            if type(begun[0]) is not BlockFuture:
+                yield take()  # Storing the result in a variable would keep it in memory until the next result is read.
+                continue
+            yield from begun[0].results(deadline.left_s)
+            begun.extendleft(reversed(rest := begun.popleft()._rest))  # type: ignore[union-attr]
+            if not (extra := len(rest)):
+                next(calls, None)
+            del rest
+
+
+def as_they_come(begun: Begun, deadline: Deadline) -> Iterator[Any]:
+    """Yield the results in the order in which their jobs finish."""
+    done: SimpleQueue[JobFuture | StoredResult] = SimpleQueue()
+    unread: dict[JobFuture | StoredResult, None] = {}
+
+    def watch(call: JobFuture | StoredResult) -> None:
+        unread[call] = None
+        # The method of a subclass would take the callback for a reader of the result.
+        if isinstance(call, JobFuture):
+            Future.add_done_callback(call, done.put)  # type: ignore[arg-type]
+        else:
+            done.put(call)
+
+    def take(calls: list[JobFuture | StoredResult]) -> Any:
+        del unread[calls[0]]
+        return calls.pop().result()
+
+    with withdrawn(unread):
+        while begun:
+            watch(begun.popleft())
+        while unread:
+            try:
+                calls = [done.get(timeout=deadline.left_s)]
+            except Empty:
+                raise TimeoutError(f"{len(unread)} futures unfinished") from None
+            if type(calls[0]) is not BlockFuture:
+                yield take(calls)
+                continue
+            deque(map(watch, calls[0]._rest), maxlen=0)
+            del unread[calls[0]]
+            yield from calls[0].results(None)
+
+
+@contextmanager
+def withdrawn(calls: Collection[JobFuture | StoredResult]) -> Iterator[None]:
+    """Cancel the calls that have not started if the block raises an exception.
+
+    On Ctrl-C, also cancel the running calls. The signal reaches a program's child processes, but not a pool's workers.
+    """
+    try:
+        yield
+    except KeyboardInterrupt:
+        withdraw(calls, running=True)
+        raise
+    except BaseException:
+        withdraw(calls)
+        raise

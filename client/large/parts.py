@@ -1,0 +1,98 @@
+"""Sends large values to the broker in parts, and reads them back."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import islice
+from typing import Any, Final
+
+from ...peers import wire
+from ...peers.bundles import NO_USER
+from ...peers.large_values import FILES, PART_BYTES, VALUES_REVISION, Buffer
+from ...peers.limits import ITEMS_MAX
+from ..connection.base_connection import BaseConnection
+from ..connection.steps import AllOf, Steps
+from ..session.request import Request
+
+AT_ONCE: Final = 4  # The most parts that are in flight. More would delay the broker's other clients.
+PAYLOAD_BYTES: Final = 16  # An upper bound for what a payload adds to its only body.
+
+
+def has_values(connection: BaseConnection) -> bool:
+    """Return whether all nodes of the broker can store large values."""
+    return connection.session.revision >= VALUES_REVISION
+
+
+def owner_of(connection: BaseConnection) -> Steps[str]:
+    """Return the first part of the ids of this client's values."""
+    return FILES if connection.session.files else (yield from user_of(connection))
+
+
+def user_of(connection: BaseConnection) -> Steps[str]:
+    if not connection.user_name:
+        connection.user_name = (yield Request("whoami", {})).body["user"] or NO_USER
+    return connection.user_name
+
+
+def size_of(buffers: Iterable[Buffer]) -> int:
+    return sum(map(len, buffers))
+
+
+def send(connection: BaseConnection, args: Mapping[str, Any], buffers: Sequence[Buffer]) -> Steps[None]:
+    """Claim a value, and send the parts that the broker lacks. `args` are the arguments of `value_put`."""
+    start = (yield Request("value_put", args)).body["stored"]
+    parts = _parts(buffers, start, min(PART_BYTES, connection.session.max_message - PAYLOAD_BYTES))
+    requests = (Request("value_put", {**args, "start": at}, wire.pack_payload([part])) for at, part in parts)
+    while some := [*islice(requests, AT_ONCE)]:
+        yield AllOf(some)
+
+
+def _parts(buffers: Sequence[Buffer], start: int, size: int) -> Iterator[tuple[int, Any]]:
+    """Cut the buffers into parts of `size` bytes from the position `start` on, and yield each with its position."""
+    held, left, skipped = list[memoryview](), size, start
+    for buffer in buffers:
+        view, skipped = memoryview(buffer)[skipped:], max(0, skipped - len(buffer))
+        while view:
+            held.append(view[:left])
+            view, left = view[left:], left - len(held[-1])
+            if not left:
+                yield start, held[0] if len(held) == 1 else b"".join(held)
+                held, left, start = [], size, start + size
+    if held:
+        yield start, b"".join(held)
+
+
+def count_claim(connection: BaseConnection, id: str) -> None:
+    """Note that a part of this program is about to claim a value for the session. It must call `release` later."""
+    with connection.lock:
+        connection.claims[id] += 1
+
+
+def release(connection: BaseConnection, ids: Iterable[str]) -> None:
+    """End the session's claims on the values that no other part of this program needs, without waiting.
+
+    The broker handles the request after all earlier ones, so a job that has just been sent still finds its values.
+    """
+    with connection.lock:
+        connection.claims.subtract(ids := [*ids])
+        unneeded = iter([id for id in {*ids} if connection.claims[id] <= 0 and connection.claims.pop(id) <= 0])
+        while connection.dead is None and (some := [*islice(unneeded, ITEMS_MAX)]):
+            connection.ask(Request("value_release", {"ids": some}))
+
+
+def read_some(queue: str, offset: int, id: str, start: int, size: int | None) -> Steps[tuple[int, list[bytes]]]:
+    """Return the size of a value that a job names, and its next few parts. `size` is None if it is unknown."""
+    args = {"queue": queue, "offset": offset, "id": id}
+    starts = range(start, size or start + 1, PART_BYTES)[:AT_ONCE]
+    yield AllOf(requests := [Request("value_read", {**args, "start": at}) for at in starts])
+    return requests[0].body["size"], [wire.unpack_payload(request.data or b"")[0][0] for request in requests]
+
+
+def read(queue: str, offset: int, id: str, size: int | None, write: Callable[[bytes], object]) -> Steps[None]:
+    """Pass a value that a job names to `write`, part by part. Raises NotFound or PermissionDenied."""
+    start = 0
+    while size is None or start < size:
+        size, parts = yield from read_some(queue, offset, id, start, size)
+        for part in parts:
+            write(part)
+            start += len(part)

@@ -1,0 +1,159 @@
+"""Replaces large bodies by stubs before they are sent, and stubs by their inline forms when they arrive."""
+
+from __future__ import annotations
+
+import io
+import zlib
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from hashlib import sha256
+from typing import Any, BinaryIO, Final, TypeVar
+
+import msgpack
+
+from ...peers.errors import NotFound
+from ...peers.large_values import FILES, Piece, Ref, is_stub, name_of, pack_stub, pieces_of, refs_in, too_large
+from ..connection.base_connection import BaseConnection
+from ..connection.operations import saved_value
+from ..connection.steps import Steps
+from . import parts
+from .files import UNCHECKED, Files
+
+T = TypeVar("T")
+
+SPREAD_BYTES: Final = 1 << 20  # An argument of at least this size is a value of its own, which jobs can share.
+ITEMS_MAX: Final = 256  # A longer list or dictionary is one value, whatever it contains.
+DEPTH: Final = 2  # The arguments of a function are two levels below the top of the body.
+
+
+def least_spread(connection: BaseConnection) -> int:
+    """Return the size from which a body is sent as a stub."""
+    return min(SPREAD_BYTES, connection.session.max_message * 3 // 4)
+
+
+def with_stubs(
+    connection: BaseConnection, queue: str, bodies: list[bytes], steps: Callable[[list[bytes]], Steps[T]]
+) -> Steps[T]:
+    """Store the large arguments in these bodies, and then run `steps` with the bodies to send. Raises TooLarge."""
+    least, session = least_spread(connection), connection.session
+    if not parts.has_values(connection) or session.files or (longest := max(map(len, bodies), default=0)) < least:
+        return (yield from steps(bodies))
+    if longest > session.max_body:
+        raise too_large("a job", longest, session.max_body)
+    user, claimed, sent = (yield from parts.user_of(connection)), dict[str, None](), list[bytes]()
+    try:
+        for body in bodies:
+            pieces: list[Piece] = []
+            for item, is_large in _items(body, least) if len(body) >= least and not is_stub(body) else ():
+                ref = Ref(f"{user}/{sha256(item).hexdigest()[:32]}", len(item)) if is_large else None
+                if ref is not None and ref.id not in claimed:
+                    parts.count_claim(connection, ref.id)
+                    claimed[ref.id] = None
+                    yield from parts.send(connection, {"queue": queue, "id": ref.id, "size": ref.size}, [item])
+                pieces.append(ref or bytes(item))
+            sent.append(pack_stub(pieces) if pieces else body)
+        return (yield from steps(sent))
+    finally:
+        parts.release(connection, claimed)
+
+
+def _items(body: bytes, least: int) -> Iterator[tuple[memoryview, bool]]:
+    """Cut a body into large items and the bytes between them. The latter have less than `least` bytes together."""
+    view, at = memoryview(body), 0
+    try:
+        spans = _large_spans(view, 0, len(body), least, DEPTH)
+    except (ValueError, msgpack.UnpackException):  # A body may be any bytes.
+        spans = [(0, len(body))]
+    for start, end in spans:
+        yield view[at:start], False
+        yield view[start:end], True
+        at = end
+    yield view[at:], False
+
+
+def _large_spans(view: memoryview, start: int, end: int, least: int, depth: int) -> list[tuple[int, int]]:
+    """Return the positions of the large items inside the item [start, end), or of that item itself."""
+    lead, found = view[start], list[tuple[int, int]]()
+    is_map = 0x80 <= lead <= 0x8F or lead in b"\xde\xdf"
+    if depth and (is_map or 0x90 <= lead <= 0x9F or lead in b"\xdc\xdd"):
+        (file := io.BytesIO(view.obj)).seek(start)  # BytesIO shares the memory of a `bytes` object.
+        reader = msgpack.Unpacker(file, max_buffer_size=end - start + SPREAD_BYTES)
+        count = 2 * reader.read_map_header() if is_map else reader.read_array_header()
+        for _ in range(count if count <= ITEMS_MAX else 0):
+            first = start + reader.tell()
+            reader.skip()
+            if (last := start + reader.tell()) - first >= least:
+                found += _large_spans(view, first, last, least, depth - 1)
+    return found if end - start - sum([last - first for first, last in found]) < least else [(start, end)]
+
+
+def whole(queue: str, offset: int, data: bytes) -> Steps[bytes]:
+    """Return a job's body, result or saved value in its inline form. Raises NotFound or PermissionDenied."""
+    if not is_stub(data):
+        return data
+    file = io.BytesIO()
+    for piece in pieces_of(data):
+        if not isinstance(piece, Ref):
+            file.write(piece)
+            continue
+        start = file.tell()
+        yield from parts.read(queue, offset, piece.id, piece.size, file.write)
+        if piece.id.startswith(f"{FILES}/") and not (name := name_of(piece.id)).startswith(UNCHECKED):
+            with file.getbuffer() as view:
+                if not name.startswith(f"{zlib.crc32(view[start:]):08x}"):
+                    raise NotFound(f"the file {name} of job {queue}/{offset} is damaged", "delete the file")
+    return file.getvalue()
+
+
+def saved_whole(queue: str, offset: int, name: str) -> Steps[bytes | None]:
+    """Return the packed value that a job has saved under this name, or None."""
+    data = yield from saved_value(queue, offset, name)
+    while data is not None:
+        try:
+            return (yield from whole(queue, offset, data))
+        except NotFound:  # The job may have replaced the value during the download.
+            if data == (data := (yield from saved_value(queue, offset, name))):
+                raise
+    return None
+
+
+def opened_pickle(
+    run: Callable[..., Any], files: Files | None, queue: str, offset: int, stub: bytes, is_old: bool
+) -> BinaryIO:
+    """Open the pickle in the stub of a call's result, so that it is loaded without a copy. Raises NotFound.
+
+    `run` runs the steps that a function returns. A file that `is_old` is compared with its checksum first.
+    """
+    ref = refs_in(pieces_of(stub))[0]
+    if files is None or not ref.id.startswith(f"{FILES}/"):
+        return io.BufferedReader(_ValueReader(run, queue, offset, ref))
+    if not files.has(ref.id, ref.size):
+        raise NotFound(f"the result of job {queue}/{offset} has been deleted from {files.directory}")
+    if is_old:
+        files.verify(ref.id)
+    return io.BufferedReader(io.FileIO(files.path_of(ref.id)))
+
+
+class _ValueReader(io.RawIOBase):
+    """A file that reads a value from the broker part by part."""
+
+    def __init__(self, run: Callable[..., Any], queue: str, offset: int, ref: Ref) -> None:
+        self._parts = self._read(run, queue, offset, ref)
+        self._part = memoryview(b"")
+
+    @staticmethod
+    def _read(run: Callable[..., tuple[int, Sequence[bytes]]], queue: str, offset: int, ref: Ref) -> Iterator[bytes]:
+        start = 0
+        while start < ref.size:
+            some = run(partial(parts.read_some, queue, offset, ref.id, start, ref.size))[1]
+            start += parts.size_of(some)
+            yield from some
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any) -> int:
+        part = self._part or memoryview(next(self._parts, b""))
+        count = min(len(buffer), len(part))
+        buffer[:count], self._part = part[:count], part[count:]
+        return count

@@ -1,0 +1,72 @@
+"""Runs a block of an executor's calls, which is one job. `client/code/blocks.py` is the program's side.
+
+The job's result is `(values, packed, errors)`. `values` has an item for each call that has run. It is the call's result
+if that is a number. Otherwise the result is serialized at once, and is in the dictionary `packed` under the call's
+number. `errors` has the packed exceptions in the same way.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, Final
+
+from ...peers.errors import Interrupted, JobCancelled
+from ...peers.headers import TASK
+from . import forks
+from .current_job import running_call
+from .ending import Killed
+from .retry_later import RetryLater
+
+NUMBERS: Final = frozenset({type(None), bool, int, float})
+BYTES_MAX: Final = 64 << 20  # A block ends once its results have this size, so that they need not all fit into memory.
+
+Outcomes = tuple[list[Any], dict[int, bytes], dict[int, bytes]]
+Call = tuple[Callable[..., Any], Iterable[Any], Mapping[str, Any]]
+
+
+def run_block(
+    items: Iterable[Any],
+    function: Callable[..., Any] | None,
+    load: Callable[[Any], Call],
+    pack: Callable[[Any], bytes],
+    note: Callable[[BaseException], object],
+) -> Outcomes:
+    """Run calls until the block ends. The program submits the remaining calls as single jobs.
+
+    An item is a tuple of immutable arguments for `function`, or else something that `load` turns into a call. `pack`
+    serializes a result. `note` may add to an exception before it is packed.
+    """
+    running, generation = running_call(), forks.generation()
+    assert running is not None
+    assert running.origin.pack_error is not None
+    values: list[Any] = []
+    packed, errors, size = dict[int, bytes](), dict[int, bytes](), 0
+    for running.call, item in enumerate(items):
+        try:
+            if function is not None and type(item) is tuple:
+                value = function(*item)
+            else:
+                own, args, kwargs = load(item)
+                value = own(*args, **kwargs)
+            if type(value) not in NUMBERS:
+                value, packed[running.call] = None, (data := pack(value))
+                size += len(data)
+        except BaseException as error:
+            if isinstance(error, Killed | JobCancelled) or generation != forks.generation():
+                raise
+            if isinstance(error, Interrupted | RetryLater):  # The call has to run again, and needs a job for that.
+                if not values or (running._saved and running._saved[0].is_used):
+                    raise
+                break
+            note(error)
+            value, job = None, running.metadata[0]
+            errors[running.call] = running.origin.pack_error(error, job, running.headers[TASK])
+        values.append(value)
+        if running.is_killed or size > BYTES_MAX or generation != forks.generation():
+            break
+        if running._saved is not None:
+            # A job can save only so many values, so a call that has saved some is the last one of its block.
+            if running._saved[0].is_used:
+                break
+            running._saved = None
+    return values, packed, errors

@@ -1,0 +1,82 @@
+"""Stores a job's large result or saved value before the request that names it."""
+
+from __future__ import annotations
+
+import os
+import sys
+import time
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
+
+from ...client.connection.steps import Deadline, Steps, within
+from ...client.large import parts
+from ...client.large.files import Files, files_of
+from ...peers.errors import NoQuorum, NotFound, SessionExpired, StorageFull, Timeout
+from ...peers.large_values import MISSING, Buffer, Ref, too_large
+from .job_metadata import JobMetadata
+
+if TYPE_CHECKING:
+    from ...client.connection.connection import Connection
+
+PAUSE_S: Final = 1.0
+PATIENCE_S: Final = 10.0  # How long a value that could also be sent inline waits for the broker.
+DRAIN_S: Final = 10.0  # How long a temporary executor's disk may stay full while no result is being read.
+LOOK_S: Final = 0.02
+
+
+def store(connection: Connection, job: JobMetadata, buffers: Sequence[Buffer], may_give_up: bool) -> Ref | None:
+    """Store a value for a running job, and return its reference. Raises TooLarge, LeaseLost or StorageFull.
+
+    Wait through an outage or a full disk, because the value may have taken hours. With `may_give_up`, return None
+    instead. Also return None if the broker is too old.
+    """
+    size, files, has_warned = parts.size_of(buffers), files_of(connection), False
+    if not parts.has_values(connection):
+        return None
+    if files is None and size > connection.session.max_body:
+        raise too_large("the value", size, connection.session.max_body)
+    if files is not None and not files.is_durable:
+        _wait_for_reader(files, size)
+    while True:
+        try:
+            deadline = Deadline(PATIENCE_S if may_give_up and files is None else None)
+            return connection.run(within(deadline, _stored(connection, job, buffers, size, files)))
+        except (StorageFull, Timeout, NoQuorum, SessionExpired, NotFound) as error:
+            if may_give_up and files is None:
+                return None
+            is_hopeless = isinstance(error, StorageFull) and files is not None and not files.is_durable
+            if is_hopeless or (isinstance(error, NotFound) and not error.message.startswith(MISSING)):
+                raise
+            if not has_warned:
+                sys.stderr.write(f"penstock: job {job.queue}/{job.offset} waits to store its value: {error}\n")
+                has_warned = True
+            time.sleep(PAUSE_S)
+
+
+def _stored(
+    connection: Connection, job: JobMetadata, buffers: Sequence[Buffer], size: int, files: Files | None
+) -> Steps[Ref]:
+    # Each attempt has its own id, because a worker that has lost its lease may still be writing.
+    id = f"{(yield from parts.owner_of(connection))}/{files.new_name(buffers) if files else os.urandom(16).hex()}"
+    args = {"queue": job.queue, "id": id, "size": size, "job": [job.offset, job.lease]}
+    try:
+        if files is None:
+            yield from parts.send(connection, args, buffers)
+        else:
+            yield from files.claim_and_write(connection, args, buffers)
+    except BaseException:  # A part of a value must not take the space that another value is waiting for.
+        parts.count_claim(connection, id)
+        parts.release(connection, [id])
+        raise
+    return Ref(id, size)
+
+
+def _wait_for_reader(files: Files, size: int) -> None:
+    """Wait while the disk is short of space, and the program keeps freeing some by reading earlier results."""
+    seen, end_s = None, 0.0
+    while files.room_bytes() < size:
+        if (names := {*os.listdir(files.directory)}) != seen:
+            seen, end_s = names, time.monotonic() + DRAIN_S
+        if time.monotonic() > end_s:
+            return
+        time.sleep(LOOK_S)
