@@ -76,6 +76,7 @@ class System:
 SYSTEMS = {
     "xadd": System("redis-py's `XADD`", "redis_xadd", imports=("redis",), program="redis-server"),
     "socket": System("a bare pyzmq socket", "bare_socket"),
+    "xargs": System("`xargs -P`, the limit for commands", "xargs", program="xargs"),
     "hyperqueue": System("HyperQueue", "hyperqueue_cluster", imports=("hyperqueue",), private_network=True),
     "penstock": System("Penstock, tasks and commands", "penstock_pool", "yes (fsync)"),
     "celery": System(
