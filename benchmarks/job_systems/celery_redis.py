@@ -7,9 +7,9 @@ import subprocess
 import sys
 
 from brokers.redis_streams import RedisStreams
-from celery import Celery, group
+from celery import Celery
 
-from .measure import WAIT_S, WORKERS, Metrics, Sizes, add, job_rate, round_trip_ms
+from .measure import WAIT_S, WORKERS, Metrics, Sizes, add, chunk_size, job_rate, round_trip_ms
 
 app = Celery("job_systems")
 # Late acknowledgements let a job survive its worker, as in Penstock. Celery's guide to optimizing recommends a large
@@ -30,12 +30,16 @@ def measure(sizes: Sizes) -> Metrics:
     def one_by_one(numbers: range) -> list[int]:
         return [result.get(WAIT_S) for result in [task.delay(n) for n in numbers]]
 
+    def chunked(numbers: range) -> list[int]:
+        chunks = task.chunks([(n,) for n in numbers], chunk_size(numbers))().get(WAIT_S)
+        return [result for chunk in chunks for result in chunk]
+
     with redis.running(), subprocess.Popen(command, stdout=sys.stderr) as worker:
         try:
             return {
                 "round_trip_ms": round_trip_ms(lambda n: task.delay(n).get(WAIT_S), sizes),
                 "one_by_one": job_rate(one_by_one, sizes),
-                "batch": job_rate(lambda numbers: group(task.s(n) for n in numbers)().get(WAIT_S), sizes),
+                "batch": job_rate(chunked, sizes),
             }
         finally:
             gc.collect()  # A result unsubscribes when it is collected, which needs Redis.

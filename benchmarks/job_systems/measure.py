@@ -67,14 +67,19 @@ def command_rate(run: Callable[[int], int], sizes: Sizes) -> float:
     return _rate(seconds, sizes)
 
 
+def chunk_size(numbers: range) -> int:
+    """Return the size that splits a batch into four chunks for each worker."""
+    return max(1, len(numbers) // (4 * WORKERS))
+
+
 def executor_metrics(executor: Executor, sizes: Sizes) -> Metrics:
-    """Measure an executor. A batch is a call of `map` with four chunks for each worker."""
+    """Measure an executor. A batch is a call of `map` with chunks."""
 
     def one_by_one(numbers: range) -> list[int]:
         return [future.result(WAIT_S) for future in [executor.submit(add, n) for n in numbers]]
 
     def chunked(numbers: range) -> Iterable[int]:
-        return executor.map(add, numbers, timeout=WAIT_S, chunksize=max(1, len(numbers) // (4 * WORKERS)))
+        return executor.map(add, numbers, timeout=WAIT_S, chunksize=chunk_size(numbers))
 
     return {
         "round_trip_ms": round_trip_ms(lambda n: executor.submit(add, n).result(WAIT_S), sizes),
