@@ -31,8 +31,9 @@ def measure(sizes: Sizes) -> Metrics:
         return [result.get(WAIT_S) for result in [task.delay(n) for n in numbers]]
 
     def chunked(numbers: range) -> list[int]:
-        chunks = task.chunks([(n,) for n in numbers], chunk_size(numbers))().get(WAIT_S)
-        return [result for chunk in chunks for result in chunk]
+        chunks = task.chunks([(n,) for n in numbers], chunk_size(numbers))()
+        # Waiting for the group as a whole would add about half a second.
+        return [result for chunk in chunks.results for result in chunk.get(WAIT_S)]
 
     with redis.running(), subprocess.Popen(command, stdout=sys.stderr) as worker:
         try:

@@ -64,7 +64,9 @@ def command_rate(run: Callable[[int], int], sizes: Sizes) -> float:
             raise RuntimeError(f"only {succeeded} of {count} commands succeeded")
         return perf_counter() - began_s
 
-    return _rate(seconds, sizes)
+    # The batch is never shortened, because the fixed delays of HyperQueue's scheduler would dominate a small batch.
+    seconds(2 * WORKERS)
+    return sizes.jobs / seconds(sizes.jobs)
 
 
 def chunk_size(numbers: range) -> int:
