@@ -7,11 +7,13 @@ import os
 import signal
 import subprocess
 import sys
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from importlib.util import find_spec
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from typing import Any
 
 from brokers.broker import program_path
 
@@ -54,22 +56,27 @@ class System:
         command += ["-m", "job_systems.trial", self.module, str(sizes.jobs), str(sizes.seconds)]
         if self.private_network:
             command = [*UNSHARE, sys.executable, "-P", "-m", "job_systems.loopback", *command]
-        env = {name: value for name, value in os.environ.items() if not name.startswith(("PENSTOCK_", "CELERY_"))}
-        with TemporaryDirectory(prefix="penstock-jobs-") as directory:
-            env |= {"PYTHONPATH": str(Path(__file__).resolve().parents[1]), "TMPDIR": directory}
-            pipe = subprocess.PIPE
-            with subprocess.Popen(
-                command, cwd=directory, env=env, stdin=subprocess.DEVNULL, stdout=pipe, stderr=pipe, process_group=0
-            ) as process:
-                try:
-                    out, errors = process.communicate(timeout=TRIAL_S)
-                finally:
-                    with suppress(ProcessLookupError):  # After a complete trial, no process is left.
-                        os.killpg(process.pid, signal.SIGKILL)
-        if process.returncode:
-            raise RuntimeError(f"{self.name} could not be measured: {errors.decode()[-2000:]}")
-        metrics: Metrics = json.loads(out.splitlines()[-1])
+        metrics: Metrics = run_trial(self.name, command)
         return metrics
+
+
+def run_trial(name: str, command: Sequence[str]) -> Any:
+    """Run a trial in a temporary directory, and return the JSON value on the last line of its output."""
+    env = {key: value for key, value in os.environ.items() if not key.startswith(("PENSTOCK_", "CELERY_"))}
+    with TemporaryDirectory(prefix="penstock-jobs-") as directory:
+        env |= {"PYTHONPATH": str(Path(__file__).resolve().parents[1]), "TMPDIR": directory}
+        pipe = subprocess.PIPE
+        with subprocess.Popen(
+            command, cwd=directory, env=env, stdin=subprocess.DEVNULL, stdout=pipe, stderr=pipe, process_group=0
+        ) as process:
+            try:
+                out, errors = process.communicate(timeout=TRIAL_S)
+            finally:
+                with suppress(ProcessLookupError):  # After a complete trial, no process is left.
+                    os.killpg(process.pid, signal.SIGKILL)
+    if process.returncode:
+        raise RuntimeError(f"{name} could not be measured: {errors.decode()[-2000:]}")
+    return json.loads(out.splitlines()[-1])
 
 
 # Systems that are compared with each other run close together, so that they meet the same background load.

@@ -1,0 +1,1 @@
+"""Compares how Penstock and other executors carry large arguments and results."""
