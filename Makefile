@@ -164,6 +164,9 @@ drill-clone: $(READY) ## Let a new node copy MIB mebibytes from three others und
 drill-cutoff: $(READY) ## Cut one of three nodes off the network while a gigabyte is published.
 	PENSTOCK_FULL=1 $(BIN)/pytest -q -s $(ENDLESS) -m slow tests/faults/test_cut_off.py
 
+drill-values: $(READY) ## Pass 5 GiB through a local executor, and a result of 1 GiB through three nodes.
+	PENSTOCK_FULL=1 $(BIN)/pytest -q $(ENDLESS) -m slow tests/faults/test_large_values.py
+
 IMAGES ?= 100
 drill-powercuts: $(READY) ## Start brokers on data as IMAGES random power cuts could have left it.
 	PYTHONPATH=tests $(BIN)/python -P -m powercut.run --images $(IMAGES) --seed $(SEED)

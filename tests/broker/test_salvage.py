@@ -23,6 +23,7 @@ from penstock.peers import wire
 from penstock.peers.commands import AppendMessages, DiscardEntries
 from penstock.peers.entry import decode
 from penstock.peers.errors import InvalidArgument
+from penstock.peers.large_values import Ref, pack_stub
 
 pytestmark = pytest.mark.slow
 
@@ -395,3 +396,17 @@ def test_a_node_that_knows_others_is_refused_without_its_configuration(disk: Dis
     disk.spoil(index)
     refused(disk, InvalidArgument, "but the members in .* are 1, 2, 3")
     disk.world.disk = Store(disk.folder, MAP_BYTES)  # for the end of the test to close
+
+
+def test_a_value_with_a_damaged_part_is_never_read_and_can_be_stored_again(disk: Disk) -> None:
+    disk.ana.do("create", name="q", kind="queue")
+    ref = Ref(f"-/{1:032x}", 6)
+    claim = {"queue": "q", "id": ref.id, "size": ref.size}
+    disk.ana.do("value_put", wire.pack_payload([b"abc"]), **claim)
+    index = disk.world.node.context.state.applied
+    disk.ana.do("value_put", wire.pack_payload([b"def"]), start=3, **claim)
+    disk.put("q", pack_stub([ref]))
+    disk.give_up(index)
+    assert disk.ana.do("value_read", queue="q", offset=0, id=ref.id).status == "NotFound"
+    assert disk.ana.do("value_put", wire.pack_payload([b"abcdef"]), **claim).ok == {"stored": 6}
+    assert disk.read_all("q") == [b"abcdef"]

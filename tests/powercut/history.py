@@ -11,7 +11,12 @@ import penstock
 
 WORK = "work"  # a queue
 LOG = "log"  # a topic; nobody consumes it, so nothing may be missing
+LARGE = "large"  # a queue whose jobs have an argument that is stored in two parts
 SIZES = (10, 10, 200, 3_000, 40_000)  # of messages
+
+
+def _large(name: bytes) -> bytes:
+    return name + b" " + Random(name).randbytes(1_100_000)
 
 
 class Fact(NamedTuple):
@@ -33,13 +38,16 @@ class History:
         self._count = 0
 
     def create(self, client: penstock.Client) -> None:
-        for place, create in ((WORK, client.create_queue), (LOG, client.create_topic)):
+        for place, create in ((WORK, client.create_queue), (LOG, client.create_topic), (LARGE, client.create_queue)):
             begun_ns = time.monotonic_ns()
             create(place)
             self.facts.append(Fact("created", place, b"", begun_ns, time.monotonic_ns()))
 
     def work(self, client: penstock.Client, rounds: int) -> None:
         """In each round, publish some messages and acknowledge some."""
+        name, begun_ns = b"%d" % len(self.facts), time.monotonic_ns()
+        client.submit(LARGE, _large(name))
+        self.facts.append(Fact("published", LARGE, name, begun_ns, time.monotonic_ns()))
         with client.consumer(WORK, prefetch=0) as consumer:
             for _ in range(rounds):
                 place = self.random.choice((WORK, LOG))
@@ -82,17 +90,23 @@ class History:
             if missing := created - known:
                 return [f"{missing} were created, and are missing"]
             leased = 0
-            present: dict[str, set[bytes]] = {WORK: set(), LOG: set()}
+            present: dict[str, set[bytes]] = {WORK: set(), LOG: set(), LARGE: set()}
             if WORK in known:
                 leased = client.describe(WORK).leased
                 present[WORK] = {message.body.split()[0] for message in client.peek(WORK, limit=1000)}
             if LOG in known:
                 present[LOG] = {message.body.split()[0] for message in client.replay(LOG)}
+            for message in client.peek(LARGE) if LARGE in known else ():
+                present[LARGE].add(name := message.arguments.split()[0])
+                if message.arguments != _large(name):
+                    found.append(f"the large value {name!r} has changed")
         gone = {fact.name for fact in self._confirmed("acked", cut_ns)}
         may_be_gone = {fact.name for fact in self.facts if fact.kind == "acked" and fact.begun_ns <= begun_ns}
         for place, names in present.items():
             confirmed = {fact.name for fact in self._confirmed("published", cut_ns) if fact.place == place}
-            if len(lost := confirmed - may_be_gone - names) > (leased if place == WORK else 0):
+            if len(lost := confirmed - (may_be_gone if place == WORK else set()) - names) > (
+                leased if place == WORK else 0
+            ):
                 found.append(f"{len(lost)} of {len(confirmed)} messages of {place} are lost: {sorted(lost)[:5]}")
         if again := gone & present[WORK]:
             found.append(f"{len(again)} messages were acknowledged, and come again: {sorted(again)[:5]}")

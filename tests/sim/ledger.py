@@ -84,6 +84,7 @@ class Ledger:
         self.ended: dict[tuple[str, int], list[str]] = defaultdict(list)  # by queue and offset: outcomes that were told
         self.ended_at: dict[tuple[str, int], int] = {}  # the entry that did it
         self.read: dict[tuple[str, int], set[str]] = defaultdict(set)  # by topic and offset: ids that were read there
+        self.problems: list[str] = []  # the wrong answers that clients have noticed themselves
         self.pages: list[TablePage] = []
         self.job_reports: list[Any] = []  # of jobs, by who asked for them
         self.lines: dict[int, Sequence[str]] = {}  # by offset: the log of a job, in the end

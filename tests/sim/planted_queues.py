@@ -305,3 +305,31 @@ def _(right, kind, room):
 )
 def _(right, pending, priority, numbers):
     return right(pending, priority, numbers) if len(numbers) == len(pending.kinds.names) else None
+
+
+# -- large values ------------------------------------------------------------------------------------------------------
+
+
+@plant("an entry does not hold the values that it names", 39, f"{COMMANDS}.values.hold", feature="large values")
+def _(right, state, entry):
+    pass
+
+
+@plant(
+    "a value is deleted while it is claimed",
+    39,
+    "penstock.broker.node.value_scan.ValueScan._is_claimed",
+    feature="large values",
+)
+def _(right, scan, value, now_ms):
+    return value.stored < value.size or value.job is not None
+
+
+@plant(
+    "a deleted entry keeps its values",
+    39,
+    "penstock.broker.state.values.Values.release_dropped",
+    feature="large values",
+)
+def _(right, values):
+    values._references.dropped = []

@@ -19,7 +19,7 @@ from penstock.cli.commands.transfer import as_json
 from penstock.cli.files.records import Importer
 from penstock.cli.local.private_daemon import PrivateDaemon
 
-from . import arrays, content, keep, old_client, reading
+from . import arrays, content, keep, large_values, old_client, reading
 from .keep import Kept, unpack
 from .old_release import NEXT, PREVIEW, RELEASES
 
@@ -86,12 +86,13 @@ def test_everything_is_sound_and_can_be_exported(kept: Kept, tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize("how", keep.FOLDERS)
-def test_an_unfinished_array_keeps_its_results_when_a_finished_array_loses_them(how: str, tmp_path: Path) -> None:
+def test_an_unfinished_array_keeps_its_results_and_a_job_keeps_its_large_value(how: str, tmp_path: Path) -> None:
     kept = unpack(NEXT, how, tmp_path / "data")
     daemon = PrivateDaemon(kept.settings, tmp_path)
     daemon.program = dated_program(kept.at_ms)
     with daemon, client_of(kept, daemon) as client:
         arrays.check(client)
+        large_values.check(client)
 
 
 def test_rule_31_sessions_still_know_their_answers(kept: Kept, tmp_path: Path) -> None:

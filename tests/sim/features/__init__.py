@@ -10,6 +10,7 @@ from .gathers import GATHERS
 from .group_letters import GROUP_LETTERS
 from .jobs import JOBS
 from .keys import ORDER_BY_KEY
+from .large_values import LARGE_VALUES
 from .late_results import LATE_RESULTS
 from .local_reads import LOCAL_READS
 from .moments import MOMENTS
@@ -28,6 +29,5 @@ __all__ = ["FEATURES", "Feature"]
 FEATURES = (
     CALLS, DEAD_LETTERS, FULL_QUEUES, GATHERS, GROUP_LETTERS, JOBS, LOCAL_READS, ORDER_BY_KEY, PRIORITIES, SCHEDULES,
     MOMENTS, PULLS_FOR_TASKS, SEEKS, THROTTLES, TIMES_TO_LIVE, UNIQUES, ACCOUNTING, SHARED_LEASES, TENANTS,
-    LATE_RESULTS,
-    ARRAYS,
+    LATE_RESULTS, ARRAYS, LARGE_VALUES,
 )  # fmt: skip
