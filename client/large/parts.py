@@ -14,7 +14,7 @@ from ..connection.base_connection import BaseConnection
 from ..connection.steps import AllOf, Steps
 from ..session.request import Request
 
-AT_ONCE: Final = 4  # The most parts that are in flight. More would delay the broker's other clients.
+AT_ONCE: Final = 2  # The most parts that are in flight. More would delay the broker's other clients.
 PAYLOAD_BYTES: Final = 16  # An upper bound for what a payload adds to its only body.
 
 

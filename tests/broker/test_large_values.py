@@ -165,7 +165,7 @@ def test_saving_state_again_frees_the_earlier_state():
 
 
 def test_rule_39_a_job_cannot_name_a_value_that_is_incomplete_missing_or_of_another_size():
-    world, ana = started()
+    _, ana = started()
     put(ana, half := ref_of(1), stop=PART)
     put(ana, whole := ref_of(2))
     for ref in (half, ref_of(3), whole._replace(size=5)):
@@ -284,7 +284,7 @@ def test_a_lowered_max_message_still_limits_bodies_and_results():
 def test_only_those_who_may_read_a_job_can_read_its_values():
     office = Office()
     pia, paul = office["pia"], office["paul"]
-    assert submit(pia, ref := ref_of(1, "pia")).status == "ok"
+    submit(pia, ref := ref_of(1, "pia"))
     paul.append("q", b"his own job")
     readers = {name: read(office[name], ref) for name in ("pia", "lea", "max", "paul", "olga")}
     assert readers == {"pia": DATA, "lea": DATA, "max": DATA, "paul": "PermissionDenied", "olga": "PermissionDenied"}

@@ -36,7 +36,8 @@ def answers(executor):
     rng = np.random.default_rng(1)
     grid = rng.random((1100, 700))
     samples = [
-        grid, np.asfortranarray(grid), grid[::2, 1::3], grid.astype("f4"), grid > 0.5, np.array([*"ab" * 20_000], object),
+        grid, np.asfortranarray(grid), grid[::2, 1::3], grid.astype("f4"), grid > 0.5,
+        np.array([*"ab" * 20_000], object),
         np.zeros(300_000, "i1,f8"), rng.bytes(5_000_001), bytearray(rng.bytes(200_000)), "é" * 700_000,
         [grid, (grid[:9], rng.bytes(150_000))], pd.DataFrame({"x": grid.ravel(), "n": np.arange(grid.size)}),
     ]
