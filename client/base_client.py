@@ -100,7 +100,7 @@ class BaseClient(Generic[P, C, M, J, A, S, W, U]):
 
     @property
     def max_message(self) -> int:
-        """The maximum size in bytes of a batch of messages, a job's arguments, or a result. The default is 64 MiB."""
+        """The maximum size in bytes of a batch of messages, or of a consumer's result. The default is 64 MiB."""
         size: int = self._connection.session.max_message
         return size
 

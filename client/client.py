@@ -752,7 +752,7 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
             NotFound: The queue does not exist, and you did not pass `create=True`.
             AlreadyExists: The `id` is taken. The error's `job` is the id of the existing job.
             QueueFull: The queue has reached a limit.
-            TooLarge: The arguments exceed `max_message`, which is 64 MiB by default.
+            TooLarge: The arguments exceed the broker's `max_value`.
             InvalidArgument: An option is invalid, or a value cannot be sent.
         """
         return self._run(self._submit(queue, args, task, options if once is None else {**options, "once": once}))
@@ -789,7 +789,7 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
             NotFound: The queue does not exist, and you did not pass `create=True`.
             AlreadyExists: One of the `ids` is taken, which refuses its whole batch.
             QueueFull: The queue has reached a limit.
-            TooLarge: The arguments of a job exceed `max_message`.
+            TooLarge: The arguments of a job exceed the broker's `max_value`.
             InvalidArgument: An option is invalid, or a value cannot be sent.
         """
         return self._run(self._submit_many(queue, many_args, task, gather, options))

@@ -687,8 +687,8 @@ def task(
             wrong. It is called before the job is sent and, except for batch tasks, again before the job runs. For a
             batch task, its signature and annotations describe the arguments of one job.
         bundle: If true, send the submitter's own modules with the jobs, so that they run the code as it was at
-            submission. The code is kept for 30 days. This needs a pool with `--allow '*'`, and cannot be combined with
-            `ranks` or `concurrency`.
+            submission. The code is kept as long as its jobs. This needs a pool with `--allow '*'`, and cannot be
+            combined with `ranks` or `concurrency`.
         typed: If true, also rebuild plain arguments from the annotations, such as JSON from the command line or HTTP,
             including ISO dates and times. Otherwise arguments are rebuilt only if the submitter passed objects that had
             to be converted, and an argument that stays plain causes a warning.
