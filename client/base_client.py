@@ -33,6 +33,7 @@ from .large.stubs import least_spread, with_stubs
 from .messages.base_consumer import BaseConsumer
 from .messages.delivery import Delivery
 from .messages.events import BaseWatch, EventStream
+from .messages.large_bodies import with_whole_bodies
 from .messages.message import BaseMessage
 from .messages.producer import BaseProducer
 from .messages.replay import Replay, Start, Stop, pack_start
@@ -183,7 +184,8 @@ class BaseClient(Generic[P, C, M, J, A, S, W, U]):
         more = True
         while more:
             answer = yield Request("peek", args)
-            found += Delivery(reader, answer.body, answer.data).messages if answer.data else []
+            if answer.data:
+                found += yield from with_whole_bodies(Delivery(reader, answer.body, answer.data).messages)
             # A reply that hits the size limit sets "more". Older brokers never set it.
             more = bool(answer.body.get("more"))
             if max_bytes is not None and sum(len(message.body) for message in found) >= max_bytes:

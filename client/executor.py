@@ -348,7 +348,7 @@ class Executor(futures.Executor):
 
         The other arguments are the same as for `map`.
         """
-        if chunksize < 1:
+        if index(chunksize) < 1:
             raise ValueError("chunksize must be 1 or more")
         if buffersize is not None and not isinstance(buffersize, int):
             raise TypeError("buffersize must be an integer, or None")

@@ -7,9 +7,12 @@ from __future__ import annotations
 
 import pickle
 import shutil
+import sys
 import tempfile
 import threading
+from collections import Counter
 from collections.abc import Callable
+from copy import deepcopy
 from io import BytesIO
 from pathlib import Path
 from typing import Any
@@ -17,10 +20,46 @@ from typing import Any
 import cloudpickle
 import numpy as np
 
+SHARED_BYTES = 1 << 20  # joblib's default for `max_nbytes`
+
 
 def run(call: bytes) -> Any:
     """Unpickle and run a call in a pool. Its large arrays are memory-mapped and read-only."""
     return pickle.loads(call)()
+
+
+def shared_arrays(batch: Any) -> Counter[int]:
+    """Return the ids of the large arrays and tables that several calls of a batch share, with the number of calls."""
+    given = [it for _, args, kwargs in getattr(batch, "items", ()) for it in _by_id(args, kwargs).values()]
+    counts, objects = Counter(map(id, given)), {id(it): it for it in given}
+    return Counter({key: count for key, count in counts.items() if count > 1 and _is_large(objects[key])})
+
+
+def _by_id(args: Any, kwargs: Any) -> dict[int, Any]:
+    return {id(it): it for it in (*args, *kwargs.values())}
+
+
+def _is_large(value: Any) -> bool:
+    if isinstance(value, np.ndarray):  # Calls are meant to share a memory map.
+        return value.nbytes >= SHARED_BYTES and not isinstance(value, np.memmap)
+    return hasattr(value, "__array__") and sys.getsizeof(value) >= SHARED_BYTES
+
+
+def run_isolated(batch: Any) -> Any:
+    """Run a batch in a pool, so that no call sees what an earlier call has written to a large argument.
+
+    joblib's own workers get such an array read-only.
+    """
+    left = shared_arrays(batch)
+
+    def call(function: Any, /, *args: Any, **kwargs: Any) -> Any:
+        given = _by_id(args, kwargs)
+        left.subtract(given.keys() & left.keys())
+        own = {key: deepcopy(it) if left[key] else it for key, it in given.items()}
+        return function(*[own[id(it)] for it in args], **{name: own[id(it)] for name, it in kwargs.items()})
+
+    batch.items = [(call, (function, *args), kwargs) for function, args, kwargs in batch.items]
+    return batch()
 
 
 class ArrayFolder:

@@ -15,7 +15,7 @@ from ...client.executor import Executor
 from ...client.jobs.functions import FUNCTIONS_QUEUE
 from ...client.jobs.futures import JobFuture
 from ...client.types.message_options import JobOptions
-from .arrays import ArrayFolder, run
+from .arrays import ArrayFolder, run, run_isolated, shared_arrays
 
 LEAST_JOBS: Final = 2  # With n_jobs=1, joblib would bypass the backend and run the calls in the calling process.
 NAMESPACE: Final = os.urandom(6).hex()
@@ -90,7 +90,9 @@ class PenstockBackend(AutoBatchingMixin, ParallelBackendBase):
         return self.effective_n_jobs(n_jobs)
 
     def submit(self, func: Callable[[], Any], callback: Callable[[Future[Any]], object] | None = None) -> JobFuture:
-        if self._arrays is None:
+        if self._arrays is None and shared_arrays(func) and self._executor._call_maker().takes_blocks():
+            future = self._executor.submit(run_isolated, func)
+        elif self._arrays is None:
             future = self._executor.submit(func)
         else:
             future = self._executor.submit(run, self._arrays.pack(func))

@@ -126,18 +126,22 @@ def outcomes(
         return None if limit > 0 else ReadResult({"next": after, "outcomes": rows, "more": True})
     body = {"next": after, "outcomes": rows}
     body |= declared_codes(queue, ((it.owner, it.first, it.first + it.count) for it in sent))
-    if queue.job_records.rows and "jobs" not in args and (logged := [*_logged(queue, rows)]):
-        body["logged"] = logged
+    if queue.job_records.rows and "jobs" not in args:
+        body |= _with_records(queue, rows)
     entries = [outcome.entry_index for outcome in sent]
     return ReadResult(body, payload.inlined(join_payload(parts), entries, args.get("inline_max")) if parts else None)
 
 
-def _logged(queue: Queue, rows: Iterable[list[Any]]) -> Iterator[int]:
-    """Yield the offsets of the jobs in `rows` that have log lines, so that the client can fetch and print the lines."""
+def _with_records(queue: Queue, rows: Iterable[list[Any]]) -> dict[str, list[int]]:
+    """Return the offsets of the jobs in `rows` that have log lines, and of those that have saved values."""
+    found: dict[str, list[int]] = {}
     for first, count, *_ in rows:
         for start, stop, record in queue.job_records.along(first, first + count):
             if record is not None and record.lines:
-                yield from range(start, stop)
+                found.setdefault("logged", []).extend(range(start, stop))
+            if record is not None and record.saved is not None:
+                found.setdefault("saved", []).extend(range(start, stop))
+    return found
 
 
 def _ranges_in(jobs: RangeSet | Iterable[tuple[int, int]]) -> RangeSet:

@@ -22,9 +22,10 @@ from typing import Any, Final
 from msgpack import unpackb
 
 from ...peers.job_status import RETRIED, SEARCHED, UNFINISHED, JobStatus
-from ...peers.large_values import MARK
+from ...peers.large_values import MARK, inline_size, is_stub
 from ...peers.limits import REASON_LISTED_MAX
 from ...peers.operations import NEWEST
+from ...peers.wire import pack_payload, unpack_payload
 from ..commands.endings import holder_of
 from ..queues.message_ranges import Extent, JobRecord, Outcome
 from ..queues.outcomes import BLOCK
@@ -378,16 +379,25 @@ class _Search:
         """Return a job's body and True, or at most its small values and False. `place` is where its message is."""
         offset, place, outcome = self._holder(offset, place, outcome)
         if place is None:
-            return kept_arguments(outcome, offset, self._payloads)
+            body, is_whole = kept_arguments(outcome, offset, self._payloads)
+            if body is None or outcome is None or not is_stub(body):
+                return body, is_whole
+            return self._of_stub(body, outcome.entry_index if outcome.message is None else outcome.message[0])
         extent, at = place
         if self._entry[0] != extent.entry_index:
             self._entry = (extent.entry_index, self._payloads(extent.entry_index))
         places = self._payloads.bounds(*self._entry).bodies
         packed = self._entry[1][places[at] : places[at + 1]]
-        if len(packed) <= self._queue.options.max_kept_arguments and MARK not in packed:
-            return unpackb(packed), True
+        if len(packed) <= self._queue.options.max_kept_arguments:
+            return self._of_stub(unpackb(packed), extent.entry_index) if MARK in packed else (unpackb(packed), True)
         self._state.work += len(packed) // TEXT_BYTES
         return small_values(unpackb(packed)), False
+
+    def _of_stub(self, body: bytes, entry_index: int) -> tuple[bytes | None, bool]:
+        """Like `_body`, for a body that may name large values."""
+        most = self._queue.options.max_kept_arguments
+        ((body,), _) = unpack_payload(self._payloads.inlined(pack_payload([body]), [entry_index], most))
+        return (body, True) if len(body) == inline_size(body) else (small_values(body), False)
 
     def _holder(
         self, offset: int, place: tuple[Extent, int] | None, outcome: Outcome | None

@@ -1,7 +1,7 @@
 """Sends the calls of a `map` with `chunksize` in blocks. `compute/tasks/blocks.py` is the worker's side.
 
 A block is a job whose body has the flag `block`, and whose only argument is a list with the arguments of its calls.
-Whatever a block has not run, for example because a call keeps crashing the worker, is submitted again as single jobs.
+Whatever a block has not run, for example because a call has crashed the worker, is submitted again as single jobs.
 """
 
 from __future__ import annotations
@@ -141,7 +141,8 @@ class Blocks:
             header = self._maker._program.listing(like.header or {}, used)
             like = like._replace(header=header | ({TASK: VERSIONED_CALL} if self._has_code else {}))
         make = partial(BlockFuture, len(items), partial(self._singles, body, like, items))
-        job = like._replace(body=values.pack({**body, "block": True}))
+        # After one crash, the calls become single jobs. More attempts would only repeat the calls before the crash.
+        job = like._replace(body=values.pack({**body, "block": True}), args={**like.args, "max_failures": 1})
         return self._reader.submit(job, self._maker._options.pickled_results, begun, None, make)
 
     def _singles(self, body: dict[str, Any], like: PackedJob, items: list[Any], first: int) -> list[JobFuture]:

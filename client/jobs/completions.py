@@ -54,6 +54,7 @@ class OutcomeStream:
     def __init__(self, queue: str, cursor: int = 0) -> None:
         self.cursor = cursor
         self.logged: Sequence[int] = ()  # the offsets of the jobs in the latest reply that have log lines
+        self.saved: Sequence[int] = ()  # likewise, the jobs that have saved values
         self._queue = queue
         self._is_choosy = False  # true if most results probably belong to other programs
 
@@ -66,6 +67,7 @@ class OutcomeStream:
         answer = yield Request("outcomes", args, wait_ms=wait_ms)
         found = yield from outcomes_in(self._queue, answer)
         self.cursor, self.logged = int(answer.body["next"]), answer.body.get("logged", ())
+        self.saved = answer.body.get("saved", ())
         return found
 
     def read_own(self, wait_ms: int, own: Callable[[], Container[int]], may_filter: bool) -> Steps[list[JobOutcome]]:

@@ -20,6 +20,7 @@ from copy import copy
 from functools import partial
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
+from ...peers import values
 from ...peers.errors import JobFailed, NoQuorum, PenstockError, SessionExpired, Timeout
 from ...peers.headers import CALL, TASK
 from ...peers.job_status import IN_HAND, UNFINISHED, JobStatus
@@ -28,10 +29,10 @@ from ...peers.version import PROTOCOLS, TASKS_PROTOCOL
 from ..connection.operations import cancel_jobs
 from ..connection.steps import Steps
 from ..large.files import files_of
-from ..large.stubs import least_spread, opened_pickle, whole, with_stubs
+from ..large.stubs import least_spread, opened_pickle, saved_whole, whole, with_stubs
 from ..messages.producer import Producer
 from ..messages.receipt import Receipt
-from ..types.job_errors import INITIALIZER_FAILED, is_crash, kind_of, original
+from ..types.job_errors import INITIALIZER_FAILED, SAVED_ERROR, is_crash, kind_of, original
 from ..types.job_ids import spans_of
 from ..types.message_options import Shape
 from . import namesakes
@@ -183,7 +184,9 @@ class JobFuture(Future[Any]):
             if error is None:
                 value = self._reader.value_of(outcome, self._pickled, self._classes)
             else:
-                error = exception_of(outcome, error, self._pickled, self._classes)
+                error = exception_of(
+                    self._reader.with_whole_error(outcome, self._pickled), error, self._pickled, self._classes
+                )
         except Exception as exception:  # unpickling can raise anything
             self.fail(exception)
             return
@@ -384,6 +387,16 @@ class FutureReader:
         files = files_of(self._producer._connection)
         with opened_pickle(self._download, files, self.queue, outcome.offset, stub, classes is not None) as file:
             return _unpickled(classes, pickle.load, file)
+
+    def with_whole_error(self, outcome: JobOutcome, pickled: bool) -> JobOutcome:
+        """Return a dead job's outcome with the whole pickle of its exception, which the job saves if it is large."""
+        if pickled and outcome.data and SAVED_ERROR.encode() in outcome.data:
+            error = values.unpack(outcome.data)
+            if bytes(error.get("pickle") or b"").endswith(SAVED_ERROR.encode()):
+                data = self._download(partial(saved_whole, outcome.queue, outcome.offset, SAVED_ERROR))
+                outcome = copy(outcome)
+                outcome.data = values.pack(error | {"pickle": values.unpack(data)}) if data else outcome.data
+        return outcome
 
     def _download(self, steps: Callable[[], Steps[T]]) -> T:
         """Read a part of a large result. Keep trying during an outage, as for the outcomes themselves."""
@@ -590,6 +603,7 @@ class FutureReader:
         if self._idle_reads in LOOKS and self._waiting and not self._is_patient:
             self._warn_if_not_taken()
         self._print(stream.logged)
+        saved = {*stream.saved}
         for outcome in outcomes or self._run(ended_without_outcome(self.queue, list(self._waiting))):
             with self._changed:
                 future = self._waiting.pop(outcome.offset, None)
@@ -598,7 +612,7 @@ class FutureReader:
                 _settle(future, outcome)
                 future._twin, future = None, future._twin
             if is_spent:
-                self.spent.add(outcome)
+                self.spent.add(outcome, outcome.offset in saved)
         if not outcomes:
             with self._changed:  # Stop waiting for other programs' jobs if all futures that joined them are cancelled.
                 for offset in [at for at, it in self._waiting.items() if all(map(Future.done, _with_twins(it)))]:

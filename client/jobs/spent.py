@@ -14,6 +14,7 @@ from .outcomes import JobOutcome
 
 # Results are deleted whenever they add up to this size. A shared broker keeps more, so that people can look at them.
 PRIVATE_BYTES, SHARED_BYTES = 8 << 20, 128 << 20
+SAVED_BYTES: Final = 4 << 20  # What the saved values of a job count for. The program does not learn their size.
 _DONE: Final = JobStatus.DONE.value
 
 
@@ -26,11 +27,11 @@ class SpentResults:
         self._offsets: list[int] = []
         self._bytes = 0
 
-    def add(self, outcome: JobOutcome) -> None:
+    def add(self, outcome: JobOutcome, has_saved: bool = False) -> None:
         if outcome.status != _DONE or not outcome.data:
             return
         self._offsets.append(outcome.offset)
-        self._bytes += inline_size(outcome.data)
+        self._bytes += inline_size(outcome.data) + has_saved * SAVED_BYTES
         if self._bytes >= (PRIVATE_BYTES if self.takes_all else SHARED_BYTES):
             offsets, self._offsets, self._bytes = sorted(self._offsets), [], 0
             for at in range(0, len(offsets), CANCEL_MAX):

@@ -23,6 +23,7 @@ from ..types.checks import several
 from .ack_batcher import Settlement
 from .ack_sender import AckSender
 from .delivery import Delivery
+from .large_bodies import with_whole_bodies
 from .message import BaseMessage, runs_of
 from .prefetch import Prefetcher
 from .receipt import BaseAckReceipt, timed_out
@@ -41,6 +42,7 @@ class BaseConsumer(Generic[M, R]):
 
     MESSAGE: type[M]
     RECEIPT: type[R]
+    _keeps_stubs = False  # If true, bodies that are too large for a message are not downloaded.
     _SENDER = AckSender
     _PREFETCHER = Prefetcher
 
@@ -193,7 +195,7 @@ class BaseConsumer(Generic[M, R]):
                 messages = self._take(limit)
             # Another thread may have taken the messages first. In that case, wait again.
             if messages or deadline.over or self._stopped:
-                return messages
+                return (yield from with_whole_bodies(messages)) if self._prefetcher.has_stubs else messages
 
     def _receive(self, timeout: Duration | None) -> Steps[M | None]:
         messages = yield from self._receive_many(1, timeout)

@@ -159,7 +159,7 @@ class Consumer(SyncMethods, BaseConsumer[Message, AckReceipt], Closing):
             duration_ms(timeout, "timeout")
         self._check()
         with self._lock:
-            if self._prefetcher.buffered:
+            if self._prefetcher.buffered and not self._prefetcher.has_stubs:
                 return self._take(1)[0]
         return self._run(self._receive(timeout))
 
@@ -174,7 +174,7 @@ class Consumer(SyncMethods, BaseConsumer[Message, AckReceipt], Closing):
             duration_ms(timeout, "timeout")
         self._check()
         with self._lock:
-            if self._prefetcher.buffered:
+            if self._prefetcher.buffered and not self._prefetcher.has_stubs:
                 return self._take(limit)
         return self._run(self._receive_many(limit, timeout))
 

@@ -14,6 +14,7 @@ from typing import Any, Protocol, TypeAlias
 
 from ...peers import wire
 from ...peers.errors import LeaseLost
+from ...peers.large_values import MARK
 from ...peers.runs import RunFields
 from .ack_batcher import Settlement
 
@@ -27,6 +28,7 @@ class DeliveryOwner(Protocol):
 
     group: str
     MESSAGE: type[Any]
+    _keeps_stubs: bool
 
     @property
     def queue(self) -> str: ...
@@ -69,6 +71,7 @@ class Delivery:
     __slots__ = (
         "cancelled",
         "consumer",
+        "has_stubs",
         "headers",
         "lease",
         "left",
@@ -85,6 +88,7 @@ class Delivery:
     def __init__(self, consumer: DeliveryOwner, body: dict[str, Any], payload: bytes) -> None:
         bodies, self.headers = wire.unpack_payload(payload)
         self.consumer = consumer
+        self.has_stubs = MARK in payload  # whether a body may be too large for a message
         # Replies to `peek` and `read`, and replies from older brokers, do not name the queue.
         self.queue: str = body.get("queue") or consumer.queue
         self.lease: int = body["lease"] or 0

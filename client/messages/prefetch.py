@@ -54,6 +54,7 @@ class Prefetcher:
         renew: bool,
     ) -> None:
         self.due_ms = NEVER_MS
+        self.has_stubs = False  # true once a body has arrived that the consumer has to download
         self.buffered = 0  # the number of messages not yet handed to the application
         self.open: dict[int, Delivery] = {}  # by lease id: deliveries with messages that are not settled
         self.error: PenstockError | None = None  # why the last pull failed
@@ -264,6 +265,7 @@ class Prefetcher:
     def _received(self, delivery: Delivery) -> None:
         self.open[delivery.lease] = delivery
         self._buffer.append(delivery)
+        self.has_stubs |= delivery.has_stubs and not self._consumer._keeps_stubs
         self.buffered += len(delivery.messages)
         if self._renew and self._renew_ms == NEVER_MS:
             self._renew_ms = self._set_due(self._connection.now_ms() + self._lease_ms // 3)

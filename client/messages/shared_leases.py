@@ -32,6 +32,7 @@ from ..types.checks import several
 from .ack_batcher import AckBatcher, Settlement
 from .ack_sender import nack_args, reject_args
 from .delivery import Delivery
+from .large_bodies import with_whole_bodies
 from .message import BaseMessage
 
 PARK_MS = 20_000  # how long the broker may hold a pull before it is sent again
@@ -88,7 +89,7 @@ def lease_messages(
         request = Request("pull", {**args, "wait_ms": wait_ms}, wait_ms=wait_ms, orphaned=_given_back)
         yield request
         if request.body["lease"] is not None:
-            return Delivery(owner, request.body, request.data or b"").messages
+            return (yield from with_whole_bodies(Delivery(owner, request.body, request.data or b"").messages))
         if deadline.over:
             return []
         # The broker answered early without messages, as it does when rights change. Pause, to avoid a busy loop.

@@ -25,6 +25,8 @@ MESSAGE_MAX, ARGUMENTS_MAX = 12_000, 20_000
 ARGUMENT_MAX = 2_000  # each exception argument is cut to this many bytes if all together exceed ARGUMENTS_MAX
 # the error type of a call that failed because the executor's initializer raised
 INITIALIZER_FAILED = "InitializerFailed"
+# The name under which a call saves the pickle of a large exception. The pickle in its error then ends with this name.
+SAVED_ERROR = "penstock.exception"
 _PICKLE = "__penstock_pickle__"  # the attribute in which an exception carries its own pickle
 
 
@@ -51,7 +53,7 @@ def fitted(error: Mapping[str, Any]) -> dict[str, Any]:
         fields["message"] = shortened(fields["message"], MESSAGE_MAX)
     taken = sum(len(data) for name in ("arguments", "pickle") if isinstance(data := fields.get(name), bytes))
     if isinstance(fields["traceback"], str):
-        fields["traceback"] = shortened(fields["traceback"], ERROR_MAX - MESSAGE_MAX - taken)
+        fields["traceback"] = shortened(fields["traceback"], ERROR_MAX - MESSAGE_MAX - min(taken, 2 * ARGUMENTS_MAX))
     return fields
 
 
@@ -89,9 +91,9 @@ def _text(error: Exception) -> tuple[str]:
     return (shortened(words_of(error), ARGUMENT_MAX),)
 
 
-def keep_pickle(error: Exception, data: bytes) -> None:
-    """Attach an exception's pickle to it, to be sent with the error, unless the pickle is too large."""
-    if len(data) <= ARGUMENTS_MAX:
+def keep_pickle(error: Exception, data: bytes, has_room: bool = False) -> None:
+    """Attach an exception's pickle to it, to be sent with the error, unless the pickle is too large for an error."""
+    if has_room or len(data) <= ARGUMENTS_MAX:
         setattr(error, _PICKLE, data)
 
 

@@ -316,6 +316,7 @@ class PoolConsumer(Consumer):
     _SENDER, _PREFETCHER = KeepingSender, KeepingPrefetcher
     _ack_sender: KeepingSender
     _prefetcher: KeepingPrefetcher
+    _keeps_stubs = True  # The workers download large bodies.
     inline_max = 0  # A larger body arrives as a stub.
 
     def _source_args(self) -> dict[str, Any]:

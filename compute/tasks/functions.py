@@ -17,7 +17,7 @@ from types import FunctionType, ModuleType
 from typing import Any, Final
 
 from ...client.jobs.functions import EVERYTHING, PYTHON, VERSIONED_CALL, appendix_of, other_python
-from ...client.types.job_errors import ARGUMENTS_MAX, WithoutInit, keep_pickle
+from ...client.types.job_errors import ARGUMENTS_MAX, SAVED_ERROR, WithoutInit, arguments_of, keep_pickle
 from ...peers import values
 from ...peers.bundles import Reference, reference_in
 from ...peers.errors import InvalidArgument, PenstockError
@@ -291,24 +291,34 @@ def _pickled_result(result: Any) -> list[Any]:
 
 def _attach_pickle(error: BaseException, to: Exception | None = None) -> None:
     """Send an exception as a pickle along with itself, or with `to`. If it cannot be pickled, only its text is sent."""
-    if isinstance(error, Exception) and not isinstance(error, ResultError):
-        with suppress(Exception):
-            keep_pickle(to or error, _pickled_error(error, lambda value: b"".join(_result_pickler()(value))))
+    if not isinstance(error, Exception) or isinstance(error, ResultError):
+        return
+    with suppress(Exception):
+        data, running = _pickled_error(error), running_call()
+        if len(data) <= ARGUMENTS_MAX or running is None or running.call is not None:
+            keep_pickle(to or error, data, has_room=running is not None)  # A block has its errors in its result.
+            return
+        # Older programs, and all programs if the exception cannot be saved, get a shortened exception.
+        arguments = arguments_of(error)
+        short = _dumps(type(error)(*values.unpack(arguments)) if arguments else WithoutInit(error, is_short=True))
+        keep_pickle(to or error, (short if len(short) < ARGUMENTS_MAX - 100 else _dumps(None)) + SAVED_ERROR.encode())
+        running.first_job()._saved.save(SAVED_ERROR, lambda: data)
 
 
-def _pickled_error(error: Exception, dumps: Callable[[Any], bytes]) -> bytes:
+def _dumps(value: Any) -> bytes:
+    return b"".join(_result_pickler()(value))
+
+
+def _pickled_error(error: Exception) -> bytes:
     """Pickle an exception so that it can be loaded again.
 
     By default, unpickling calls the class with `error.args`, which fails if its `__init__` takes other arguments.
     """
-    data = dumps(error)
-    # Shorten a large exception. Built-in exceptions are exempt, because they are rebuilt from their arguments.
-    if len(data) > ARGUMENTS_MAX and type(error).__module__ != "builtins":
-        return dumps(WithoutInit(error, is_short=True))
+    data = _dumps(error)
     try:
         pickle.loads(data)
     except Exception:  # Unpickling calls the exception's `__init__`, which can raise anything.
-        return dumps(WithoutInit(error))
+        return _dumps(WithoutInit(error))
     return data
 
 

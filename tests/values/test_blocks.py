@@ -77,6 +77,8 @@ def test_each_call_of_a_block_has_its_own_seed_steps_and_state_and_survives_a_cr
             return before, job.step("only", lambda: number)
 
         def crash(number):
+            with open("runs", "a") as file:
+                file.write(str(number))
             return os._exit(1) if number == 3 else number
 
         with penstock.Executor.local(max_workers=2) as executor:
@@ -90,6 +92,7 @@ def test_each_call_of_a_block_has_its_own_seed_steps_and_state_and_survives_a_cr
                 pass
             else:
                 raise AssertionError("the crash was not reported")
+        assert open("runs").read().count("0") == 2
     """)
 
 

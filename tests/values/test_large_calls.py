@@ -105,6 +105,10 @@ def test_streams_pass_through_a_small_disk_and_a_result_that_cannot_fit_fails(de
                     file.write("x")
                 return np.full(size, number % 256, "u1")
 
+            def checkpointed(number):
+                penstock.current_job().save(np.ones(500_000))
+                return number
+
             with penstock.Executor.local(max_workers=2) as executor:
                 firsts = [int(array[0]) for array in executor.map(frame, range(200), buffersize=4)]
                 assert firsts == [*range(200)] and len(open("runs").read()) == 200
@@ -113,6 +117,7 @@ def test_streams_pass_through_a_small_disk_and_a_result_that_cannot_fit_fails(de
                 read = [weakref.ref(array) for array in executor.map(frame, range(150), unordered=True)]
                 gc.collect()
                 assert len(read) == 150 and not any(each() is not None for each in read)
+                assert sum(executor.map(checkpointed, range(80), buffersize=2)) == sum(range(80))
                 error = executor.submit(frame, 1, 250_000_000).exception()
                 assert "space" in str(error) or "room" in str(error), repr(error)
                 assert executor.submit(frame, 7).result()[-1] == 7
@@ -173,3 +178,48 @@ def test_the_backup_of_a_study_has_its_values(desk):
     subprocess.run(["rm", "-r", restored], check=True)
     desk.penstock("backup", str(restored), "--data", str(data))
     assert run_study(desk, 2, "copy") == 0
+
+
+def test_an_exception_with_large_data_keeps_its_class_and_its_data(desk):
+    desk.python("""
+        import json, pickle, subprocess, numpy as np, penstock
+
+        class Diverged(Exception):
+            pass
+
+        def fail(kind):
+            if kind == "json":
+                json.loads("[" + "1," * 50_000)
+            if kind == "command":
+                raise subprocess.CalledProcessError(1, "solve", b"x" * 3_000_000)
+            raise (ValueError if kind == "built-in" else Diverged)("diverged", np.arange(40_000))
+
+        def raised(call):
+            try:
+                call()
+            except Exception as error:
+                return type(error), repr([np.sum(it) if isinstance(it, np.ndarray) else it for it in error.args]), {
+                    name: it for name, it in vars(error).items() if name[0] != "_"
+                }
+
+        with penstock.Executor.local(max_workers=1) as executor:
+            for kind in ("json", "command", "built-in", "own"):
+                expected = raised(lambda: fail(kind))
+                assert raised(executor.submit(fail, kind).result) == expected, kind
+                assert raised(lambda: [*executor.map(fail, [kind] * 2, chunksize=2)]) == expected, kind
+    """)
+
+
+def test_no_call_of_a_joblib_batch_sees_what_another_has_written_to_a_large_array(desk):
+    desk.pool("--allow=*", "--no-mpi")
+    desk.python("""
+        import joblib, numpy as np, penstock.adapters.joblib
+
+        def change(array):
+            array[0] += 1
+            return array[0]
+
+        array = np.zeros(700_000)
+        with joblib.parallel_config(backend="penstock", queue=QUEUE):
+            assert joblib.Parallel(n_jobs=2, batch_size=4)(joblib.delayed(change)(array) for _ in range(8)) == [1] * 8
+    """)

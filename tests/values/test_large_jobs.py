@@ -193,3 +193,35 @@ with penstock.Executor(queue=QUEUE, pickled_results=True) as executor:
             desk.python(START + script, **({"PYTHONPATH": str(release.path)} if old == "program" else {}))
         finally:
             desk.close()
+
+
+def test_plain_consumers_get_bodies_and_results_that_no_message_holds(lab):
+    lab.client.create_queue("results")
+    lab.client.configure(lab.queue, result_queue="results")
+    lab.python(
+        START
+        + """
+tasks.double.enqueue(array)
+assert np.array_equal(client.peek(QUEUE)[0].arguments["array"], array)
+(leased,) = client.lease_messages(QUEUE, limit=1, lease="1s")
+assert np.array_equal(leased.arguments["array"], array)
+client.job(leased.id).cancel()
+tasks.ones.enqueue(700_000)
+"""
+    )
+    lab.pool("--tasks=tasks", "--no-mpi")
+    with lab.client.consumer("results") as consumer:
+        assert consumer.receive(timeout=60).arguments.sum() == 700_000
+
+
+def test_a_table_of_results_has_large_arguments_if_the_queue_keeps_them(lab):
+    lab.client.configure(lab.queue, max_kept_arguments="2MiB")
+    lab.pool("--tasks=tasks", "--no-mpi")
+    lab.python(
+        START
+        + """
+rows = [{"array": array[:count], "note": count} for count in (150_000, 700_000)]
+table = tasks.double.submit_many(client, rows).to_pandas(60)
+assert [*table["note"]] == [150_000, 700_000] and np.array_equal(table["array"][0], array[:150_000])
+"""
+    )

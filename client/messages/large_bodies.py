@@ -1,0 +1,28 @@
+"""Downloads the bodies that are too large for a message, so that a consumer never sees their stubs."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from typing import TypeVar
+
+from ...peers.errors import InvalidArgument, NotFound, PermissionDenied
+from ...peers.large_values import inline_size
+from ..connection.steps import Steps
+from ..large.stubs import whole
+from .message import BaseMessage
+
+log = logging.getLogger("penstock")
+
+M = TypeVar("M", bound=Sequence[BaseMessage])
+
+
+def with_whole_bodies(messages: M) -> Steps[M]:
+    """Give each of these messages its whole body, and return the messages."""
+    for message in messages:
+        if message._delivery.has_stubs and inline_size(message.body) != len(message.body):
+            try:
+                message.body = yield from whole(message.queue, message.offset, message.body)
+            except (NotFound, InvalidArgument, PermissionDenied) as error:  # The other messages must still arrive.
+                log.warning("message %s has only a reference to its body, which cannot be read: %s", message.id, error)
+    return messages
