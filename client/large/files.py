@@ -14,16 +14,18 @@ import zlib
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from ...peers.durable_file import sync_folder
 from ...peers.errors import NotFound, StorageFull
 from ...peers.large_values import DRAFT, Buffer, name_of
 from ...peers.system import system
 from ...peers.units import size_text
-from ..connection.base_connection import BaseConnection
 from ..connection.steps import Steps, Wait
 from ..session.request import Request
+
+if TYPE_CHECKING:  # Worker processes must not import ZeroMQ before they need it.
+    from ..connection.base_connection import BaseConnection
 
 UNCHECKED: Final = "00000000"  # The start of the name of a file without a checksum.
 # From these sizes on, a value is a file. A study has fewer files, because clusters limit their number.

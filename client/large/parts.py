@@ -4,15 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import islice
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from ...peers import wire
 from ...peers.bundles import NO_USER
 from ...peers.large_values import FILES, PART_BYTES, VALUES_REVISION, Buffer
 from ...peers.limits import ITEMS_MAX
-from ..connection.base_connection import BaseConnection
 from ..connection.steps import AllOf, Steps
 from ..session.request import Request
+
+if TYPE_CHECKING:  # Worker processes must not import ZeroMQ before they need it.
+    from ..connection.base_connection import BaseConnection
 
 AT_ONCE: Final = 2  # The most parts that are in flight. More would delay the broker's other clients.
 PAYLOAD_BYTES: Final = 16  # An upper bound for what a payload adds to its only body.

@@ -7,17 +7,19 @@ import zlib
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from hashlib import sha256
-from typing import Any, BinaryIO, Final, TypeVar
+from typing import TYPE_CHECKING, Any, BinaryIO, Final, TypeVar
 
 import msgpack
 
 from ...peers.errors import NotFound
 from ...peers.large_values import FILES, Piece, Ref, is_stub, name_of, pack_stub, pieces_of, refs_in, too_large
-from ..connection.base_connection import BaseConnection
 from ..connection.operations import saved_value
 from ..connection.steps import Steps
 from . import parts
 from .files import UNCHECKED, Files
+
+if TYPE_CHECKING:  # Worker processes must not import ZeroMQ before they need it.
+    from ..connection.base_connection import BaseConnection
 
 T = TypeVar("T")
 

@@ -36,7 +36,7 @@ WEIGHTS = {
     "job_retry_dead": 5, "move": 6, "job_progress": 9, "job_log": 9, "job_forget": 3, "call": 4, "job_info": 2,
     "job_explain": 2, "transact": 14, "hold": 3, "rows_get": 2, "rows_scan": 3, "rows_changes": 4, "answered": 1,
     "job_save": 3, "trim": 2, "tasks_declare": 2, "job_rerun": 4, "job_notify": 2, "queue_notify": 2, "pool_report": 3,
-    "job_keep": 4, "reclaim": 3,
+    "job_keep": 4, "reclaim": 3, "value_put": 2, "value_release": 1,
 }  # fmt: skip
 JOB_VERBS = ("job_rerun", "job_cancel", "job_retry", "job_forget", "job_info", "job_explain")
 
@@ -109,6 +109,9 @@ class Crowd:
         if verb == "reclaim":
             jobs = [[dice.randint(0, 5), dice.randint(1, 3), dice.randint(1, 2), 0]]
             return {"queue": queue, "lease": dice.randint(1, 60), "jobs": jobs, "lease_ms": 3_000}
+        if verb in ("value_put", "value_release"):
+            id = f"-/{dice.randrange(3):032x}"
+            return {"queue": queue, "id": id, "size": 2, "start": dice.randrange(2)} if "put" in verb else {"ids": [id]}
         if verb == "job_keep":
             return {"queue": queue, "jobs": [[dice.randint(0, 5), dice.randint(1, 6)] for _ in range(2)]}
         if verb == "pool_report":
@@ -238,7 +241,7 @@ class Crowd:
         }[verb] | {"queue": queue}  # fmt: skip
 
     def ask(self, client: Client, verb: str, args: dict[str, Any]) -> None:
-        payload = None
+        payload = wire.pack_payload([b"v"]) if verb == "value_put" else None
         if verb in ("call", "job_save"):
             payload = wire.pack_payload([b"c"])
         if verb == "append":
@@ -308,7 +311,7 @@ def test_every_request_is_answered_once_and_a_restart_knows_the_same(seed: int) 
 
 def test_the_crowd_does_everything_with_success() -> None:
     answered: Counter[tuple[str, str]] = Counter()
-    for seed in range(24):
+    for seed in range(48):
         crowd = Crowd(seed)
         crowd.play()
         answered += crowd.answered

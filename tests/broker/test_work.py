@@ -14,6 +14,7 @@ from kit.wrong import CATALOGUE, ONE
 
 from penstock.broker.node.turn_context import Limits
 from penstock.peers import wire
+from penstock.peers.large_values import Ref, pack_stub
 from penstock.peers.operations import OPERATIONS
 
 from .test_access import Office, key
@@ -23,6 +24,7 @@ FEW, MANY = 10, 400
 LINES = 40  # of Python, which take about as long as one unit of work
 SLACK = 200  # lines that an operation may take longer in the large state without counting them
 HOUR_MS = 3_600_000
+VALUE = Ref(f"admin/{2:032x}", 1)
 LIMITS = Limits(session_timeout_ms=10**10, user_schedules=10**6, user_queues=10**6, checkpoint_entries=10**6)
 # They end the node, change the cluster, or are answered later.
 LEFT_OUT = {"crash", "snapshot", "cluster_add", "cluster_remove", "cluster_transfer"}
@@ -38,6 +40,7 @@ ARGS: dict[str, dict[str, Any]] = {
     "job_cancel": {"offset": 9},
     "job_notify": {"queue": "jobs", "to": "me"},
     "queue_notify": {"queue": "jobs", "to": "me"},
+    "value_read": {"queue": "other", "offset": 0, "id": VALUE.id},
     "job_keep": {"queue": "jobs", "jobs": [[0, 2]]},
     "reclaim": {"jobs": [[0, 1, 1, 0]], "lease_ms": HOUR_MS},
     "job_forget": {"queue": "leased"},
@@ -98,6 +101,8 @@ class Town(Office):
         self.all("transact", [{"put": [["stock", f"row{at}", None, None, None]]} for at in everyone], ONE)
         for more in ({"queue": "jobs"}, {"queue": "jobs", "delay_ms": HOUR_MS}, {"queue": "news"}):
             self.all("append", [{"count": 1, "once": f"{more} {at}", **more} for at in everyone], ONE)
+        self.all("value_put", [{"queue": "other", "id": VALUE.id, "size": 1}], wire.pack_payload([b"v"]))
+        self.admin.append("other", pack_stub([VALUE]))
         self.all("hold", [{"lease_ms": HOUR_MS} for _ in everyone])
         self.all("pull", [{"queue": "jobs", "messages": 1, "lease_ms": HOUR_MS} for _ in range(size // 2)])
         self.admin.append("leased", *[b"x"] * 100)

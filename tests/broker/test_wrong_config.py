@@ -32,7 +32,7 @@ WRONG = {
     Cluster: {
         "name": TEXT, "listen": PLACE, "publish": PLACE, "election_timeout": AMOUNT, "heartbeat": AMOUNT, "join": FLAG,
     },
-    Storage: {"map_size": AMOUNT, "max_message": AMOUNT, "durability": CHOICE, "interval": AMOUNT},
+    Storage: {"map_size": AMOUNT, "max_message": AMOUNT, "max_value": AMOUNT, "durability": CHOICE, "interval": AMOUNT},
     Security: {"curve": FLAG, "auth": CHOICE[:2] + CHOICE[3:], "key_file": TEXT},
     Limits: {
         "max_batch": WHOLE, "session_timeout": AMOUNT, "reconnect_timeout": AMOUNT, "parked": WHOLE,

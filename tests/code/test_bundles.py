@@ -229,6 +229,7 @@ def test_with_users_calls_cannot_use_the_key_of_the_node_or_change_the_bundles_o
     assert (done.stdout, done.stderr) == ("('penstock-up', '', [])\n", "")
     name = "functions.penstock-code"
     with penstock.connect(token=ana) as own, penstock.connect(token=bob) as other:
+        own.create_table(name, exist_ok=True, **TABLE_OPTIONS)  # Programs before 0.5.0 keep their bundles there.
         own.table(name).put("ana/1", b"code")
         refused = [
             lambda: own.table(name).get("ana/1"), lambda: other.table(name).put("ana/1", b"other"),

@@ -15,8 +15,12 @@ import pytest
 from kit.waiting import wait_until
 from upgrade.old_release import LAST, THIRD, unpack_release
 
+from penstock.broker.offline.export import read_all
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.cli.local.processes import stop
+from penstock.client.connection.operations import ask
+from penstock.client.large import parts
+from penstock.peers.large_values import listed_in
 
 pytestmark = pytest.mark.slow
 
@@ -55,9 +59,11 @@ def test_a_pool_for_named_modules_runs_its_own_files_gets_no_source_and_warns(de
     assert done.stdout == "{2}\n"
     assert done.stderr.count("runs another version of model than this program") == 1
     assert done.stderr.count("Executor(env=['DATA_SET'])") == 1
-    rows = [row.value for row in desk.client.table(f"{desk.queue}.penstock-code").scan()]
-    assert rows
-    assert not any(b"private" in row for row in rows)
+    bundle = bytearray()
+    for id in listed_in(desk.client._run(ask("job_info", queue=desk.queue, offset=0))["headers"]):
+        desk.client._run(parts.read(desk.queue, 0, id, None, bundle.extend))
+    assert b"model" in bundle
+    assert b"private" not in bundle
 
 
 STATE = """
@@ -230,21 +236,14 @@ def test_programs_share_a_process_until_a_file_changes_that_it_has_read(desk):
     assert (seen[0], seen[2][0]) == (seen[1], "22")
 
 
-def test_a_failing_initializer_a_crash_and_a_missing_bundle_fail_their_calls_only(desk):
+def test_a_failing_initializer_and_a_crash_fail_their_calls_only(desk):
     desk.write("project/fragile.py", "import os\nif os.environ.get('CRASH'): os._exit(3)\ndef one(): return 1")
     desk.client.create_queue(desk.queue, max_failures=1)
-    desk.client.pause(desk.queue)
     desk.pool("--allow=*")
     desk.python(
         """
         import os, penstock, fragile
         from concurrent.futures.process import BrokenProcessPool
-        client = penstock.connect()
-        with penstock.Executor(queue=QUEUE) as executor:
-            gone = executor.submit(fragile.one)
-            client.purge(QUEUE + ".penstock-code")
-            client.resume(QUEUE)
-            assert "no longer in the table" in str(gone.exception(60))
         with penstock.Executor(queue=QUEUE, initializer=lambda: 1 / 0) as executor:
             assert isinstance(executor.submit(fragile.one).exception(60), BrokenProcessPool)
         os.environ["CRASH"] = "1"
@@ -286,10 +285,14 @@ def test_a_large_value_travels_once_may_exceed_max_message_and_is_deleted(desk):
                 assert executor.submit(pick, array, 3).result() == 33
                 mapped = numpy.memmap("numbers", float, "r+")
                 assert (executor.submit(pick, mapped[100::2], 1).result(), mapped[102]) == (102, 102)
-            assert [*penstock.connect().table(QUEUE + ".penstock-code").scan()] == []
         """,
             DAEMON=str(daemon.pid),
         )
+
+        def is_deleted():
+            return all(record.get("code") for record in read_all(daemon.data, 1 << 30) if "part" in record)
+
+        wait_until(is_deleted, "only the code of the calls is left")
         stop(desk.pools.pop())
 
 

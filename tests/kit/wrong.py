@@ -163,6 +163,7 @@ RIGHT: dict[str, dict[str, Any]] = {
     "key_add": {"public": b"x" * 32},
     "cluster_add": {"node": 9, "client": "ipc://c", "listen": "ipc://l", "publish": "ipc://p"},
     "cluster_transfer": {"to": 2},
+    "value_put": {"id": f"-/{1:032x}", "size": 1000},
     "schedule_add": {"name": "nightly", "cron": "0 2 * * *"},
     **{f"schedule{verb}": {"name": "hourly"} for verb in ("", "_remove", "_pause", "_resume", "_run")},
 }
@@ -198,6 +199,8 @@ def right_args(op: str, operation: Operation) -> dict[str, Any]:
 def wrong_args(op: str, operation: Operation) -> dict[str, list[Any]]:
     """For each argument the wrong values. An optional one without a default may be nil."""
     wrong: dict[str, list[Any]] = {"payload": [*NO_PAYLOAD]} if operation.payload else {}
+    if op == "value_put":  # Without a payload, it only claims the value.
+        wrong["payload"].remove(None)
     for name, kind in operation.kinds.items():
         nullable = name not in operation.required and name not in operation.defaults
         wrong[name] = [value for value in wrong_values(kind) if value is not None or not nullable]

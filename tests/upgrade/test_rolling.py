@@ -33,7 +33,9 @@ OLD_CLIENTS = (("produce", "p1"), ("complete", "w1"))
 NEW_CLIENTS = (("submit", "s2"), ("consume", "c2"), ("complete", "w2"))
 # Commands of the log that a release does not know. A new one, or a new field, needs a new protocol, and must not be
 # written before the cluster speaks that: see docs/internals/decisions/0039-upgrades.md.
-NEW_COMMANDS: dict[str, set[str]] = {FOURTH: {"Reclaim", "KeepArray", "ForgetArrays"}}
+NEW_COMMANDS: dict[str, set[str]] = {
+    FOURTH: {"Reclaim", "KeepArray", "ForgetArrays", "PutValue", "ReleaseValues", "FreeValue"}
+}
 NEW_COMMANDS[THIRD] = NEW_COMMANDS[FOURTH] | {"Replace", "DeclareTasks", "Rerun", "NotePool", "LosePool", "SetWatch"}
 NEW_COMMANDS[SECOND] = NEW_COMMANDS[THIRD] | {"GiveSchedule"}
 NEW_COMMANDS[FIRST] = NEW_COMMANDS[SECOND] | {"SetProtocol", "CreateBound", "Restore", "RestoreAnswers"}
