@@ -35,7 +35,7 @@ WEIGHTS = {
     "bye": 1, "end_wait": 4, "clients": 1, "client_kick": 1,
     "job_retry_dead": 5, "move": 6, "job_progress": 9, "job_log": 9, "job_forget": 3, "call": 4, "job_info": 2,
     "job_explain": 2, "transact": 14, "hold": 3, "rows_get": 2, "rows_scan": 3, "rows_changes": 4, "answered": 1,
-    "job_save": 3, "trim": 2, "tasks_declare": 2, "job_rerun": 4, "job_notify": 2, "queue_notify": 2, "pool_report": 3,
+    "job_save": 3, "trim": 2, "tasks_declare": 2, "job_rerun": 10, "job_notify": 2, "queue_notify": 2, "pool_report": 3,
     "job_keep": 4, "reclaim": 3, "value_put": 2, "value_release": 1,
 }  # fmt: skip
 JOB_VERBS = ("job_rerun", "job_cancel", "job_retry", "job_forget", "job_info", "job_explain")
@@ -318,4 +318,4 @@ def test_the_crowd_does_everything_with_success() -> None:
     others = ("cluster_", "restore", "schedule_", "user_", "role_", "key_", "passwords_")
     asked = {verb for verb in {*WEIGHTS, *COUNTED} if not verb.startswith(others)}
     worked = {verb: answered[verb, "ok"] for verb in asked}
-    assert min(worked.values()) >= 3, worked
+    assert not {verb: count for verb, count in worked.items() if count < 3}
