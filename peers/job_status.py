@@ -69,3 +69,7 @@ def kind_of_error(text: str) -> str:
 def step_word(what: str, attempt: int | None) -> str:
     """Return the word for people for an event in a job's history. An attempt whose lease has expired was lost."""
     return "lost" if what == JobStatus.EXPIRED and attempt else STEP_WORDS.get(what, what)
+
+
+# The start of the reason of a job that was cancelled because of a parent. Clients match this text.
+PARENT_FAILED = "a job that it waited for has failed"

@@ -13,6 +13,7 @@ from ...peers.headers import ATTEMPT, ERROR, FAILURES, ORIGIN_GROUP, ORIGIN_OFFS
 from ...peers.job_status import JobStatus
 from ...peers.limits import REASON_KEPT_MAX
 from ...peers.queue_options import QUEUE, Options
+from ...peers.version import RESULTS_PROTOCOL
 from ..queues.consumer_group import Group
 from ..queues.kind_index import UNKNOWN
 from ..queues.message_ranges import Extent, Span, shared_properties
@@ -87,7 +88,7 @@ def append_shared(
         queue,
         Extent(
             first, count, extent.entry_index, extent.start + by, extent.total, size, state.stamp_ms, extent.plain,
-            headers, shared_properties(extent), keys,
+            headers, shared_properties(extent, state.protocol >= RESULTS_PROTOCOL), keys,
         ),
         # These messages were published in one log entry, so they all have the same submitter.
         source.submitters.run_at(start)[0].submitter,

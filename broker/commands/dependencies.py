@@ -16,7 +16,7 @@ from typing import Any
 from ...peers import commands as cmd
 from ...peers.entry import Entry
 from ...peers.errors import InvalidArgument, NotFound
-from ...peers.job_status import JobStatus
+from ...peers.job_status import PARENT_FAILED, JobStatus
 from ...peers.queue_options import QUEUE
 from ..queues.consumer_group import Group
 from ..queues.dependents import ParentEnd, WaitingBatch, cause_of
@@ -28,7 +28,6 @@ from .endings import TTL_OVER, end_messages, record_cancelled
 
 # The values of `on_failure`, which decides what happens to a job when one of its parents fails.
 CANCEL, RELEASE = "cancel", "release"
-PARENT_FAILED = "a job that it waited for has failed"
 RESOLVED_MAX = 250  # The most batches that one command resolves; see `State.step`.
 Parents = Sequence[tuple[str, int, int]]  # Each item is a range of jobs: (queue name, first offset, count).
 
@@ -116,7 +115,7 @@ def _cancel(state: State, queue: Queue, first: int, end: int, reason: str) -> No
         if item.is_over(state.stamp_ms):
             end_messages(state, queue, group, item.span, JobStatus.EXPIRED, TTL_OVER)
         else:
-            record_cancelled(state, queue, item.span, reason)
+            record_cancelled(state, queue, item.span, reason, is_stalled=True)
             state.emit("job.cancelled", queue.name, item.first, item.end - item.first, reason=reason)
             state.finish(queue, group, item.first, item.end, JobStatus.CANCELLED)
     state.drop_unneeded(queue)

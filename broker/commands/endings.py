@@ -15,7 +15,7 @@ from ...peers.job_status import JobStatus
 from ...peers.limits import OWNER_MAX, REASON_KEPT_MAX, REASON_LISTED_MAX
 from ...peers.queue_options import DROP_OLDEST, QUEUE
 from ...peers.runs import within
-from ...peers.version import TASKS_PROTOCOL
+from ...peers.version import RESULTS_PROTOCOL, TASKS_PROTOCOL
 from ..queues import job_records
 from ..queues.consumer_group import Group
 from ..queues.leases import Lease
@@ -124,15 +124,21 @@ def record_outcome(
         state.references.add(state.applied, state.applied)
 
 
-def record_cancelled(state: State, queue: Queue, span: Span, reason: str, holder: Holder = NOBODY) -> None:
-    """Record that jobs were cancelled, and keep their messages if they are small, so that the jobs can run again."""
+def record_cancelled(
+    state: State, queue: Queue, span: Span, reason: str, holder: Holder = NOBODY, is_stalled: bool = False
+) -> None:
+    """Record that jobs were cancelled, and keep their messages if they are small, so that the jobs can run again.
+
+    `is_stalled` means that a parent has failed. Messages of any size are then kept, together with their parents.
+    """
+    is_stalled = is_stalled and state.protocol >= RESULTS_PROTOCOL
     if state.protocol < TASKS_PROTOCOL:
         record_outcome(state, queue, span, JobStatus.CANCELLED, reason, holder=holder)
         return
     for extent, first, end in queue.extents.between(span.first, span.end):
         message = None
-        if extent.size <= (queue.options.max_kept_arguments + HEADERS_BYTES) * extent.count:
-            message = extent.entry_index, extent.start + first - extent.first, shared_properties(extent)
+        if is_stalled or extent.size <= (queue.options.max_kept_arguments + HEADERS_BYTES) * extent.count:
+            message = extent.entry_index, extent.start + first - extent.first, shared_properties(extent, is_stalled)
             state.references.add(extent.entry_index, state.applied)
         part = span._replace(first=first, end=end)
         record_outcome(state, queue, part, JobStatus.CANCELLED, reason, holder=holder, message=message)

@@ -370,8 +370,9 @@ class RetentionScan:
     """Scans all queues, a few per loop iteration, for expired job outcomes, deduplication ids and topic messages.
 
     Some outcomes are kept beyond their TTL. A dead job's outcome is kept while its dead letter exists. A parent's
-    outcome is kept while an unfinished job waits for it or uses its result. The expired outcomes in between are
-    forgotten range by range with `ForgetJobs`, the command that clients use, so nodes of all releases behave the same.
+    outcome is kept while an unfinished job waits for it or uses its result, and so are the jobs that a retry of a
+    pipeline needs. The expired outcomes in between are forgotten
+    range by range with `ForgetJobs`, the command that clients use, so nodes of all releases behave the same.
 
     The outcomes of an array are kept until the array expires. The scan passes them once, and returns only then.
     """
@@ -383,7 +384,7 @@ class RetentionScan:
         self._start_ms = due_ms
         # The ids of the queues that this scan has yet to visit. They are taken from the end of the list.
         self._left: list[int] = []
-        self._parents = Parents(state, due_ms)
+        self._parents = Parents(state, due_ms, is_letter_there)
         self._passed: dict[int, Passed] = {}  # The keys are queue ids.
 
     def due(self, now_ms: int) -> Iterator[Command]:

@@ -89,9 +89,12 @@ class PendingRange(NamedTuple):
         return 0 < self.expires_ms <= now_ms
 
 
-def shared_properties(extent: Extent) -> dict[str, Any] | None:
-    """Return the properties that messages keep when they become dead letters or are submitted again."""
-    lost = ("expires_ms", "ids", "after")
+def shared_properties(extent: Extent, keeps_parents: bool = False) -> dict[str, Any] | None:
+    """Return the properties that messages keep when they become dead letters or are submitted again.
+
+    With `keeps_parents`, the property `after` stays, so that the results of the parents are kept for a retry.
+    """
+    lost = ("expires_ms", "ids") if keeps_parents else ("expires_ms", "ids", "after")
     return {name: value for name, value in (extent.properties or {}).items() if name not in lost} or None
 
 

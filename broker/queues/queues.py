@@ -10,7 +10,9 @@ from collections.abc import Iterator, Mapping
 from itertools import islice
 from typing import final
 
+from ...peers.job_status import JobStatus
 from ...peers.queue_options import TOPIC, Options
+from ..earlier_rows import has_counts
 from ..rows.row_store import RowStore
 from .extents import Extents
 from .job_arrays import JobArrays
@@ -26,14 +28,18 @@ from .wall_clock import WallClock
 class IdleQueue:
     """A placeholder for a queue that has not been loaded. It has no leases, pending messages or data to delete.
 
-    `may_have_children` is true if one of its unfinished jobs might wait for other jobs or use their results.
+    `may_have_children` is true if one of its unfinished jobs might wait for other jobs or use their results, or if a
+    failed parent might have cancelled one of its jobs.
     """
 
     __slots__ = ("_rests_until_ms", "id", "kind", "may_have_children", "name", "user")
 
     def __init__(self, row: QueueRow) -> None:
         self.id, self.name, self.kind, self.user = row.id, row.name, row.kind, row.user
-        self.may_have_children = row.kind != TOPIC and row.has_properties and row.next > GroupRow(*row.groups[0]).floor
+        self.may_have_children = row.kind != TOPIC and row.has_properties
+        if self.may_have_children and row.next <= GroupRow(*row.groups[0]).floor:
+            counts = row.outcomes[2] if has_counts(row.outcomes) else ()
+            self.may_have_children = any(status == JobStatus.CANCELLED for status, *_ in counts)
         self._rests_until_ms: int | None = None
 
     def rests_until_ms(self, store: RowStore) -> int:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from itertools import islice
 from typing import Any
 
 from msgpack import unpackb
@@ -17,12 +19,13 @@ from ...peers.headers import (
     TIME_LIMIT,
     client_header,
 )
-from ...peers.job_status import JobStatus
+from ...peers.job_status import PARENT_FAILED, JobStatus
 from ...peers.large_values import inline_size, is_stub
 from ...peers.limits import ERROR_KEPT_MAX
 from ...peers.message_options import OF_TASKS
 from ...peers.wire import pack_payload
 from ..commands.endings import holder_of
+from ..queues.dependents import cause_of
 from ..queues.message_ranges import Extent, JobRecord, Outcome
 from ..queues.queue import Queue
 from ..state.access import Caller
@@ -39,6 +42,7 @@ TIMES = ("submitted_ms", "leased_ms", "started_ms", "ended_ms", "due_ms", "at_ms
 # Message bodies larger than this many bytes are omitted from a job's details. `pull` and `peek` still return them.
 BODY_MAX = 64 << 10
 DEPENDENTS_MAX = 100
+STEPS_MAX = 20  # The log entries of each queue that are searched for the children of a dead job.
 COPIED = {*OF_TASKS, "tenant", "on_failure"}  # The properties that a copy of a job gets.
 
 
@@ -86,8 +90,14 @@ def describe_job(state: State, queue: Queue, offset: int, now_ms: int, payloads:
 
 
 def dependents_of(state: State, queue: Queue, offset: int, caller: Caller | None) -> list[tuple[str, int, int]]:
-    """Return (queue, first, count) for some batches that wait for an unfinished job and that the caller may read."""
+    """Return (queue, first, count) for some batches that wait for an unfinished job and that the caller may read.
+
+    For a dead job, return the batches that were cancelled because of it, and have not been retried.
+    """
     found = []
+    if (outcome := queue.outcomes.at(offset)) is not None and outcome.status == JobStatus.DEAD:
+        stalled = _cancelled_by(state, f"{PARENT_FAILED}: {cause_of(queue.name, offset, outcome.status)}", outcome)
+        return [*islice((it for it in stalled if caller is None or may_read_texts(state, caller, *it)), DEPENDENTS_MAX)]
     children = (
         queue.dependents.waiting_for(offset) if queue.dependents and not queue.groups[""].has_ended(offset) else []
     )
@@ -102,6 +112,22 @@ def dependents_of(state: State, queue: Queue, offset: int, caller: Caller | None
             if len(found) == DEPENDENTS_MAX:
                 break
     return found
+
+
+def _cancelled_by(state: State, reason: str, parent: Outcome) -> Iterator[tuple[str, int, int]]:
+    """Yield the jobs with this reason. Only the outcomes that closely follow the parent's death are searched."""
+    queues = state.queues
+    ids = (id for id in queues.ids() if id not in queues.idle or queues.idle[id].may_have_children)
+    with_cancelled = (
+        it for it in map(queues.with_id, ids) if it and it.outcomes.counts.totals.get(JobStatus.CANCELLED)
+    )
+    for other in islice(with_cancelled, DEPENDENTS_MAX):
+        for _, step in islice(other.outcomes.after(parent.entry_index - 1), STEPS_MAX):
+            state.work += len(step)
+            for it in step:
+                record = other.job_records.at(it.first) if it.reason == reason else None
+                if it.reason == reason and (record is None or record.again is None):
+                    yield other.name, it.first, it.count
 
 
 def run_of(jobs: Jobs, info: dict[str, Any], outcome: Outcome | None, record: JobRecord | None) -> dict[str, Any]:

@@ -60,7 +60,8 @@ def rerun(args: Args, bounds: Bounds, payloads: PayloadReader) -> Proposal:
         asked["after"] = parents = _latest_parents(state, shared[1])
         headers = [{**(header or {}), AFTER: [*map(list, parents)]} for header in headers]
     else:
-        asked.pop("on_failure", None)  # A job that has replaced a running job has it without having parents.
+        for name in ("after", "on_failure"):  # A job that has replaced a running job has these without having parents.
+            asked.pop(name, None)
     command, raw = append(asked, pack_payload(bodies, headers if any(headers) else None), bounds)
     return Proposal(cmd.Rerun(tuple(command), first, args["fresh"]), raw)
 

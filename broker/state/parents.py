@@ -1,13 +1,17 @@
-"""Finds the parent jobs whose results are still needed by unfinished jobs. Only the primary uses this module."""
+"""Finds the finished jobs whose outcomes other jobs still need. Only the primary uses this module."""
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from itertools import islice
 from typing import Final
 
+from ...peers.job_status import PARENT_FAILED, JobStatus
 from ...peers.queue_options import TOPIC
+from ..queues.message_ranges import Outcome
+from ..queues.outcomes import BLOCK
+from ..queues.queue import Queue
 from ..queues.ranges import RangeSet
 from .state import State
 
@@ -15,21 +19,29 @@ from .state import State
 LOOKED_MAX: Final = 500
 REST: Final = 20  # The pause after a search for job dependencies, as a multiple of the time that the search took.
 
+NO_MESSAGE: Final = 0, 0, None
+Range = tuple[str, int, int]  # A range of jobs: (queue name, first offset, count).
+
 
 class Parents:
-    """The jobs that unfinished jobs wait for or take results from.
+    """The jobs that unfinished jobs wait for or take results from, and the jobs that a retry of a pipeline needs.
 
     `ranges` maps each queue name to these jobs, as of the time `since_ms`. The state keeps no list of them, so all
-    batches of unfinished jobs are searched repeatedly, a few in each iteration of the main loop.
+    batches of unfinished jobs are searched repeatedly, a few in each iteration of the main loop. A dead letter counts
+    as an unfinished job. `has_letter` says whether a dead job, given with its offset, still has its dead letter.
+
+    A job that a parent's failure has cancelled is *stalled* while that parent may still be retried, and until the
+    `result_ttl` after the retry. A stalled job is kept together with its parents and their retries.
     """
 
-    def __init__(self, state: State, now_ms: int) -> None:
-        self._state = state
+    def __init__(self, state: State, now_ms: int, has_letter: Callable[[State, Queue, int, int], bool]) -> None:
+        self._state, self._has_letter = state, has_letter
         self.ranges: dict[str, RangeSet] = {}
         # When the last complete search began. Jobs that were submitted later may depend on jobs that are not in
         # `ranges`.
         self.since_ms = -1
         self._found: defaultdict[str, RangeSet] = defaultdict(RangeSet)
+        self._stalled: defaultdict[str, RangeSet] = defaultdict(RangeSet)
         self._began_ms = self._next_ms = now_ms
         self._search: Iterator[None] | None = None
 
@@ -41,7 +53,8 @@ class Parents:
         if self._search is None:
             if now_ms < self._next_ms:
                 return True
-            self._found, self._began_ms, self._search = defaultdict(RangeSet), now_ms, self._ask_all()
+            self._found, self._stalled = defaultdict(RangeSet), defaultdict(RangeSet)
+            self._began_ms, self._search = now_ms, self._ask_all()
         if sum(1 for _ in islice(self._search, LOOKED_MAX)) == LOOKED_MAX:
             return False
         self.ranges, self.since_ms, self._search = self._found, self._began_ms, None
@@ -49,21 +62,96 @@ class Parents:
         return True
 
     def _ask_all(self) -> Iterator[None]:
-        """Collect the jobs that unfinished jobs depend on, yielding after each queue or batch to allow a pause."""
-        queues = self._state.queues
+        """Collect the jobs that other jobs depend on, yielding after each queue or batch to allow a pause."""
+        queues, cancelled = self._state.queues, list[tuple[str, Outcome]]()
         for queue_id in queues.ids():
             yield
             if queue_id in queues.idle and not queues.idle[queue_id].may_have_children:
                 continue
-            if (queue := queues.with_id(queue_id)) is None or queue.kind == TOPIC:
+            if (queue := queues.with_id(queue_id)) is None or queue.kind == TOPIC or not queue.has_properties:
                 continue
-            at = 0 if queue.has_properties else queue.next
+            at = 0
             while not queue.deleted and (at := max(at, queue.groups[""].floor)) < queue.next:
                 if (ended := queue.groups[""].ended.end_at(at)) is not None:
                     at = ended
                     continue
                 extent = queue.extents.at(at)
-                for name, first, count in (extent.properties or {}).get("after", ()):
-                    self._found[name].include(first, first + count)
+                self._keep((extent.properties or {}).get("after", ()))
                 at = extent.end
                 yield
+            for outcome in _outcomes(queue, [JobStatus.CANCELLED], 0, queue.next):
+                if outcome.message is not None and outcome.reason.startswith(PARENT_FAILED):
+                    cancelled.append((queue.name, outcome))
+                yield
+        yield from self._keep_stalled(sorted(cancelled, key=lambda it: it[1].entry_index))
+
+    def _keep(self, parents: Iterable[Range]) -> None:
+        for name, first, count in parents:
+            self._found[name].include(first, first + count)
+
+    def _keep_stalled(self, cancelled: list[tuple[str, Outcome]]) -> Iterator[None]:
+        """Keep the stalled jobs. A job is usually cancelled after its parents, so a second pass seldom finds more."""
+        count = -1
+        while count != len(cancelled):
+            count, left = len(cancelled), list[tuple[str, Outcome]]()
+            retries: dict[Range, list[Range] | None] = {}
+            for name, outcome in cancelled:
+                parents = [(*it,) for it in ((outcome.message or NO_MESSAGE)[2] or {}).get("after", ())]
+                for jobs in parents:
+                    if jobs not in retries:
+                        retries[jobs] = yield from self._retries_if_open(jobs)
+                if all(retries[jobs] is None for jobs in parents):
+                    left.append((name, outcome))
+                    continue
+                self._stalled[name].include(outcome.first, outcome.first + outcome.count)
+                self._keep([(name, outcome.first, outcome.count), *parents])
+                for jobs in parents:
+                    found = (
+                        retries[jobs] if retries[jobs] is not None else (yield from self._retries_if_open(jobs, True))
+                    )
+                    self._keep(found or ())
+                yield
+            cancelled = left
+
+    def _retries_if_open(self, jobs: Range, is_open: bool = False) -> Generator[None, None, list[Range] | None]:
+        """Return the retries of the failed jobs in a range if one of them stalls its children, and otherwise None."""
+        (name, first, count), found = jobs, list[Range]()
+        queue = self._state.queues.get(name)
+        failed = [it for it in queue.outcomes.counts.totals if it != JobStatus.DONE] if queue is not None else []
+        for outcome in _outcomes(queue, failed, first, first + count) if queue is not None else ():
+            assert queue is not None
+            waiting = [(outcome.first, outcome.first + outcome.count, False)]
+            while waiting and not queue.deleted:
+                start, stop, is_retry = waiting.pop()
+                for low, high, record in [*queue.job_records.along(start, stop)]:
+                    if record is not None and record.again is not None and record.again[0] in (None, name):
+                        found.append((name, low + record.again[1], high - low))
+                        waiting.append((low + record.again[1], high + record.again[1], True))
+                    else:
+                        is_open = is_open or self._stalls(queue, low, high, is_retry)
+                yield
+        return found if is_open else None
+
+    def _stalls(self, queue: Queue, first: int, end: int, is_retry: bool) -> bool:
+        """Return whether one of these jobs, which have no later retries, keeps its cancelled children."""
+        if queue.groups[""].unfinished_between(first, end) or [*self._stalled[queue.name].gaps(first, end)] != [
+            (first, end)
+        ]:
+            return True
+        for it in queue.outcomes.between(first, end):
+            if is_retry and it.stamp_ms + queue.options.result_ttl_ms > self._began_ms:
+                return True
+            offsets = range(it.count if it.status == JobStatus.DEAD and it.dead_offset >= 0 else 0)
+            if any(self._has_letter(self._state, queue, it.first + at, it.dead_offset + at) for at in offsets):
+                return True
+        return False
+
+
+def _outcomes(queue: Queue, statuses: list[str], first: int, end: int) -> Iterator[Outcome]:
+    """Yield the outcomes with these statuses in a range. The queue may change between two of them."""
+    counts, numbers = queue.outcomes.counts.blocks, range(first // BLOCK, (end - 1) // BLOCK + 1)
+    blocks = [counts.get(status, {}) for status in statuses]
+    found = {it for some in blocks for it in min(some, numbers, key=len) if it in some and it in numbers}
+    for block in sorted(found):
+        some = () if queue.deleted else queue.outcomes.between(max(first, block * BLOCK), min(end, (block + 1) * BLOCK))
+        yield from [outcome for outcome in some if outcome.status in statuses]

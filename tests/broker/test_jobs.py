@@ -426,8 +426,10 @@ def test_a_log_entry_is_kept_as_long_as_any_queue_needs_it(world: World, ana: Cl
     for _ in range(3):
         world.advance(20_000)
         ana.do("ping")
+    assert info(ana, 0, "short")["status"] == "cancelled", "a retry of its dead parent may still need the child"
+    ana.do("job_forget", queue="short", offset=0)
     ana = restarted(world, ana, True)
-    assert info(ana, 0, "short")["reason"] == "", "the outcome of the child is past its time"
+    assert info(ana, 0, "short")["reason"] == ""
     assert ana.do("job_result", queue="jobs", offset=0).bodies == [b"boom"]
     assert ana.pull("ring").bodies == [b"second"]
 
