@@ -108,6 +108,8 @@ bench-peers: $(READY) ## Compare Penstock with the job systems and brokers that 
 	@echo
 	@PYTHONPATH=benchmarks $(BIN)/python -P -m large_values --rounds $(ROUNDS)
 	@echo
+	@PYTHONPATH=benchmarks $(BIN)/python -P -m pipelines --rounds $(ROUNDS)
+	@echo
 	@PYTHONPATH=benchmarks $(BIN)/python -P -m brokers --rounds $(ROUNDS)
 
 bench-stalls: $(READY) ## Measure how long the broker's own work delays a message, and what an idle broker costs.

@@ -23,6 +23,7 @@ from .connection.steps import Steps
 from .jobs.call import call
 from .jobs.commands import COMMANDS_QUEUE, command_job
 from .jobs.functions import function_job
+from .jobs.inputs import Handle, check_broker, contains, with_references
 from .jobs.job import BaseJob
 from .jobs.job_array import BaseJobArray
 from .jobs.schedules import BaseSchedules
@@ -107,6 +108,11 @@ class BaseClient(Generic[P, C, M, J, A, S, W, U]):
 
     def _name(self) -> str:
         return "the client"
+
+    def __repr__(self) -> str:
+        connection = self._connection
+        state = "closed" if connection.dead else "connected" if connection.stands else "connecting"
+        return f"<{type(self).__name__} {connection.session.endpoint or ', '.join(connection._endpoints)}, {state}>"
 
     # -- producers and consumers -----------------------------------------------------------------------------------
 
@@ -236,6 +242,8 @@ class BaseClient(Generic[P, C, M, J, A, S, W, U]):
         return (yield from self._submit_one(*job_for(JOB, queue, args, task, options)))
 
     def _submit_one(self, spec: JobSpec, body: bytes) -> Steps[J]:
+        if spec.inputs:
+            check_broker(self._connection, spec.inputs)
         is_plain = len(body) < least_spread(self._connection) and SEVERAL_STEPS.isdisjoint(spec.options)
         if spec.task == BUNDLED or spec.reuse or self._connection.tracing or not is_plain:
             job: J = (yield from self._submit_packed(spec, [body], is_single=True))[0]
@@ -247,15 +255,16 @@ class BaseClient(Generic[P, C, M, J, A, S, W, U]):
 
     def _submit_packed(self, spec: JobSpec, packed: PackedJobs, is_single: bool = False) -> Steps[A]:
         """Store the jobs' code, find their stored results, and submit the remaining jobs."""
-        spec = yield from self._with_code(spec)
+        check_broker(self._connection, spec.inputs)
+        spec, reused = (yield from self._with_code(spec)), list[int]()
         jobs = self._submitter(spec.queue), spec, packed, is_single
         steps = partial(submit_many, *jobs)
         if spec.reuse is not None:
             from .reuse.tasks import submit_reusing  # imported here because few programs need it
 
-            steps = partial(submit_reusing, self._stored_results(spec.queue), *jobs)
+            steps = partial(submit_reusing, self._stored_results(spec.queue), *jobs, reused.append)
         array = self._array(spec.queue, *(yield from self._into_queue(spec, steps)))
-        array._unpack = spec.unpack
+        array._unpack, array._reused = spec.unpack, sum(reused)
         return array
 
     def _into_queue(self, spec: JobSpec, steps: Callable[[], Steps[T]], timeout: Duration | None = None) -> Steps[T]:
@@ -281,6 +290,7 @@ class BaseClient(Generic[P, C, M, J, A, S, W, U]):
         self, queue: Any, args: Any, task: Any, timeout: Duration | None, keep: bool, options: Mapping[str, Any]
     ) -> Steps[Any]:
         spec, body = job_for(CALL, queue, args, task, options)
+        check_broker(self._connection, spec.inputs)
         spec = yield from self._with_code(spec)
         steps = partial(
             with_stubs,
@@ -332,12 +342,17 @@ class BaseClient(Generic[P, C, M, J, A, S, W, U]):
             from .jobs.frames import rows_of
 
             many_args = rows_of(many_args, options.get("labels"))
-        packed = [*map(values.pack, several(many_args, "many_args", "values, one for each job"))]
+        many_args = several(many_args, "many_args", "values, one for each job")
+        if spec.source is None and contains(many_args, Handle):
+            many_args, inputs = zip(*map(with_references, many_args), strict=True)
+            spec = spec.with_inputs(inputs)
+        packed = [*map(values.pack, many_args)]
         jobs = yield from self._submit_packed(spec, packed)
         if gather is not None:
             once = {} if spec.options.get("once") is None else {"once": f"{spec.options['once']}/gather"}
+            more = {"after": [jobs, *last.options["after"]], **once} if last.inputs else once
             jobs.gather = yield from self._submit_one(
-                last._replace(options={"after": jobs, **last.options, **once}), body
+                last._replace(options={"after": jobs, **last.options, **more}), body
             )
         return jobs
 
@@ -349,8 +364,12 @@ class BaseClient(Generic[P, C, M, J, A, S, W, U]):
             spec, bodies = spec_for(ARRAY, function, None, options).for_calls([(each, {}) for each in calls])
         else:
             warn_of_partial(function)
-            made = [function_job(function, each, {}, pickled, "max_failures" not in options) for each in calls]
+            given, inputs = [*calls], None
+            if contains(given, Handle):
+                given, inputs = zip(*map(with_references, given), strict=True)  # type: ignore[assignment]
+            made = [function_job(function, each, {}, pickled, "max_failures" not in options) for each in given]
             spec, bodies = spec_for(ARRAY, queue, made[0][0] if made else None, options), [body for _, body in made]
+            spec = spec if inputs is None else spec.with_inputs(inputs)
             if made:
                 program = self._program(queue, False)
                 spec = spec.with_headers((yield from program.for_map(function, pickled, delay_of(options))))

@@ -16,7 +16,7 @@ from concurrent import futures
 from contextlib import suppress
 from functools import partial
 from itertools import chain, islice, starmap
-from operator import index
+from operator import index, length_hint
 from pathlib import Path
 from types import FunctionType, TracebackType
 from typing import TYPE_CHECKING, Any, NamedTuple, Self, TypeVar, Unpack
@@ -31,6 +31,7 @@ from .code.calls import CallMaker, CallOptions, Prepared
 from .code.local_broker import LocalBroker
 from .code.map_results import as_they_come, in_order, withdrawn
 from .code.program import Wishes, delay_of
+from .code.stages import Stage, WithOptions, linked
 from .code.study import study_in
 from .code.surroundings import matching_files, named_variables
 from .connection.forks import after_fork_in_child
@@ -39,10 +40,12 @@ from .connection.steps import Deadline
 from .factory import connect
 from .jobs import namesakes
 from .jobs.functions import FUNCTIONS_QUEUE
-from .jobs.futures import Begun, FutureReader, JobFuture, as_future, process_lost
+from .jobs.futures import Begun, FutureReader, JobFuture, as_future
+from .jobs.inputs import Handle, check_broker, contains, with_references
+from .jobs.loading import process_lost
 from .jobs.spec import Arguments, JobSpec, Reuse, is_task, spec_for, warn_of_partial
 from .jobs.submit import with_queue
-from .jobs.support import EXECUTOR, LOCAL, warn_once
+from .jobs.support import EXECUTOR, LOCAL, check_support, warn_once
 from .reuse.options import NO_REUSE, check_version, keeping, reuse_ms_of
 
 # The reading thread would otherwise import these on first use, perhaps while the program exits after Ctrl-C. Defining a
@@ -60,6 +63,7 @@ log = logging.getLogger("penstock")
 
 T = TypeVar("T")
 
+_NEVER_HANDLES = frozenset({type(None), bool, int, float, str, bytes})
 NOT_HERE = {
     "max_workers": "the ranks of the pools decide how many calls run at once; for fewer, use map(..., buffersize=N), "
     "or limit the queue for all programs: penstock queue configure NAME --max-leased N; "
@@ -288,6 +292,9 @@ class Executor(futures.Executor):
     def submit(self, fn: Callable[..., Any], /, *args: Any, **kwargs: Any) -> JobFuture:
         """Run `fn(*args, **kwargs)` in a pool, and return a future for its result. `fn` may also be a task.
 
+        An argument may be a future, a job or a job array, also inside lists, tuples and dictionaries. The call then
+        waits for it, and gets its result. If it fails, the returned future raises its exception.
+
         If no pool takes the call, it waits, and a warning is logged after about 3 seconds.
 
         Raises:
@@ -296,10 +303,63 @@ class Executor(futures.Executor):
                 automatically.
             RuntimeError: The executor has been shut down.
         """
-        spec = self._spec_of(fn)
+        spec, fn = self._staged(fn)
         if spec.reuse is None:
             return self._submit(spec, fn, None, None, args, kwargs)
-        return as_future(self._submit_reusing(spec, fn, None, deque(), [(args, kwargs)])[0])
+        reached: namesakes.Reached = {}
+        future = as_future(self._submit_reusing(spec, fn, None, deque(), [(args, kwargs)], reached=reached)[0])
+        code = {cls: None for some in reached.values() for cls, _ in some.values()}
+        if contains((args, kwargs), Handle):
+            code |= with_references((args, kwargs), is_pickled=True)[1].classes
+        future._code = code, [*self._maker.latest_roots.values()] if self._maker else ()
+        return future
+
+    def options(
+        self, *, reuse: bool | Duration | None = None, version: str | None = None, **options: Unpack[JobOptions]
+    ) -> Stage:
+        """Return this executor with other options for some calls, as in `executor.options(cores=2).submit(fit, data)`.
+
+        The result has the methods `submit`, `map` and `starmap`, and uses this executor's workers.
+
+        Args:
+            reuse: As for the executor. `False` runs these calls even if their results are stored.
+            version: As for the executor, for these calls.
+            **options: The `JobOptions`, except `id` and `if_exists`. They override the options of the executor and of a
+                task.
+
+        Raises:
+            InvalidArgument: An option is invalid or not supported.
+        """
+        spec_for(LOCAL if self._broker else EXECUTOR, self._spec.queue, FUNCTION, options).pack(b"")
+        if options.get("ranks") and self._broker is not None:
+            check_support(LOCAL, ["ranks"], "these calls")
+        check_version(version, reuse_ms_of(reuse) is not None or self._spec.reuse is not None)
+        of_reuse = {name: it for name, it in (("reuse", reuse), ("version", version)) if it is not None}
+        return Stage(self, {**options, **of_reuse})
+
+    def _staged(self, given: Any) -> tuple[JobSpec, Any]:
+        """Return the spec and the function for some calls. A stage wraps its function."""
+        if type(given) is not WithOptions:
+            return self._spec_of(given), given
+        (function, stage), own = given, self._spec_of(given.function)
+        if (latest := stage._latest) is None or latest[0] is not own:
+            options = {**own.options, **stage._options}
+            asked, version, reuse = options.pop("reuse", None), options.pop("version", None), own.reuse
+            if (age_ms := reuse_ms_of(asked)) is not None:
+                reuse = Reuse(age_ms, False, reuse and reuse.version)
+            reuse = reuse and reuse._replace(version=version or reuse.version)
+            spec = _forced(own._replace(options=options, reuse=reuse), asked is False)
+            if version and own.source is not None and self._broker is None:
+                warn_once(f"the version of a stage does not apply to the task {own}")
+            latest = stage._latest = own, spec if self._broker is None else self._broker.fitted(spec)
+        return latest[1], function
+
+    def __repr__(self) -> str:
+        broker, pending = self._broker, sum(len(it._waiting) + len(it._sent) for it in [*self._readers.values()])
+        where = f"for the queue {self._spec.queue}"
+        if broker is not None:
+            where = f"with {broker.ranks} local workers" + (f" in {broker.study.parent}" if broker.study else "")
+        return f"<{type(self).__name__} {where}, {'shut down, ' * self._closed}{pending} pending>"
 
     def map(
         self,
@@ -310,6 +370,7 @@ class Executor(futures.Executor):
         buffersize: int | None = None,
         unordered: bool = False,
         reuse: bool = True,
+        progress: bool = False,
     ) -> Iterator[T]:
         """Call `fn` for each item of the iterables, and return an iterator over the results.
 
@@ -330,9 +391,11 @@ class Executor(futures.Executor):
             unordered: If true, yield results as they finish instead of in order. It cannot be combined with
                 `buffersize`.
             reuse: If false, these calls run even if results are stored, and their results replace the stored ones.
+            progress: If true, show how many calls are done, failed and reused, and the time left.
         """
-        calls = (_ReadyZip if all(map(_is_ready, iterables)) else zip)(*iterables, strict=False)
-        return self.starmap(fn, calls, timeout, chunksize, buffersize, unordered, reuse)
+        calls: Any = (_ReadyZip if all(map(_is_ready, iterables)) else _Zip)(*iterables, strict=False)
+        calls.iterables = iterables
+        return self.starmap(fn, calls, timeout, chunksize, buffersize, unordered, reuse, progress)
 
     def starmap(
         self,
@@ -343,6 +406,7 @@ class Executor(futures.Executor):
         buffersize: int | None = None,
         unordered: bool = False,
         reuse: bool = True,
+        progress: bool = False,
     ) -> Iterator[T]:
         """Call `fn(*item)` for each item of `iterable`, and return an iterator over the results.
 
@@ -355,10 +419,33 @@ class Executor(futures.Executor):
         if buffersize is not None and (buffersize < 1 or unordered):
             raise ValueError("buffersize must be 1 or more, and cannot be combined with unordered")
         deadline = Deadline(timeout)
-        begun: Begun = deque()
-        spec, prepared = self._spec_of(fn), None
+        spec, fn = self._staged(fn)
         if spec.reuse is not None and not isinstance(reuse, bool):
             raise InvalidArgument(f"reuse is {shown(reuse)}", "give True or False")
+        columns = iterable.iterables if isinstance(iterable, _Zip) else (iterable,)
+        chunksize = 1 if chunksize == 1 or contains(columns, Handle) else chunksize
+        begin = partial(self._begin, _forced(spec, not reuse), fn, iterable, chunksize, buffersize)
+        if not progress:
+            calls = begin(begun := Begun())
+            return as_they_come(begun, deadline) if unordered else in_order(begun, calls, deadline)
+        from .code.map_progress import CountedCalls
+
+        name = getattr(getattr(fn, "func", fn), "__name__", "calls")
+        counted = CountedCalls(name, min(map(length_hint, columns), default=0))
+        try:
+            calls = begin(counted)
+        except BaseException:
+            counted.close()
+            raise
+        if buffersize is None:
+            counted.complete()
+        return counted.closing(as_they_come(counted, deadline) if unordered else in_order(counted, calls, deadline))
+
+    def _begin(
+        self, spec: JobSpec, fn: Any, iterable: Iterable[Any], chunksize: int, buffersize: int | None, begun: Begun
+    ) -> Iterator[Any]:
+        """Submit the first calls of a `map`, and return an iterator that submits one more job for each item."""
+        prepared = None
         if buffersize is None and (spec.source is None or self._broker is not None):
             prepared = self._call_maker().prepare(fn if spec.source is None else spec.source._local_call(fn)[0])
         is_ready = _is_ready(iterable) or type(iterable) is _ReadyZip
@@ -366,7 +453,7 @@ class Executor(futures.Executor):
         try:
             with withdrawn(begun):
                 if spec.reuse is not None:
-                    send = partial(self._submit_reusing, _forced(spec, not reuse), fn, prepared, begun)
+                    send = partial(self._submit_reusing, spec, fn, prepared, begun)
                     arguments: Iterator[Arguments] = ((tuple(each), {}) for each in iterable)
                     if buffersize is None:
                         send(arguments, is_lazy=not is_ready, reports=True)
@@ -384,7 +471,7 @@ class Executor(futures.Executor):
         finally:
             if prepared is not None and self._maker is not None:
                 self._maker.release(prepared.used)
-        return as_they_come(begun, deadline) if unordered else in_order(begun, calls, deadline)
+        return calls
 
     def _block_size(self, spec: JobSpec, chunksize: int, buffersize: int | None, is_ready: bool) -> int:
         """Return how many calls of a `map` may share a job."""
@@ -401,6 +488,8 @@ class Executor(futures.Executor):
         first = [*islice(calls, 1)]
         if first:
             self._call_maker()  # This raises an exception after `shutdown`.
+        if contains(first, Handle):  # Such a call waits for its own parents.
+            return self._submit(blocks._spec, blocks._function, blocks._prepared, begun, tuple(first[0]), {})
         return blocks.submit(chain(first, calls), is_ready, begun)
 
     def cancel_all(self) -> None:
@@ -471,6 +560,7 @@ class Executor(futures.Executor):
     def _finish(self) -> None:
         for reader in self._readers.values():
             reader.join()
+            reader.loader.detach()
         while self._tallies:
             self._tallies.pop(next(iter(self._tallies))).report("run")
         maker, self._maker = self._maker, None
@@ -513,6 +603,7 @@ class Executor(futures.Executor):
     ) -> JobFuture:
         if spec.source is not None and self._broker is None:
             spec, (body,) = spec.for_calls([(args, kwargs)])
+            check_broker(self._client._connection, spec.inputs)
             with self._lock:
                 reader = self._reader(spec)
                 spec = reader._run(self._client._with_code(spec)) if "bundle" in spec.features else spec
@@ -520,16 +611,22 @@ class Executor(futures.Executor):
         if spec.source is not None:
             function, prepare = spec.source._local_call(function)
             args, kwargs = prepare(args, kwargs)
+        inputs = None
+        if not _NEVER_HANDLES.issuperset(map(type, (*args, *kwargs.values()))) and contains((args, kwargs), Handle):
+            args, kwargs, inputs = linked(self._client._connection, args, kwargs, self._calls.is_pickled)
         with self._lock:
-            job, when_done = self._call_maker().make(spec, function, prepared, args, kwargs)
+            job, when_done = (maker := self._call_maker()).make(spec, function, prepared, args, kwargs, inputs)
             future = self._readers[spec.queue].submit(job, self._calls.pickled_results, begun)
+            future._code = (maker.latest_roots.values(),)
+        if inputs is not None:  # A temporary executor keeps a result as long as its future exists.
+            future.add_done_callback(partial(_let_go, inputs.handles))
         if when_done is not None:
             future.add_done_callback(when_done)
         return future
 
     def _submit_reusing(
         self, spec: JobSpec, function: Any, prepared: Prepared | None, begun: Begun, calls: Iterable[Arguments],
-        is_lazy: bool = False, reports: bool = False,
+        is_lazy: bool = False, reports: bool = False, reached: namesakes.Reached | None = None,
     ) -> Begun:  # fmt: skip
         """Add the futures of these calls to `begun`, and return it. With `reports`, print the counts at once."""
         # These modules are imported here because few programs need them.
@@ -554,7 +651,7 @@ class Executor(futures.Executor):
                 function, prepare = task._local_call(function)
                 calls = starmap(prepare, calls)
             planned = self._reuser.plan(target, function, prepared, calls, is_lazy, tally)
-        with namesakes.using({}):  # `planned` is lazy, so the fingerprints are computed in this block.
+        with namesakes.using({} if reached is None else reached):  # `planned` is lazy, and computes fingerprints here.
             submit_planned(target, planned, tally, begun, None if task and task._reuse_ms else self._samples)
         if reports:
             tally.report()
@@ -633,7 +730,17 @@ def _mark_streamed(future: JobFuture) -> None:
     future._is_streamed = True
 
 
-class _ReadyZip(zip):  # type: ignore[type-arg]
+def _let_go(handles: list[Handle], future: object) -> None:
+    handles.clear()
+
+
+class _Zip(zip):  # type: ignore[type-arg]
+    """A `zip` that knows its iterables."""
+
+    iterables: Sequence[Iterable[Any]]
+
+
+class _ReadyZip(_Zip):
     """A `zip` of iterables whose items already exist."""
 
 
@@ -680,6 +787,7 @@ def _take_over(study: Path) -> None:
 def _close(readers: Mapping[str, FutureReader], client: Client, broker: LocalBroker) -> None:
     for reader in readers.values():
         reader.join()
+        reader.loader.detach()
     client.close()
     broker.close()
     _studies.pop(broker, None)

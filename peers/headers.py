@@ -51,11 +51,13 @@ STUDY = "penstock.study"
 AS_TASK = "penstock.as-task"
 STATE = "penstock.state"  # The place of the description of the submitter's module state. See `client/code/state`.
 VALUES = "penstock.values"  # The ids of the large values that a worker fetches, with spaces. See `large_values.py`.
+# Set if the arguments refer to results of parents. It is true unless the submitter has also given `after`.
+FROM_PARENTS = "penstock.from-parents"
 # Set on the jobs of a schedule whose task the user did not name, so that the client has asked the pools.
 INFERRED = "penstock.inferred"
 FOR_POOLS = frozenset({
     INFERRED, AS_TASK, STUDY, STATE, LABELS, REUSE, RECORDED, ONLY_TASK, CHECKED, TYPED, POSITIONAL, BUNDLE, TARGET,
-    EXECUTABLE, CODE, VALUES,
+    EXECUTABLE, CODE, VALUES, FROM_PARENTS,
 })  # fmt: skip
 
 # The built-in tasks, which a pool runs without a tasks module, and the `penstock pool start` options that enable them.

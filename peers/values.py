@@ -17,7 +17,7 @@ from collections.abc import Callable
 from datetime import date, datetime, time, timedelta
 from functools import cache, partial
 from itertools import chain
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Self
 
 import msgpack
 
@@ -40,6 +40,24 @@ _MARKED_KEY = b"\xdb\0\0"
 
 class MarkedKey(str):
     """A key of a dictionary that `pack` marks. `unpack` returns it as a string, and `unpack_marked` restores it."""
+
+
+class ParentValue(str):
+    """A reference to the result of a job's parent, or to a list with the results of `number` consecutive parents.
+
+    `place` is a negative index into the job's parents. The reference is a string, so that it can be shown anywhere.
+    """
+
+    id: str
+    place: int
+    number: int | None
+    is_pickled: bool
+
+    @classmethod
+    def of(cls, id: str, place: int, number: int | None, is_pickled: bool) -> Self:
+        made = cls(f"<the result{'' if number is None else 's'} of {id or 'no jobs'}>")
+        made.id, made.place, made.number, made.is_pickled = str(id), int(place), number and int(number), is_pickled
+        return made
 
 
 class _NeedsParts(Exception):
@@ -79,7 +97,7 @@ def _datetime_of(plain: Any) -> datetime:
 
 
 _PLAIN = (
-    # Each code is an ASCII letter: I, T, S, F, C, D, d, t and E. The code I is used only for integers beyond 64 bits.
+    # Each code is an ASCII letter: I, T, S, F, C, D, d, t, E and P. The code I is only for integers beyond 64 bits.
     _Plain(73, int, _integer_bytes, partial(int.from_bytes, byteorder="big", signed=True)),
     _Plain(84, tuple, list, _listed(tuple)),
     _Plain(83, set, list, _listed(set)),
@@ -89,6 +107,7 @@ _PLAIN = (
     _Plain(100, date, date.isoformat, date.fromisoformat),
     _Plain(116, time, time.isoformat, time.fromisoformat),
     _Plain(69, timedelta, lambda value: [value.days, value.seconds, value.microseconds], lambda p: timedelta(*p)),
+    _Plain(80, ParentValue, lambda it: [it.id, it.place, it.number, it.is_pickled], lambda p: ParentValue.of(*p)),
 )
 _BY_TYPE = {each.kind: each for each in _PLAIN}
 _BY_CODE = {each.code: each for each in _PLAIN}
@@ -102,6 +121,7 @@ _BASES: tuple[tuple[type, Callable[[Any], Any]], ...] = (
 
 # Conversion hints for unsupported objects, keyed by an attribute that identifies the type.
 _HINTS = {
+    "_source": "a job or future can be an argument of a task or an executor, also inside a list, tuple or dictionary",
     "_value2member_map_": "x.value is the value of an enum",
     "to_pydict": "send an Arrow table as x.to_pydict()",
     "to_pydatetime": "x.to_pydatetime() is a datetime",

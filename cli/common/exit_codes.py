@@ -107,4 +107,6 @@ def _body(error: Exception) -> dict[str, Any]:
         body["message"] = f"{error.strerror}: {error.filename}" if error.filename else error.strerror
     if isinstance(error, errors.JobFailed):
         body |= {"traceback": error.traceback, "rank": error.rank}
+    elif isinstance(error, errors.JobCancelled) and isinstance(error.__cause__, errors.JobFailed):
+        body["traceback"] = error.__cause__.traceback
     return body

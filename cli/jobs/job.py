@@ -22,7 +22,7 @@ from .idle import explain_if_idle
 from .ids import id_argument, id_or_queue, ids_argument
 from .notify import notify
 from .results import COLUMNS as OUTCOME_COLUMNS
-from .results import note_mixed_code, note_retries, outcomes_of, row_of, wait_for
+from .results import note_first_error, note_mixed_code, note_retries, outcomes_of, row_of, wait_for
 from .retry import retry
 from .run import run
 from .search import ids_or_queue, list_jobs, searched_queue, times_of
@@ -117,7 +117,7 @@ def wait(options: Options, ids: tuple[str, ...], latest: bool) -> int:
         for array in arrays:
             array.statuses()  # Fail early if the jobs do not exist. A mistyped range could cover billions of jobs.
         wait_for(client, arrays, " ".join(ids), options)
-        code = OK
+        code, told = OK, set[str]()
         for array in arrays:
             row, done = row_of(next(outcomes_of(array))) if len(array) == 1 else _outcome_of_all(array)
             code = code if done else FAILED
@@ -125,6 +125,8 @@ def wait(options: Options, ids: tuple[str, ...], latest: bool) -> int:
             output.rows([row], OUTCOME_COLUMNS, options.json)
             note_mixed_code(array, options)
             if not done:
+                for first, *_ in () if options.json else [it for it in array.ranges() if it[2] == "cancelled"][:1]:
+                    note_first_error(next(outcomes_of(client.job_array(f"{array.queue}/{first}"))), told)
                 note_retries(array, options)
     return code
 
@@ -188,13 +190,15 @@ def result(options: Options, id: str, wait: float, latest: bool, csv: str | None
                 late.message, "wait longer, such as --wait 10m; `penstock job explain` shows why it does not run"
             ) from late
         note_mixed_code(jobs, options)
-        code = OK
+        code, told = OK, set[str]()
         for outcome in outcomes_of(jobs):
             output.print_json(outcome.value)
             error = outcome.error
             if error is not None:
                 code = code or exit_code(error)
                 print_error(error, as_json=True) if options.json else output.note(f"error: {error.message}")
+                if not options.json:
+                    note_first_error(outcome, told)
     return code
 
 

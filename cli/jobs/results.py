@@ -16,7 +16,6 @@ from ..common import output
 from ..common.exit_codes import FAILED, OK
 from ..common.options import Options
 from .idle import explain_if_idle
-from .waiting import shown
 
 if TYPE_CHECKING:
     from ...client import Client, Job, JobArray, JobOutcome
@@ -33,7 +32,7 @@ def print_results(client: Client, jobs: JobArray, options: Options) -> int:
         for line in dict.fromkeys(line for job in jobs[:1] for line in job.describe().lines):
             if line.startswith(NOTE) or f" WARNING job {jobs[0].id} {NOTE}" in line:
                 output.warn(line.partition(NOTE)[2], options.json)
-    code, lost = OK, None
+    code, lost, told = OK, None, set[str]()
     for outcome in outcomes_of(jobs):
         try:
             row, done = row_of(outcome)
@@ -49,6 +48,7 @@ def print_results(client: Client, jobs: JobArray, options: Options) -> int:
             output.print_json(row["result"])
         else:
             output.note(f"error: {row['error']}")
+            note_first_error(outcome, told)
     if lost is not None:
         raise lost
     return code
@@ -72,7 +72,18 @@ def row_of(outcome: JobOutcome) -> tuple[dict[str, Any], bool]:
         case NotFound():
             raise error
         case _:
-            return {"id": outcome.id, "status": outcome.status, "error": error.message}, False
+            first = {"first_error": outcome._first[0].id} if outcome._first else {}
+            return {"id": outcome.id, "status": outcome.status, "error": error.message, **first}, False
+
+
+def note_first_error(outcome: JobOutcome, told: set[str]) -> None:
+    """Print the error of the earlier stage that has cancelled a job, unless its job is among those `told` already."""
+    if outcome._first is not None and (first := outcome._first[0]).id not in told:
+        told.add(first.id)
+        cause = first.status and (outcome.error and (outcome.error.__cause__ or outcome.error))
+        output.note(f"{outcome.id} did not run because of {first.name}" + (":" if cause else ""))
+        if isinstance(cause, PenstockError):
+            output.note(getattr(cause, "traceback", "").rstrip() or cause.message)
 
 
 def note_retried(count: int) -> None:
@@ -108,6 +119,7 @@ def note_other_code(options: Options) -> None:
 def wait_for(client: Client, arrays: Sequence[JobArray], name: str, options: Options) -> None:
     """Wait for the jobs to finish, or raise Timeout. On a terminal, show their progress under the label `name`."""
     from ...client.connection.steps import Deadline  # Imported late to keep startup fast.
+    from ...client.display.waiting import shown
     from ...client.jobs.idle import first_untaken
 
     deadline = Deadline(options.timeout)

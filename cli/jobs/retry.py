@@ -49,6 +49,9 @@ def retry(
     retried. For a job that was retried before, its latest retry counts, so you can repeat the command with the original
     ids. `job result --latest` prints the results of the retries.
 
+    For a job that was cancelled because an earlier stage has failed, this repairs the pipeline: the dead jobs that it
+    needs run again, followed by the jobs that were cancelled because of them.
+
     A job that is done or cancelled can run again if its arguments are within the queue's --max-kept-arguments. It
     starts without saved steps, and waits for the latest retries of its parents. A job that brought its own code, such
     as an executor's call, runs that same code again.

@@ -14,6 +14,7 @@ from ...peers.job_status import UNFINISHED, step_word
 from ...peers.units import age_text, datetime_of, size_text
 from ..common import output
 from ..common.options import Options
+from .results import note_first_error
 
 if TYPE_CHECKING:
     from ...client import Job, JobDetails
@@ -52,6 +53,8 @@ def show_job(job: Job, options: Options) -> None:
     if sys.stdout.isatty() and details.runs and (run := details.runs[-1]).attempt == details.attempt:
         details = replace(details, started_ms=round(1000 * run.started_at))  # The broker hears of a start only later.
     output.one(dict(_properties(details)), as_json=False)
+    if details.status == "cancelled" and job.wait(0) and job.outcome is not None:
+        note_first_error(job.outcome, set())
     output.section("history", _history(details), HISTORY_COLUMNS)
     output.section("runs", _runs(details), READABLE_RUN_COLUMNS if sys.stdout.isatty() else RUN_COLUMNS)
     earlier = details.dropped + len(details.lines[:-LINES])

@@ -8,8 +8,8 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, cast
 
+from ...client.display.running import Running, running_jobs
 from ...peers.errors import InvalidArgument, NotFound, PermissionDenied, ProtocolError
-from .running import Running, running_jobs
 
 if TYPE_CHECKING:
     from ...client import Client, ClientInfo, Overview, QueueCounts, QueueInfo

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from rich.text import Text
 
+from ...client.display.lines import DIM, PROGRESS, Column, progress, table, words
 from ...peers.units import age_text, count_text, size_text
-from .lines import DIM, PROGRESS, Column, progress, table, words
 
 if TYPE_CHECKING:
     from ...client.types.info import PoolInfo, WorkerInfo

@@ -10,13 +10,13 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from rich.text import Text
 
 from ...client.alerts import LATE_S, LOW_ROOM
+from ...client.display.lines import DIM, HEADER, Column, Part, one_line, sparkline, table, words
+from ...client.display.running import running_lines, tenant_lines
 from ...client.overview import matcher
 from ...peers.queue_options import QUEUE
 from ...peers.units import age_text, count_text, rate_text, size_text
 from . import ranks
 from .figures import CLIENTS, JOBS, NODES, POOLS, QUEUES, TABS, History, Sample
-from .lines import DIM, HEADER, Column, Part, one_line, sparkline, table, words
-from .running import running_lines, tenant_lines
 from .view import View
 
 if TYPE_CHECKING:
@@ -93,7 +93,8 @@ def _rates(sample: Sample, history: History, width: int) -> Iterator[Text]:
     """Yield the two header lines for incoming and outgoing messages, each with a rate, a sparkline and counts."""
     totals, spark = sample.totals, max(0, min(SPARK, width - 56))
     published, settled = zip(*history.totals, strict=True) if history.totals else ((), ())
-    waiting = [("ready", totals.ready), ("leased", totals.leased), ("delayed", totals.delayed + totals.waiting)]
+    waiting = [("ready", totals.ready), ("leased", totals.leased), ("delayed", totals.delayed)]
+    waiting += [("waiting", totals.waiting)] if totals.waiting else []
     about_in: list[Part] = [f"{name} {count_text(count)}" for name, count in waiting]
     dead = (f"dead {count_text(totals.dead)}", "bold red" if totals.dead else "")
     about_out: list[Part] = [dead, f"commits {rate_text(history.commits)}/s", f"oldest {_age(totals.oldest_s)}"]
@@ -178,7 +179,8 @@ def queue_columns(history: History) -> Sequence[Column[QueueCounts]]:
                lambda row: "yellow" if row.paused else "", most=40, left=True),
         Column("READY", 7, lambda row: count_text(row.ready), _dim_zero("ready")),
         Column("LEASED", 6, lambda row: count_text(row.leased), _dim_zero("leased"), vanishes=1),
-        Column("DELAYED", 7, lambda row: count_text(row.delayed + row.waiting), _dim_zero("delayed"), vanishes=4),
+        Column("DELAYED", 7, lambda row: count_text(row.delayed), _dim_zero("delayed"), vanishes=4),
+        Column("WAITING", 7, lambda row: count_text(row.waiting), _dim_zero("waiting"), vanishes=4),
         Column("DEAD", 6, lambda row: count_text(row.dead), lambda row: "bold red" if row.dead else DIM),
         Column("IN/s", 5, lambda row: rate_text(row.published_rate), _dim_zero("published_rate"), vanishes=3),
         Column("OUT/s", 5, lambda row: rate_text(row.settled_rate), _dim_zero("settled_rate"), vanishes=2),

@@ -149,7 +149,7 @@ def _object(sample: Sample, view: View) -> dict[str, Any]:
 
 def _show(client: Client, view: View, interval_s: float) -> int:
     """Refresh the screen until the user quits or a signal arrives."""
-    from .lines import words
+    from ...client.display.lines import words
     from .screen import arranged, draw
     from .terminal import Terminal
 

@@ -19,7 +19,8 @@ from ...peers import values
 from ...peers.headers import TASK
 from ...peers.job_status import JobStatus
 from ..jobs.functions import VERSIONED_CALL
-from ..jobs.futures import Begun, FutureReader, JobFuture, exception_of
+from ..jobs.futures import Begun, FutureReader, JobFuture
+from ..jobs.loading import exception_of
 from ..jobs.outcomes import JobOutcome
 from ..jobs.spec import JobSpec, PackedJob
 from ..types.job_errors import INITIALIZER_FAILED, kind_of

@@ -33,6 +33,7 @@ from ..connection.connection import Connection
 from ..connection.operations import pool_offers
 from ..connection.steps import Deadline, within
 from ..jobs.functions import VERSIONED_CALL, function_job, other_python, unpicklable
+from ..jobs.inputs import CLASSES, Inputs
 from ..jobs.spec import JobSpec, PackedJob
 from ..large.parts import has_values
 from ..types.info import PoolOffer
@@ -110,6 +111,7 @@ class CallMaker:
         self._runs: set[str] = {CALL, VERSIONED_CALL} if options.is_local else set()
         self._ask_s = self._variables_s = 0.0
         self._has_warned = False
+        self.latest_roots: Mapping[object, Any] = {}  # the functions and classes that the latest call has sent
         self.state = StateSender(self._keep, self._wishes.sends_state, self._wishes.inherited)
         # The findings of the latest call, the time until which its header may be used again, and that header.
         self._of_map: tuple[object, float, Mapping[str, str]] = None, 0.0, NO_HEADER
@@ -121,10 +123,15 @@ class CallMaker:
         self._packed: tuple[JobSpec, str, Mapping[str, str], PackedJob] | None = None
 
     def make(
-        self, spec: JobSpec, function: Any, prepared: Prepared | None, args: Sequence[Any], kwargs: Mapping[str, Any]
-    ) -> Made:
+        self, spec: JobSpec, function: Any, prepared: Prepared | None, args: Sequence[Any], kwargs: Mapping[str, Any],
+        inputs: Inputs | None = None,
+    ) -> Made:  # fmt: skip
         """Return the job for a call. Raises InvalidArgument if the call cannot be sent."""
         used: list[str] = []
+        if inputs is not None:
+            spec = spec.with_inputs([inputs])
+            if self._options.is_pickled and (classes := inputs.classes):
+                kwargs = {**kwargs, CLASSES: [*classes]}
         body, like = self.body_of(spec, function, prepared, args, kwargs, used)
         return PackedJob(values.pack(body), like.header, like.args), partial(self.finished, used) if used else None
 
@@ -349,6 +356,7 @@ class CallMaker:
         classic = partial(function_job, function, args, kwargs, True, final, options.pickled_results)
         if self._program.is_refused or self._has_only_old_pools:
             return *classic(), header
+        self.latest_roots = findings.roots
         if roots or not is_of_map:
             self.state.update(roots)
         if prepared is not None and prepared.used:

@@ -163,6 +163,8 @@ class Digester(ABC):
                 return self.of_all("polars", str(value.schema), [*value.to_dict(as_series=False).items()])
             case "numba", _ if hasattr(value, "py_func"):
                 return self.of_all("numba", value.py_func, value.targetoptions)
+            case "penstock", "ParentValue":  # A parent that is computed again is another job.
+                return self.of_all("parent", value.id, value.number)
             case "penstock", "Task":
                 return self.of_all("task", value.function)
         return None

@@ -19,6 +19,7 @@ import pickle
 import pkgutil
 import sys
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import Future
 from contextlib import suppress
 from enum import Enum
 from hashlib import sha256
@@ -26,6 +27,7 @@ from importlib import import_module
 from types import BuiltinFunctionType, CellType, CodeType, FunctionType, ModuleType, SimpleNamespace
 from typing import Any, Final, NamedTuple
 
+from ..jobs.inputs import MISPLACED, Handle
 from ..jobs.spec import is_task
 from ..jobs.support import warn_once
 from . import definitions, reducers, unpickling
@@ -308,6 +310,10 @@ class _Pickler(reducers.Pickler):
                 return imported.__reduce__()
         if issubclass(kind, type | ModuleType):
             findings.roots[id(obj)] = obj
+        elif issubclass(kind, Handle):
+            raise pickle.PicklingError(MISPLACED)
+        elif kind is Future:
+            raise pickle.PicklingError("a future of another kind of executor cannot be sent: pass its result")
         elif kind.__name__ == "CPUDispatcher":  # Numba pickles the function itself.
             findings.roots[id(obj.py_func.__code__)] = obj.py_func
         if kind is FunctionType:

@@ -13,7 +13,7 @@ from itertools import islice
 from typing import Any
 
 from ...peers import wire
-from ...peers.errors import AlreadyExists, Closed, InvalidArgument, NotFound
+from ...peers.errors import AlreadyExists, Closed, InvalidArgument, NotFound, PenstockError
 from ...peers.headers import ONLY_TASK
 from ...peers.limits import DEMAND_MAX, ITEMS_MAX, RETRY_MAX, STATUSES_MAX
 from ...peers.operations import NEWEST, OLDEST
@@ -22,11 +22,12 @@ from .. import types
 from ..session.request import Request
 from ..types.checks import how_many
 from ..types.info import JobInfo, PoolInfo, PoolOffer, Reason, ScheduleInfo
-from ..types.job_ids import Span, spans_of
+from ..types.job_ids import Span, array_id, spans_of
 from .steps import AllOf, Steps
 
 log = logging.getLogger("penstock")
 
+TOLD_MAX = 10  # the most retried jobs whose cancelled children are looked up
 COUNTING_MAX = 200  # the most `describe` requests to send while the broker counts the tenants of a fair queue
 HOSTS_REVISION = 9  # the first protocol revision in which pools report the hosts of their ranks
 
@@ -265,10 +266,24 @@ def retry_args(fresh: bool) -> dict[str, Any]:
     return {"fresh": True} if fresh else {}
 
 
-def retry_jobs(queue: str, spans: Iterable[Span], fresh: bool = False) -> Steps[list[Span]]:
+def retry_jobs(queue: str, spans: Iterable[Span], fresh: bool = False, tells: bool = True) -> Steps[list[Span]]:
     """Retry the dead jobs in these ranges of offsets, and return the ranges of offsets of the new jobs."""
-    bodies = yield from _of_spans("job_retry", queue, spans, **retry_args(fresh))
-    return [span for body in bodies for span in _retried(body)]
+    return (yield from _retried(queue, (yield from _of_spans("job_retry", queue, spans, **retry_args(fresh))), tells))
+
+
+def tell_of_children(queue: str, offsets: Iterable[int]) -> Steps[None]:
+    """Warn if jobs were cancelled because of the first few of these dead jobs, since a retry leaves them cancelled."""
+    requests = [_request("job_info", queue=queue, offset=offset) for offset in islice(offsets, TOLD_MAX)]
+    with contextlib.suppress(PenstockError):  # The retry has succeeded, and the caller must learn that.
+        yield AllOf(requests)
+    found = [(it, child) for it in requests if it.done and not it.error for child in it.body.get("dependents", ())]
+    for request, (name, first, count) in found[:1]:
+        id = array_id(name, [(first, count)])
+        log.warning(
+            "%s%s stay%s cancelled because of %s/%d. To revive the whole pipeline, retry its last job. To revive only "
+            "the next stage, run: penstock job retry %s",
+            id, " and others" * (len(found) > 1), "s" * (len(found) == count == 1), queue, request.args["offset"], id,
+        )  # fmt: skip
 
 
 def _of_spans(op: str, queue: str, spans: Iterable[Span], **args: Any) -> Steps[list[dict[str, Any]]]:
@@ -292,7 +307,7 @@ def _of_spans(op: str, queue: str, spans: Iterable[Span], **args: Any) -> Steps[
 
 def retry_dead(queue: str, limit: int | None, fresh: bool = False) -> Steps[list[Span]]:
     bodies = yield from _in_parts("job_retry_dead", "count", limit, queue=queue, **retry_args(fresh))
-    return [span for body in bodies for span in _retried(body)]
+    return (yield from _retried(queue, bodies, True))
 
 
 def move(queue: str, target: str, limit: int | None) -> Steps[int]:
@@ -332,8 +347,11 @@ def saved_value(queue: str, offset: int, name: str) -> Steps[bytes | None]:
     return wire.unpack_payload(answer.data)[0][0] if answer.data else None
 
 
-def _retried(body: Mapping[str, Any]) -> list[Span]:
-    return [(int(new), int(count)) for _, count, new in body["retried"]]
+def _retried(queue: str, bodies: Sequence[Mapping[str, Any]], tells: bool) -> Steps[list[Span]]:
+    ranges = [each for body in bodies for each in body["retried"]]
+    if tells and ranges:
+        yield from tell_of_children(queue, (at for old, count, _ in ranges for at in range(old, old + count)))
+    return [(int(new), int(count)) for _, count, new in ranges]
 
 
 def _parts(spans: Iterable[Span], size: int) -> Iterator[Span]:

@@ -25,7 +25,7 @@ from ..types.info import ACKED
 from ..types.job_ids import Span
 from .completions import OUTCOMES_MAX, WAIT_MS, must_exist, not_ended, outcomes_in, present_cursor, statuses
 from .idle import Patience, explained
-from .outcomes import JobOutcome, Unpacker, fetch_large
+from .outcomes import JobOutcome, Unpacker, complete
 
 REQUESTS_MAX: Final = 100  # the maximum number of concurrent requests about one array
 HELD_BYTES: Final = 64 << 20  # out-of-order results beyond this size go to a temporary file
@@ -225,6 +225,7 @@ class ArrayReading(_Awaited):
         self, queue: str, spans: Sequence[Span], deadline: Deadline, cursor: int = 0, unpack: Unpacker | None = None
     ) -> None:
         super().__init__(queue, spans, deadline)
+        self.counts: Counter[str] = Counter()  # the number of returned outcomes in each status
         self.keeps_stubs = False  # If true, large results are not downloaded.
         self._unpack = unpack
         self._missing: set[int] | None = None  # offsets still to be read; None until the jobs are known to exist
@@ -247,7 +248,7 @@ class ArrayReading(_Awaited):
         outcomes, has_more = yield from self._stream.read(self._wait_ms())
         found = [outcome for outcome in outcomes if outcome.offset in self._missing]
         if not self.keeps_stubs:
-            yield from fetch_large(found)
+            yield from complete(found)
         for outcome in found if self._unpack is not None else ():
             outcome._unpack = self._unpack
         if found:
@@ -257,6 +258,7 @@ class ArrayReading(_Awaited):
                 self._stream.cursor = 0
             found = yield from self._ended_without(self._missing)
         yield from self._note(bool(found) or has_more)
+        self.counts.update([outcome.status for outcome in found])
         self._missing.difference_update([outcome.offset for outcome in found])
         return found
 
@@ -291,6 +293,7 @@ class InOrder:
 
     def __init__(self, reading: ArrayReading, offsets: Iterator[int], is_repeated: bool) -> None:
         self._reading, self._offsets, self._is_repeated = reading, offsets, is_repeated
+        self.counts = reading.counts
         self._next = next(offsets, None)
         self._early: dict[int, JobOutcome] = {}
         self._held_bytes = 0

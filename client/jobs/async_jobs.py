@@ -9,7 +9,6 @@ from typing import Any, Generic, Self
 
 from ...peers.units import Duration
 from ..connection.async_methods import AsyncMethods, awaited, like
-from ..connection.steps import once_each
 from .completed import BaseCompleted, Completed
 from .job import BaseJob, Job, T
 from .job_array import BaseJobArray, JobArray
@@ -43,7 +42,7 @@ class AsyncJob(AsyncMethods, BaseJob, Generic[T]):
 
     @like(Job.retry)
     async def retry(self, *, fresh: bool = False, once: str | None = None) -> AsyncJob[T]:
-        return await self._run(once_each(once, self._retry(fresh)))
+        return await self._run(self._retry(fresh, once))
 
     @like(Job.run_here)
     async def run_here(self, *, current: bool = False, trust: bool = False, tasks: str | None = None) -> T:
@@ -87,13 +86,15 @@ class AsyncJobArray(AsyncMethods, BaseJobArray[AsyncJob]):
 
     @like(JobArray.iter_outcomes)
     async def iter_outcomes(
-        self, timeout: Duration | None = None, *, ordered: bool = True
+        self, timeout: Duration | None = None, *, ordered: bool = True, progress: bool = False
     ) -> AsyncIterator[JobOutcome]:
         reading = self._in_order(timeout) if ordered else self._reading(timeout)
         missing: Counter[str] = Counter()
-        while not reading.over:
-            for outcome in self._warning(await self._run(reading.more()), missing, reading.over):
-                yield outcome
+        with self._shown(progress) as show:
+            while not reading.over:
+                for outcome in self._warning(await self._run(reading.more()), missing, reading.over):
+                    yield outcome
+                show(reading.counts)
 
     @like(JobArray.retry)
     async def retry(

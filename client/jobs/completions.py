@@ -25,7 +25,7 @@ from ..types.queues import unfinished
 from . import other_code
 from .idle import Patience, explained
 from .job import BaseJob
-from .outcomes import JobOutcome, fetch_large
+from .outcomes import JobOutcome, complete
 
 WAIT_MS = 1_000  # how long to wait for outcomes before checking for jobs that finished without a stored outcome
 OUTCOMES_MAX = 5_000  # the maximum number of outcomes in one reply
@@ -184,7 +184,7 @@ class Completions(Generic[J]):
             yield from self._patience.look({name: spans_of(sorted(offsets)) for name, offsets in self._waiting.items()})
         outcomes = yield from self._streams[queue].read(self._deadline.wait_ms(wait_ms // len(self._waiting)))
         ended: list[J] = []
-        yield from fetch_large(outcome for outcome in outcomes if outcome.offset in waiting)
+        yield from complete([outcome for outcome in outcomes if outcome.offset in waiting])
         for outcome in outcomes or (yield from ended_without_outcome(queue, waiting)):
             for job in waiting.pop(outcome.offset, ()):
                 job.ended(outcome)
@@ -255,7 +255,7 @@ def _drain(queue: str, deadline: Deadline) -> Steps[list[JobOutcome]]:
         waiting = unfinished(body)
         wait_ms = deadline.wait_ms(WAIT_MS) if waiting else 0
         while outcomes := (yield from stream.read(wait_ms)):
-            yield from fetch_large(outcomes)
+            yield from complete(outcomes)
             found.update((outcome.offset, outcome) for outcome in outcomes)
             wait_ms = 0
             patience.renew()

@@ -8,42 +8,40 @@ executor.
 from __future__ import annotations
 
 import logging
-import pickle
 import sys
 import threading
 import time
 from collections import deque
 from collections.abc import Callable, Collection, Container, Iterable, Iterator, Sequence
-from concurrent.futures import Future, InvalidStateError
+from concurrent.futures import Future, InvalidStateError, wait
 from contextlib import suppress
-from copy import copy
-from functools import partial
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
-from ...peers import values
-from ...peers.errors import JobFailed, NoQuorum, PenstockError, SessionExpired, Timeout
-from ...peers.headers import CALL, TASK
+from ...peers.errors import NoQuorum, PenstockError, SessionExpired, Timeout
+from ...peers.headers import CALL, FROM_PARENTS, TASK
 from ...peers.job_status import IN_HAND, UNFINISHED, JobStatus
-from ...peers.large_values import MARK, MARK_AT
+from ...peers.large_values import is_stub
 from ...peers.version import PROTOCOLS, TASKS_PROTOCOL
 from ..connection.operations import cancel_jobs
 from ..connection.steps import Steps
-from ..large.files import files_of
-from ..large.stubs import least_spread, opened_pickle, saved_whole, whole, with_stubs
+from ..large.stubs import least_spread, with_stubs
 from ..messages.producer import Producer
 from ..messages.receipt import Receipt
-from ..types.job_errors import INITIALIZER_FAILED, SAVED_ERROR, is_crash, kind_of, original
 from ..types.job_ids import spans_of
 from ..types.message_options import Shape
 from . import namesakes
 from .completions import WAIT_MS, OutcomeStream, ended_without_outcome, statuses
+from .first_errors import FirstError
 from .functions import VERSIONED_CALL
 from .idle import PATIENCE_S, first_untaken, what_is_wrong
+from .inputs import Handle, Source
 from .keeping import keep_together
-from .outcomes import REASON_OF_CANCEL, JobOutcome, Unpacker
+from .loading import ResultLoader, Unloaded, exception_of, process_lost
+from .outcomes import REASON_OF_CANCEL, JobOutcome, Unpacker, explain_cancelled
 from .printed import LogPrinter
 from .spec import PackedJob
 from .spent import SpentResults
+from .support import warn_once
 
 log = logging.getLogger("penstock")
 
@@ -53,52 +51,14 @@ NOT_LEASED = UNFINISHED - IN_HAND
 LOOKS = {PATIENCE_S * 1000 // WAIT_MS * 10**times for times in range(5)}
 LOOK_EACH = 5  # check the pools' Python versions each time that this many requests for outcomes return nothing
 PRINT_S = 1.0
+COPIED_BYTES = 1 << 10  # a future keeps a smaller result in its packed form too, in case it becomes an argument
 FILTER_REVISION = PROTOCOLS[TASKS_PROTOCOL].revision  # Such a broker can send outcomes without their results.
 
 T = TypeVar("T")
 
 
-def broken_pool(cause: Exception) -> Exception:
-    """Return the exception that `ProcessPoolExecutor` raises when it cannot run any call."""
-    from concurrent.futures.process import BrokenProcessPool  # imported here because importing it is slow
-
-    error = BrokenProcessPool(str(cause))
-    error.__cause__ = cause
-    return error
-
-
-def process_lost(message: str, traceback: str = "", rank: int | None = None) -> JobFailed:
-    """Return an exception that is both a `JobFailed` and a `BrokenProcessPool`."""
-    from .crashes import ProcessLost
-
-    return ProcessLost(message, traceback=traceback, rank=rank)
-
-
-def _unpickled(classes: namesakes.Reached | None, load: Callable[..., Any], *arguments: Any) -> Any:
-    """Call a function that unpickles an outcome. An exception such as SystemExit must not end the calling thread."""
-    token = namesakes.reached.set(classes)  # `namesakes.using` is too slow to use for every result.
-    try:
-        return load(*arguments)
-    except BaseException as error:
-        is_ctrl_c = isinstance(error, KeyboardInterrupt) and threading.current_thread() is threading.main_thread()
-        if isinstance(error, Exception) or is_ctrl_c:
-            raise
-        raise process_lost(f"unpickling the outcome of a call raised {error!r}") from error
-    finally:
-        namesakes.reached.reset(token)
-
-
-def exception_of(outcome: JobOutcome, error: Exception, pickled: bool, classes: namesakes.Reached | None) -> Exception:
-    """Return the exception that a future raises for an outcome with this `error`. Unpickling can raise anything."""
-    raised: Exception | None = _unpickled(classes, original, outcome.data, pickled)
-    if raised is not None:
-        raised.__cause__ = error
-        return raised
-    if kind_of(outcome.data) == INITIALIZER_FAILED:
-        return broken_pool(error)
-    if isinstance(error, JobFailed) and is_crash(outcome.data, outcome.reason):
-        return process_lost(error.message, error.traceback, error.rank)
-    return error
+def _is_of_script(cls: type) -> bool:
+    return cls.__module__ == "__main__" or "<locals>" in cls.__qualname__
 
 
 class _Known(NamedTuple):
@@ -127,14 +87,21 @@ def _mark_read(call: JobFuture | StoredResult) -> None:
         series.count -= 1
 
 
-class JobFuture(Future[Any]):
+class JobFuture(Handle, Future[Any]):
     """A `concurrent.futures.Future` for the result of a job. `Executor.submit` returns one.
 
-    It works with `concurrent.futures.wait` and `concurrent.futures.as_completed`.
+    It works with `concurrent.futures.wait` and `concurrent.futures.as_completed`, and it can be an argument of another
+    call.
     """
 
     _unread: Unread | None = None
     _is_streamed = False  # true if the result is read only once, so that the broker need not keep it for long
+    _is_input = False  # true if a later call takes the result, which the program then loads only on request
+    _is_spent = False  # true if the broker may delete the result as soon as the future has it
+    _is_of_map = False  # true if the program never sees this future, so that it cannot become an argument
+    _original: JobOutcome | None = None  # a small outcome that the broker may have deleted
+    _has_inputs = False  # true if the call takes the results of other calls
+    _code: Sequence[Collection[Any]] = ()  # what the call has sent, including the classes that its result may have
     _is_withdrawn = False  # true once the program has tried to cancel the call
     _rest: Sequence[JobFuture] = ()  # for a block of calls, the futures of the calls that it has left to single jobs
 
@@ -159,6 +126,47 @@ class JobFuture(Future[Any]):
         """
         return f"{self._reader.queue}/{self._receipt.wait()}"
 
+    def result(self, timeout: float | None = None) -> Any:
+        """Wait for the call, and return its result or raise its exception, as `concurrent.futures.Future` does."""
+        try:
+            value = super().result(timeout)
+            return value.value() if type(value) is Unloaded else value
+        finally:
+            del self  # The exception's traceback would otherwise keep this future alive.
+
+    def exception(self, timeout: float | None = None) -> BaseException | None:
+        """Wait for the call, and return the exception that `result` raises, or `None`."""
+        error = super().exception(timeout)
+        return self._result.error() if error is None and type(self._result) is Unloaded else error
+
+    def __repr__(self) -> str:
+        job = "" if self._receipt.offset is None else f" {self._reader.queue}/{self._receipt.offset}"
+        failed = self._exception is not None and f"raised {type(self._exception).__name__}"
+        state = "cancelled" if self.cancelled() else (failed or "done") if self.done() else "pending"
+        return f"<JobFuture{job} {state}>"
+
+    def _source(self) -> Source:
+        classes = [it for some in self._code for it in some if isinstance(it, type) and _is_of_script(it)]
+        reader, spans = self._reader, [(self._receipt.wait(), 1)]
+        return Source(reader._producer._connection, reader.queue, spans, False, self._pickled, classes)
+
+    def _as_argument(self) -> Any:
+        """Return this future, and keep its result in the broker for a later call.
+
+        If a temporary executor has deleted the result, return the value itself.
+        """
+        with self._reader._changed:
+            self._is_input = self._is_input or not self._is_spent
+        if self._is_input:
+            return self
+        wait([self])
+        if self.cancelled() or self.exception() is not None:
+            return self
+        if self._original is not None:  # The program may have changed its own copy.
+            return self._reader.loader.value_of(self._original, self._pickled, self._classes)
+        warn_once("a call gets this program's copy of a future's result, with any changes, because TMPDIR lacks space")
+        return self.result()
+
     def cancel(self) -> bool:
         """Cancel the call, and return whether it is cancelled. This fails once a pool has leased the job.
 
@@ -178,14 +186,23 @@ class JobFuture(Future[Any]):
         if outcome.status == JobStatus.CANCELLED and outcome.reason == REASON_OF_CANCEL:
             self._end_cancelled()
             return
+        first = outcome._first[0] if outcome._first and self._has_inputs else None
+        if first is not None and first.reason == REASON_OF_CANCEL:
+            self._end_cancelled()
+            return
         outcome._unpack = self._unpack
         error: Exception | None = outcome.error
         try:
             if error is None:
-                value = self._reader.value_of(outcome, self._pickled, self._classes)
+                load = self._reader.loader.unloaded if self._is_input else self._reader.loader.value_of
+                value = load(outcome, self._pickled, self._classes)
+            elif first is not None and first.status == JobStatus.DEAD:
+                error = self._reader.loader.exception_of_stage(
+                    first, self._pickled and first.id.startswith(f"{outcome.queue}/")
+                )
             else:
                 error = exception_of(
-                    self._reader.with_whole_error(outcome, self._pickled), error, self._pickled, self._classes
+                    self._reader.loader.with_whole_error(outcome, self._pickled), error, self._pickled, self._classes
                 )
         except Exception as exception:  # unpickling can raise anything
             self.fail(exception)
@@ -240,13 +257,14 @@ class StoredResult:
 
     def result(self, timeout: float | None = None) -> Any:
         _mark_read(self)
-        return self._reader.value_of(self._outcome, self._pickled, self._classes)
+        return self._reader.loader.value_of(self._outcome, self._pickled, self._classes)
 
     def future(self) -> JobFuture:
         """Return a real future that has this result."""
         future = _AdoptedFuture(self._reader, _Known(self._outcome.offset, 0), self._pickled)
         future._unpack, future._classes = self._outcome._unpack, self._classes
         future._unread, self._unread = self._unread, None
+        future._is_input = True  # Often only the last stage of a pipeline is read.
         _settle(future, self._outcome)
         return future
 
@@ -312,6 +330,7 @@ class FutureReader:
         # the error for all futures, set when the broker of `Executor.local` has exited
         self.lost: Exception | None = None
         self.interrupt_study: Callable[[], None] | None = None  # `LocalBroker.interrupt`, if this is a study
+        self.loader = ResultLoader(producer._connection, self.queue)
         self.spent = SpentResults(producer._connection, self.queue)
         self._least_spread = least_spread(producer._connection)
         self._printer = LogPrinter(self.queue, prints)
@@ -327,6 +346,7 @@ class FutureReader:
         self._arrays: deque[list[Receipt | _Known]] = deque()  # the jobs of each `map` that is not declared yet
         self._reading = False
         self._thread: threading.Thread | None = None
+        self._first_errors: dict[str, FirstError] = {}
         self._idle_reads = 0  # the number of consecutive requests for outcomes that returned none
 
     def submit(
@@ -375,39 +395,6 @@ class FutureReader:
 
         return self._run(with_stubs(self._producer._connection, self.queue, [job.body], send))
 
-    def value_of(self, outcome: JobOutcome, pickled: bool, classes: namesakes.Reached | None) -> Any:
-        """Return the value of a job that is done. `classes` is set if the outcome comes from another call."""
-        if outcome.data is None or not outcome.data.startswith(MARK, MARK_AT):
-            return _unpickled(classes, pickle.loads, outcome.value) if pickled else outcome.value
-        stub, outcome = outcome.data, copy(outcome)
-        if not pickled:
-            outcome.data = self._download(partial(whole, self.queue, outcome.offset, stub))
-            return outcome.value
-        outcome._warn_of_other_code()
-        files = files_of(self._producer._connection)
-        with opened_pickle(self._download, files, self.queue, outcome.offset, stub, classes is not None) as file:
-            return _unpickled(classes, pickle.load, file)
-
-    def with_whole_error(self, outcome: JobOutcome, pickled: bool) -> JobOutcome:
-        """Return a dead job's outcome with the whole pickle of its exception, which the job saves if it is large."""
-        if pickled and outcome.data and SAVED_ERROR.encode() in outcome.data:
-            error = values.unpack(outcome.data)
-            if bytes(error.get("pickle") or b"").endswith(SAVED_ERROR.encode()):
-                data = self._download(partial(saved_whole, outcome.queue, outcome.offset, SAVED_ERROR))
-                outcome = copy(outcome)
-                outcome.data = values.pack(error | {"pickle": values.unpack(data)}) if data else outcome.data
-        return outcome
-
-    def _download(self, steps: Callable[[], Steps[T]]) -> T:
-        """Read a part of a large result. Keep trying during an outage, as for the outcomes themselves."""
-        while True:
-            try:
-                return self._run(steps())
-            except (Timeout, NoQuorum, SessionExpired) as error:
-                if not threading.main_thread().is_alive():
-                    raise
-                log.warning("a result of %r cannot be read: %s; trying again", self.queue, error)
-
     def will_progress(self) -> bool:
         """Return whether futures are pending, and can finish while the calling thread waits."""
         return self._reading and threading.current_thread() is not self._thread
@@ -429,9 +416,11 @@ class FutureReader:
     def _add(self, future: JobFuture, job: PackedJob | None, unpack: Unpacker | None, begun: Begun | None) -> JobFuture:
         """Hand a future to the reader thread, and start that thread if needed. The caller holds the lock."""
         future._unpack = unpack
+        future._has_inputs = job is None or FROM_PARENTS in (job.header or ())
         future._has_bytecode = job is not None and job.header is not None and job.header.get(TASK) == VERSIONED_CALL
         self._sent.append(future)
         if begun is not None:
+            future._is_of_map = True
             begun.append(future)
         self._start()
         return future
@@ -604,10 +593,13 @@ class FutureReader:
             self._warn_if_not_taken()
         self._print(stream.logged)
         saved = {*stream.saved}
+        self._explain([it for it in outcomes if it.reason and it.offset in self._waiting])
+        self.spent.add_abandoned()
         for outcome in outcomes or self._run(ended_without_outcome(self.queue, list(self._waiting))):
             with self._changed:
                 future = self._waiting.pop(outcome.offset, None)
-            is_spent = future is not None and (future._is_streamed or self.spent.takes_all)
+                is_spent = future is not None and (future._is_streamed or self.spent.takes_all)
+                is_spent = is_spent and future is not None and self._spend(future, outcome, outcome.offset in saved)
             while future is not None:
                 _settle(future, outcome)
                 future._twin, future = None, future._twin
@@ -617,6 +609,24 @@ class FutureReader:
             with self._changed:  # Stop waiting for other programs' jobs if all futures that joined them are cancelled.
                 for offset in [at for at, it in self._waiting.items() if all(map(Future.done, _with_twins(it)))]:
                     del self._waiting[offset]
+
+    def _spend(self, future: JobFuture, outcome: JobOutcome, has_saved: bool) -> bool:
+        """Return whether the broker may delete a result once its future has it. The caller holds the lock."""
+        if not (future._is_input or future._is_of_map) and len(outcome.data or b"") < COPIED_BYTES:
+            future._original = None if is_stub(outcome.data or b"") else outcome
+        may_be_needed = not future._is_of_map and future._original is None
+        if future._is_input or (may_be_needed and self.spent.has_room(outcome)):
+            self.spent.keep_for(future, outcome, has_saved)
+        else:
+            future._is_spent = True
+        return future._is_spent
+
+    def _explain(self, outcomes: Sequence[JobOutcome]) -> None:
+        try:
+            if outcomes:
+                self._run(explain_cancelled(outcomes, self._first_errors))
+        except PenstockError as error:  # do not raise, or the outcomes just read would be lost
+            log.warning("the errors of earlier stages cannot be read: %s", error)
 
     def _own(self) -> Container[int]:
         self._admit()  # some of the outcomes just read may belong to jobs that were sent during the read

@@ -18,7 +18,7 @@ from importlib import import_module
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Generic, Self
 
-from ...peers.errors import Closed, NoQuorum, NotFound, Timeout
+from ...peers.errors import Closed, InvalidArgument, NoQuorum, NotFound, Timeout
 from ...peers.job_status import UNFINISHED, JobStatus
 from ...peers.reuse import SAVED_TYPES
 from ...peers.units import Duration
@@ -29,9 +29,11 @@ from ..connection.sync_methods import SyncMethods
 from ..large.stubs import saved_whole
 from ..session.request import OneWayRequest, Request
 from ..types.info import JobInfo, Reason
+from ..types.job_ids import parse_id
 from . import other_code
 from .idle import explained, with_idle_warning
-from .outcomes import PARK_MS, JobOutcome, Unpacker, fetch_large
+from .inputs import Handle, Source
+from .outcomes import PARK_MS, JobOutcome, Unpacker, complete
 from .read_ahead import read_ahead_of
 
 if TYPE_CHECKING:
@@ -47,7 +49,7 @@ else:
     T = TypeVar("T")
 
 
-class BaseJob:
+class BaseJob(Handle):
     """The state and request logic that `Job` and `AsyncJob` share."""
 
     __slots__ = ("__weakref__", "_connection", "_outcome", "_unpack", "cursor", "has_ended", "info", "offset", "queue")
@@ -87,6 +89,9 @@ class BaseJob:
         AsyncJob does nothing, as a property cannot await.
         """
 
+    def _source(self) -> Source:
+        return Source(self._connection, self.queue, [(self.offset, 1)])
+
     # -- steps -----------------------------------------------------------------------------------------------------
 
     def _status(self) -> Steps[str]:
@@ -108,9 +113,23 @@ class BaseJob:
     def _cancel(self) -> Steps[str]:
         return str((yield Request("job_cancel", self._job_args)).body["status"])
 
-    def _retry(self, fresh: bool) -> Steps[Self]:
-        body = (yield Request("job_retry", self._job_args | operations.retry_args(fresh))).body
-        retried = type(self)(self._connection, self.queue, int(body["offset"]), self.cursor)
+    def _retry(self, fresh: bool, once: str | None = None) -> Steps[Self]:
+        from .repairs import is_stalled, plan_repair  # imported here because few programs need it
+
+        try:
+            steps = operations.ask("job_retry", **self._job_args, **operations.retry_args(fresh))
+            offset = int((yield from once_each(once, steps))["offset"])
+            yield from operations.tell_of_children(self.queue, [self.offset])
+        except (InvalidArgument, NotFound):
+            (info,) = (yield Request("job_status", {"queue": self.queue, "offsets": [self.offset]})).body["jobs"]
+            if not is_stalled(info["status"], info.get("reason")) or (info.get("retried_as") and once is None):
+                raise
+            if info.get("retried_as"):
+                offset = parse_id(info["retried_as"])[1]
+            else:
+                repair = yield from plan_repair(self.queue, [self.offset])
+                ((offset, _),) = yield from repair.run({"fresh": bool(fresh)})
+        retried = type(self)(self._connection, self.queue, offset, self.cursor)
         retried._unpack = self._unpack
         return retried
 
@@ -153,7 +172,7 @@ class BaseJob:
             if status not in UNFINISHED:
                 outcome = JobOutcome.from_answer(self.queue, self.offset, request)
                 yield from other_code.mark(self.queue, request.body, [outcome])
-                yield from fetch_large([outcome])
+                yield from complete([outcome])
                 self.ended(outcome)
             elif deadline.over:
                 late = f"within {deadline.timeout_s:g} s" if deadline.timeout_s else "yet"
@@ -231,7 +250,8 @@ class Job(SyncMethods, BaseJob, Generic[T]):
             remove: If true, delete the outcome from the broker after reading it.
 
         Raises:
-            JobFailed: The job is dead. The error has the traceback and the rank.
+            JobFailed: The job is dead, or so is a job whose result it takes as an argument. The error has the traceback
+                and the rank.
             JobCancelled: The job was cancelled or replaced, or it expired before it was done.
             Timeout: The job did not finish in time. It keeps running.
             NotFound: The job never existed, its result is no longer kept, or a consumer acked it without a result.
@@ -258,15 +278,20 @@ class Job(SyncMethods, BaseJob, Generic[T]):
     def retry(self, *, fresh: bool = False, once: str | None = None) -> Job[T]:
         """Submit a dead job again, and return the new job. The old job stays dead.
 
+        For a job that was cancelled because an earlier stage has failed, this repairs the pipeline. It retries the dead
+        jobs that this job needs, the jobs that were cancelled because of them, and this job.
+
         Args:
             fresh: If true, the new job does not inherit the saved steps and values, and gets new step ids.
             once: An idempotency key of up to 90 characters. If the same user repeats the call with this key within 24
                 hours, the same new job is returned.
 
         Raises:
-            InvalidArgument: The job is not dead.
+            InvalidArgument: The job is neither dead nor cancelled by a parent, or it needs a job that was cancelled by
+                hand or has expired. Nothing is retried.
+            PermissionDenied: You may not retry one of the jobs. Nothing is retried.
         """
-        return self._run(once_each(once, self._retry(fresh)))
+        return self._run(self._retry(fresh, once))
 
     def run_here(self, *, current: bool = False, trust: bool = False, tasks: str | None = None) -> T:
         """Run the job in this process, and return its result. Its exception is raised here, so you can debug it.

@@ -9,12 +9,14 @@ from __future__ import annotations
 import logging
 from bisect import bisect_left, bisect_right
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from itertools import accumulate
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from functools import partial
+from itertools import accumulate, islice
 from typing import TYPE_CHECKING, Any, Self, TypeVar, overload
 from weakref import WeakValueDictionary
 
-from ...peers.errors import PenstockError
+from ...peers.errors import InvalidArgument, PenstockError, PermissionDenied
 from ...peers.job_status import JobStatus
 from ...peers.limits import RETRY_MAX
 from ...peers.units import Duration
@@ -29,9 +31,11 @@ from ..types.job_ids import Span, array_id, distinct, parse_id, spans_of
 from .array_reading import ArrayReading, ArrayWait, InOrder, JobRange, count_by_status, ranges_of
 from .completions import statuses
 from .decoders import Decoders
+from .inputs import Handle, Source
 from .job import BaseJob, Job
 from .keeping import missing_results
-from .outcomes import JobOutcome, Unpacker
+from .outcomes import JobOutcome, Unpacker, explain_cancelled
+from .repairs import Repair, is_stalled, plan_repair
 from .reruns import changes_of, rerun, statuses_of
 from .submit import check_revision
 from .summaries import mixed_code
@@ -41,10 +45,12 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("penstock")
 
+SHOWN_MAX = 5  # the most ranges of jobs in the repr of an array
+
 J = TypeVar("J", bound=BaseJob)
 
 
-class BaseJobArray(Sequence[J]):
+class BaseJobArray(Handle, Sequence[J]):
     """The state and request logic that `JobArray` and `AsyncJobArray` share."""
 
     JOB: type[J]  # the class of the job handles
@@ -69,6 +75,8 @@ class BaseJobArray(Sequence[J]):
         # result.
         self._jobs: WeakValueDictionary[int, J] = WeakValueDictionary()
         self._infos: Mapping[int, JobInfo] = {}  # by offset: the statuses from the search that built this array
+        self._reused = 0  # the number of jobs that were done before they were submitted
+        self._counts: Mapping[str, int] = {}  # the latest known number of jobs in each status
         self._has_ended = False  # true once a wait for all jobs has finished
         self._known: dict[int, JobOutcome] = {}  # cached outcomes by offset
         self._unpack: Unpacker | None = None  # rebuilds typed results; set if the jobs were submitted through a task
@@ -118,7 +126,23 @@ class BaseJobArray(Sequence[J]):
     __hash__ = object.__hash__
 
     def __repr__(self) -> str:
-        return f"<{type(self).__name__} {self.id or self.queue} of {len(self)}>"
+        id = self.id if len(self._spans) <= SHOWN_MAX else f"{array_id(self.queue, self._spans[:SHOWN_MAX])},..."
+        counts = ", ".join(f"{count} {status}" for status, count in self._counts.items())
+        return f"<{type(self).__name__} {id or self.queue} of {len(self)}{counts and f', last seen {counts}'}>"
+
+    def _source(self) -> Source:
+        return Source(self._connection, self.queue, self._spans, is_array=True)
+
+    @contextmanager
+    def _shown(self, progress: bool) -> Iterator[Callable[[Mapping[str, int]], object]]:
+        """Yield a function that takes the numbers of finished jobs, and shows them if `progress` is true."""
+        if not progress:
+            yield bool
+            return
+        from ..display.waiting import shown_in_python
+
+        with shown_in_python(self.queue, len(self)) as display:
+            yield partial(display.count, self._reused)
 
     # -- steps -----------------------------------------------------------------------------------------------------
 
@@ -138,7 +162,8 @@ class BaseJobArray(Sequence[J]):
         return found
 
     def _statuses(self) -> Steps[dict[str, int]]:
-        return dict(count_by_status((yield from self._ranges())))
+        self._counts = count_by_status((yield from self._ranges()))
+        return dict(self._counts)
 
     def _waiting(self, deadline: Deadline) -> ArrayWait:
         """Return a waiter that counts finished jobs without reading their results."""
@@ -162,13 +187,13 @@ class BaseJobArray(Sequence[J]):
 
         return JobTable(self.queue, self._spans, self._is_repeated(), decoders)
 
-    def _to_pandas(self, timeout: Duration | None, wait: bool) -> Steps[Any]:
+    def _to_pandas(self, timeout: Duration | None, wait: bool, progress: bool = False) -> Steps[Any]:
         from .frames import library, to_pandas
         from .job_table import FIRST_COLUMNS, columns_of
 
         pandas = library("pandas", "pandas")  # Fail before waiting for hours.
         if wait:
-            yield from self._until_ended(timeout)
+            yield from self._until_ended(timeout, progress)
         table, rows = self._table(Decoders(self.queue, self._unpack)), list[dict[str, Any]]()
         while not table.over:
             rows += [dict(columns_of(row)) for row in (yield from table.more())]
@@ -176,15 +201,19 @@ class BaseJobArray(Sequence[J]):
             log.warning("%s", warning)
         return to_pandas(rows) if rows else pandas.DataFrame(columns=FIRST_COLUMNS)
 
-    def _wait(self, timeout: Duration | None) -> Steps[dict[str, int]]:
-        counts = yield from self._until_ended(timeout)
+    def _wait(self, timeout: Duration | None, progress: bool = False) -> Steps[dict[str, int]]:
+        counts = yield from self._until_ended(timeout, progress)
         if len(self) <= self.KNOWN_MAX:
             yield from self._read()
         return counts
 
-    def _until_ended(self, timeout: Duration | None) -> Steps[dict[str, int]]:
+    def _until_ended(self, timeout: Duration | None, progress: bool = False) -> Steps[dict[str, int]]:
         waiting = self._waiting(Deadline(timeout))
-        yield from waiting.all()
+        with self._shown(progress) as show:
+            while not waiting.over:
+                yield from waiting.more()
+                self._counts = waiting.counts
+                show(waiting.counts)
         self._has_ended = True
         for job in [*self._jobs.values()]:
             job.has_ended = True
@@ -197,11 +226,11 @@ class BaseJobArray(Sequence[J]):
             log.warning("%s", missing_results(self.queue, missing, len(self)))
         return outcomes
 
-    def _outcomes(self, timeout: Duration | None) -> Steps[list[JobOutcome]]:
-        return self._warning((yield from self._all_outcomes(timeout)), Counter(), True)
+    def _outcomes(self, timeout: Duration | None, progress: bool = False) -> Steps[list[JobOutcome]]:
+        return self._warning((yield from self._all_outcomes(timeout, progress)), Counter(), True)
 
-    def _all_outcomes(self, timeout: Duration | None) -> Steps[list[JobOutcome]]:
-        yield from self._until_ended(timeout)
+    def _all_outcomes(self, timeout: Duration | None, progress: bool = False) -> Steps[list[JobOutcome]]:
+        yield from self._until_ended(timeout, progress)
         found = yield from self._read()
         return [found[offset] for offset in self._all_offsets()]
 
@@ -215,8 +244,11 @@ class BaseJobArray(Sequence[J]):
             self._known = found
         return found
 
-    def _results(self, timeout: Duration | None) -> Steps[list[Any]]:
-        outcomes = yield from self._all_outcomes(timeout)
+    def _results(self, timeout: Duration | None, progress: bool = False) -> Steps[list[Any]]:
+        outcomes = yield from self._all_outcomes(timeout, progress)
+        yield from explain_cancelled(
+            it for it in islice((it for it in outcomes if not it._has_result), 1) if not it._first
+        )
         if warning := (yield from self._mixed_code()):
             log.warning("%s", warning)
         bad = [error for outcome in outcomes if (error := outcome.error) is not None]
@@ -247,14 +279,32 @@ class BaseJobArray(Sequence[J]):
             check_revision(self._connection, "run finished jobs again, or change what they need")
             latest = yield from statuses(self.queue, sorted({*(yield from self._latest())._all_offsets()}))
             offsets = [info.offset for info in latest if info.status in wanted and not info.retried_as]
-            return self._of_same_task((yield from rerun(self.queue, offsets, {**changes, "fresh": bool(fresh)})))
+            args, stalled = {**changes, "fresh": bool(fresh)}, [] if wanted == {JobStatus.DONE} else _stalled(latest)
+            # The other selected jobs may be parents, so the repair is planned after their reruns.
+            others = yield from rerun(self.queue, sorted({*offsets} - {*stalled}), args)
+            repair = yield from plan_repair(self.queue, stalled)
+            return self._of_same_task([*others, *(yield from repair.run(args))])
         dead = yield from self._dead()
         retries = yield from self._latest_retries()
         # The ranges of offsets may include other jobs too, because the broker skips jobs that are not dead or were
         # already retried.
         offsets = sorted({*dead.values(), *retries.values()})
         spans = _around(distinct([*self._spans, *spans_of(sorted(retries.values()))]), offsets)
-        return self._of_same_task((yield from operations.retry_jobs(self.queue, spans, fresh)))
+        repair = yield from self._plan_repair(has_dead=bool(dead))
+        new = yield from operations.retry_jobs(self.queue, spans, fresh, tells=not repair.last)
+        return self._of_same_task([*new, *(yield from repair.run({"fresh": bool(fresh)}))])
+
+    def _plan_repair(self, has_dead: bool) -> Steps[Repair]:
+        """Plan the retry of the jobs that a parent has cancelled. If that fails, the dead jobs are still retried."""
+        ranges = [it for it in (yield from (yield from self._latest())._ranges()) if it.status == JobStatus.CANCELLED]
+        infos = yield from statuses(self.queue, sorted({at for it in ranges for at in range(it[0], it[0] + it[1])}))
+        try:
+            return (yield from plan_repair(self.queue, _stalled(infos)))
+        except (InvalidArgument, PermissionDenied) as error:
+            if not has_dead:
+                raise
+            log.warning("the cancelled jobs of %s are not retried: %s", self.queue, error.message)
+        return (yield from plan_repair(self.queue, ()))
 
     def _latest(self) -> Steps[Self]:
         retries = yield from self._latest_retries()
@@ -327,7 +377,7 @@ class JobArray(SyncMethods, BaseJobArray[Job]):
     Attributes:
         queue: The name of the queue.
         gather: The job that runs after all the jobs, if you passed `gather` to `submit_many`. It is cancelled if a job
-            fails, and `retry` does not bring it back; submit it again with `after=jobs.latest()`.
+            fails. `gather.retry()` then retries the dead jobs, and runs it after them.
     """
 
     JOB = Job
@@ -340,31 +390,35 @@ class JobArray(SyncMethods, BaseJobArray[Job]):
         """Return the statuses as `(first offset, number of jobs, status)` for each run of jobs with the same status."""
         return self._run(self._listed_ranges())
 
-    def wait(self, timeout: Duration | None = None) -> dict[str, int]:
+    def wait(self, timeout: Duration | None = None, *, progress: bool = False) -> dict[str, int]:
         """Wait until all jobs have finished, and return the number of jobs in each final status.
 
         Args:
             timeout: How long to wait for all jobs together. `None` waits forever.
+            progress: If true, show how many jobs are done, failed and reused, and the time left.
 
         Raises:
             Timeout: Some jobs did not finish in time. They keep running.
         """
-        return self._run(self._wait(timeout))
+        return self._run(self._wait(timeout, progress))
 
-    def outcomes(self, timeout: Duration | None = None) -> list[JobOutcome]:
+    def outcomes(self, timeout: Duration | None = None, *, progress: bool = False) -> list[JobOutcome]:
         """Wait until all jobs have finished, and return their outcomes in order. Failed jobs raise no error.
 
         A warning is logged if some jobs have no result.
 
         Args:
             timeout: How long to wait for all jobs together. `None` waits forever.
+            progress: If true, show how many jobs are done, failed and reused, and the time left.
 
         Raises:
             Timeout: Some jobs did not finish in time. They keep running.
         """
-        return self._run(self._outcomes(timeout))
+        return self._run(self._outcomes(timeout, progress))
 
-    def iter_outcomes(self, timeout: Duration | None = None, *, ordered: bool = True) -> Iterator[JobOutcome]:
+    def iter_outcomes(
+        self, timeout: Duration | None = None, *, ordered: bool = True, progress: bool = False
+    ) -> Iterator[JobOutcome]:
         """Yield the outcome of each job without holding all outcomes in memory.
 
         A warning is logged at the end if some jobs have no result.
@@ -372,16 +426,19 @@ class JobArray(SyncMethods, BaseJobArray[Job]):
         Args:
             timeout: How long to wait for all jobs together. `None` waits forever.
             ordered: If true, follow the order of the array. Otherwise yield each outcome as its job finishes.
+            progress: If true, show how many jobs are done, failed and reused, and the time left.
 
         Raises:
             Timeout: Some jobs did not finish in time. They keep running.
         """
         reading = self._in_order(timeout) if ordered else self._reading(timeout)
         missing: Counter[str] = Counter()
-        while not reading.over:
-            yield from self._warning(self._run(reading.more()), missing, reading.over)
+        with self._shown(progress) as show:
+            while not reading.over:
+                yield from self._warning(self._run(reading.more()), missing, reading.over)
+                show(reading.counts)
 
-    def results(self, timeout: Duration | None = None) -> list[Any]:
+    def results(self, timeout: Duration | None = None, *, progress: bool = False) -> list[Any]:
         """Wait until all jobs have finished, and return their results in order.
 
         If any job has no result, the error of the first such job is raised, and its hint says how many there are. Use
@@ -389,6 +446,7 @@ class JobArray(SyncMethods, BaseJobArray[Job]):
 
         Args:
             timeout: How long to wait for all jobs together. `None` waits forever.
+            progress: If true, show how many jobs are done, failed and reused, and the time left.
 
         Raises:
             JobFailed: A job is dead.
@@ -396,9 +454,9 @@ class JobArray(SyncMethods, BaseJobArray[Job]):
             NotFound: A result is no longer kept.
             Timeout: Some jobs did not finish in time. They keep running.
         """
-        return self._run(self._results(timeout))
+        return self._run(self._results(timeout, progress))
 
-    def to_pandas(self, timeout: Duration | None = None, *, wait: bool = True) -> Any:
+    def to_pandas(self, timeout: Duration | None = None, *, wait: bool = True, progress: bool = False) -> Any:
         """Wait until all jobs have finished, and return a pandas `DataFrame` with a row for each job, in order.
 
         The columns are `id`, `status`, `error`, `seconds` and `host`, one for each label and argument, and `result`. A
@@ -412,12 +470,13 @@ class JobArray(SyncMethods, BaseJobArray[Job]):
         Args:
             timeout: How long to wait for all jobs together. `None` waits forever.
             wait: If false, return at once, with the current status of unfinished jobs.
+            progress: If true, show how many jobs are done, failed and reused, and the time left.
 
         Raises:
             Timeout: Some jobs did not finish in time. They keep running.
             InvalidArgument: pandas is not installed.
         """
-        return self._run(self._to_pandas(timeout, wait))
+        return self._run(self._to_pandas(timeout, wait, progress))
 
     def cancel(self) -> int:
         """Cancel all unfinished jobs, and return their number."""
@@ -445,6 +504,9 @@ class JobArray(SyncMethods, BaseJobArray[Job]):
         are done. `latest` returns the new jobs together with the others. The returned array is empty if no job has the
         status.
 
+        Jobs that were cancelled because of an earlier stage count as dead. `Job.retry` says how their pipelines are
+        repaired.
+
         A job that is done or cancelled runs again from the start, with its arguments and options but without its delay,
         `ttl`, `id` and `on_failure`. It waits for the latest retries of its parents. A job that brought a bundle runs
         the code in that bundle again.
@@ -465,6 +527,10 @@ class JobArray(SyncMethods, BaseJobArray[Job]):
     def latest(self) -> JobArray:
         """Return an array in the same order, in which each retried job is replaced by its latest retry."""
         return self._run(self._latest())
+
+
+def _stalled(infos: Iterable[JobInfo]) -> list[int]:
+    return [it.offset for it in infos if is_stalled(it.status, it.reason) and not it.retried_as]
 
 
 def _around(spans: Iterable[Span], offsets: Sequence[int]) -> Iterator[Span]:

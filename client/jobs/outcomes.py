@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from typing import Any, TypeAlias
 
 from ...peers import values, wire
@@ -14,12 +14,16 @@ from ..large.stubs import whole
 from ..session.request import Request
 from ..types.info import ACKED
 from ..types.job_errors import job_failed
+from ..types.job_ids import parse_id
 from . import other_code
+from .first_errors import FirstError, failed_parent, first_error, takes_results
 
 REASON_OF_CANCEL = "it was cancelled"  # the broker's reason when a client has cancelled the job
 NOT_KEPT = "it was purged or forgotten, or it ended longer ago than the result_ttl of its queue"
 PARK_MS = 20_000  # the longest that one request waits at the broker; after that the client repeats it
-_DONE = JobStatus.DONE.value  # Looking up a member of an enumeration is too slow to do for every job.
+# Looking up a member of an enumeration is too slow to do for every job.
+_DONE, _CANCELLED = JobStatus.DONE.value, JobStatus.CANCELLED.value
+EXPLAINED_MAX = 200
 
 Unpacker: TypeAlias = Callable[[bytes], Any]  # turns the bytes of a result into its value
 
@@ -35,7 +39,7 @@ class JobOutcome:
         data: The encoded result or error. Use `value` and `error` to decode it.
     """
 
-    __slots__ = ("_other_code", "_unpack", "data", "offset", "queue", "reason", "status")
+    __slots__ = ("_first", "_other_code", "_unpack", "data", "offset", "queue", "reason", "status")
 
     def __init__(self, queue: str, offset: int, status: str, data: bytes | None, reason: str | None) -> None:
         self.queue = queue
@@ -43,6 +47,8 @@ class JobOutcome:
         self.status = status
         self.data = data
         self.reason = reason
+        # For a job that a parent's failure has cancelled: the first error, and whether results are its arguments.
+        self._first: tuple[FirstError, bool] | None = None
         self._other_code: tuple[str, dict[str, str]] | None = None  # set by `other_code.mark`
         self._unpack: Unpacker | None = None  # decodes a typed result; set if the job was submitted through a task
 
@@ -78,7 +84,8 @@ class JobOutcome:
         """The exception that explains why the job has no value, or `None` if it has one.
 
         It is `JobFailed` for a dead job, and `JobCancelled` for a cancelled or expired job. It is `NotFound` if a
-        consumer acked the job without a result, or the outcome is no longer kept.
+        consumer acked the job without a result, or the outcome is no longer kept. If an earlier stage has failed, its
+        `JobFailed` is the cause of the `JobCancelled`. A job with other jobs as arguments has that `JobFailed` itself.
         """
         if self.status == _DONE and self.reason != ACKED:
             return None
@@ -88,6 +95,8 @@ class JobOutcome:
             case JobStatus.DEAD:
                 self._warn_of_other_code()
                 return job_failed(self.id, self.data, self.reason)
+            case JobStatus.CANCELLED if self._first is not None:
+                return self._after(*self._first)
             case JobStatus.CANCELLED:
                 why = "" if self.reason == REASON_OF_CANCEL else self.reason or ""
                 return JobCancelled(f"job {self.id} was cancelled", why)
@@ -95,6 +104,22 @@ class JobOutcome:
                 return JobCancelled(f"job {self.id} expired", self.reason)
             case _:
                 return NotFound(f"job {self.id} has ended, and its outcome is no longer kept", NOT_KEPT)
+
+    def _after(self, first: FirstError, takes_results: bool) -> JobFailed | JobCancelled:
+        """Return the error of a job that was cancelled because of the `first` error in its pipeline."""
+        if not first.status:
+            more = "" if first.id == failed_parent(self.status, self.reason) else f"; it began in {first.name}"
+            return JobCancelled(f"job {self.id} was cancelled", f"{self.reason}{more}")
+        cause = JobOutcome(*parse_id(first.id), first.status, first.data, first.reason).error
+        assert cause is not None
+        if takes_results and isinstance(cause, JobFailed):
+            cause.hint = f"job {self.id} needs the result of {first.name}"
+            return cause
+        error = JobCancelled(
+            f"job {self.id} was cancelled", f"{self.reason}; it began in {first.name}: {cause.message}"
+        )
+        error.__cause__ = cause
+        return error
 
     def result(self) -> Any:
         """Return the job's `value`, or raise its `error`."""
@@ -105,6 +130,29 @@ class JobOutcome:
 
     def __repr__(self) -> str:
         return f"<JobOutcome {self.id} {self.status}>"
+
+
+def explain_cancelled(outcomes: Iterable[JobOutcome], known: dict[str, FirstError] | None = None) -> Steps[None]:
+    """Find the first error for the jobs that a parent's failure has cancelled.
+
+    Without `known`, which is a cache, this is done for the first EXPLAINED_MAX parents.
+    """
+    found: dict[tuple[str, str], tuple[FirstError, bool]] = {}
+    cache = {} if known is None else known
+    for outcome in outcomes:
+        if outcome.status == _CANCELLED and (parent := failed_parent(outcome.status, outcome.reason)) is not None:
+            if (key := (outcome.queue, parent)) not in found and (known is not None or len(found) < EXPLAINED_MAX):
+                first = yield from first_error(parent, cache)
+                found[key] = first, known is None and (yield from takes_results(outcome.id))
+            outcome._first = found.get(key)
+            if known is not None:
+                known[outcome.id] = found[key][0]
+
+
+def complete(outcomes: Collection[JobOutcome]) -> Steps[None]:
+    """Add what a reader of these outcomes needs: their large results, and the causes of their cancellations."""
+    yield from fetch_large(outcomes)
+    yield from explain_cancelled(outcomes)
 
 
 def fetch_large(outcomes: Iterable[JobOutcome]) -> Steps[None]:

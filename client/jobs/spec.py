@@ -10,12 +10,14 @@ from typing import Any, Final, NamedTuple, Protocol, TypeGuard
 
 from ...peers import values
 from ...peers.errors import InvalidArgument, shown
-from ...peers.headers import NEEDS, SET_BY_CLIENTS, TASK, TIME_LIMIT
+from ...peers.headers import FROM_PARENTS, NEEDS, SET_BY_CLIENTS, TASK, TIME_LIMIT
 from ...peers.job_needs import NEED_OPTIONS, pack_needs
 from ..types.checks import is_frame, several
 from ..types.headers import Header, one_header, with_own
-from ..types.message_options import pack_batch
-from .support import JOB, check_support, warn_once
+from ..types.job_ids import array_id
+from ..types.message_options import pack_after, pack_batch
+from .inputs import Handle, Inputs, Source, contains, with_references
+from .support import JOB, SCHEDULE, check_support, warn_once
 
 OF_POOL: Final = ("time_limit", *NEED_OPTIONS)  # the options that say what a job needs from its pool
 OF_ARRAYS: Final = ("afters", "needs", "labels")  # options with a value for each job, which the client distributes
@@ -56,7 +58,7 @@ class JobSpec(NamedTuple):
 
     `options` are the user's job options, and `headers` are Penstock's own. `unpack` turns the bytes of a result into
     its value. `source` is the task object, which checks arguments, and `features` names its options that some
-    destinations lack.
+    destinations lack. `inputs` has the jobs whose results are arguments.
     """
 
     queue: str
@@ -67,6 +69,7 @@ class JobSpec(NamedTuple):
     unpack: Callable[[bytes], Any] | None = None
     source: Any = None
     features: Sequence[str] = ()
+    inputs: Sequence[Source] = ()
 
     def __eq__(self, other: object) -> bool:
         """Compare equal to the task's name, which a mock of the client expects as `task` from `Task.submit`."""
@@ -77,6 +80,17 @@ class JobSpec(NamedTuple):
 
     def with_headers(self, more: Mapping[str, Any]) -> JobSpec:
         return self._replace(headers={**self.headers, **more}) if more else self
+
+    def with_inputs(self, each: Sequence[Inputs | None]) -> JobSpec:
+        """Add the parents that the arguments of each job refer to, after those that the options name."""
+        options = {**self.options}
+        given = options.pop("afters", None) or [options.get("after")] * len(each)
+        if len(given := several(given, "afters", "one for each job")) != len(each):
+            raise InvalidArgument(f"{len(given)} afters for {len(each)} jobs", "give one for each job, or None")
+        afters = [[*ids_of_parents(after), *(it.after if it else ())] for after, it in zip(given, each, strict=True)]
+        options |= {"after": afters[0]} if len(each) == 1 else {"after": None, "afters": afters}
+        headers = {**self.headers, FROM_PARENTS: all(after is None for after in given)}
+        return self._replace(options=options, headers=headers, inputs=[s for it in each if it for s in it.sources])
 
     def for_calls(
         self, calls: Sequence[Arguments], is_table: bool = False, is_written: bool = True
@@ -89,18 +103,24 @@ class JobSpec(NamedTuple):
         task = self.source
         bodies: list[Any] = []
         headers: dict[str, Any] = {}
+        inputs: list[Inputs | None] = [None] * len(calls)
+        has_inputs = contains(calls, Handle)
         for args, kwargs in calls:
             try:
+                if has_inputs and contains((args, kwargs), Handle):
+                    (args, kwargs), inputs[len(bodies)] = with_references((args, kwargs))
                 if type(kwargs) is not dict and not isinstance(kwargs, Mapping):
                     raise InvalidArgument(f"the arguments of {self} are {shown(kwargs)}", "give a dictionary")
-                body, own = task._prepare(args, task._signature.from_table(kwargs) if is_table else kwargs, is_written)
+                kwargs = task._signature.from_table(kwargs) if is_table and not inputs[len(bodies)] else kwargs
+                body, own = task._prepare(args, kwargs, is_written, has_inputs)
             except InvalidArgument as error:
                 if len(calls) == 1:
                     raise
                 raise InvalidArgument(f"job {len(bodies)} of {len(calls)}: {error.message}", error.hint) from error
             bodies.append(body)
             headers |= own
-        return self.with_headers(headers), bodies
+        spec = self.with_headers(headers)
+        return spec.with_inputs(inputs) if has_inputs else spec, bodies
 
     def for_rows(self, rows: Any) -> tuple[JobSpec, list[Any]]:
         """Like `for_calls`, but take a dictionary of arguments for each job, or a data frame."""
@@ -112,7 +132,7 @@ class JobSpec(NamedTuple):
             rows = [blanks | row for row in rows_of(rows, self.options.get("labels"))]
         rows = several(rows, "arguments", "dictionaries, one for each job")
         check = None if signature else getattr(self.source, "_plain_check", None)
-        if check and {*map(type, rows)} == {dict}:
+        if check and {*map(type, rows)} == {dict} and not contains(rows, Handle):
             with suppress(InvalidArgument):  # The slower way below names the job that is wrong.
                 deque(map(check, rows[1:]), maxlen=0)
                 return self.for_calls([((), rows[0])], is_written=False)[0], [*rows]
@@ -185,7 +205,17 @@ def job_for(destination: str, queue: Any, args: Any, task: Any, options: Mapping
     spec = spec_for(destination, queue, task, options)
     if spec.source is not None and type(task) is not JobSpec:
         spec, (args,) = spec.for_calls([((), {} if args is None else args)], is_written=False)
+    elif contains(args, Handle):
+        args, inputs = with_references(args)
+        spec = spec.with_inputs([inputs])
+    if spec.inputs and destination == SCHEDULE:
+        raise InvalidArgument("the arguments of a schedule cannot have jobs", "pass their results instead")
     return spec, values.pack(args)
+
+
+def ids_of_parents(after: Any) -> list[str]:
+    """Return the ids of the jobs in the option `after`, which may be None. Raises InvalidArgument."""
+    return [] if after is None else [array_id(queue, [(first, count)]) for queue, first, count in pack_after(after)]
 
 
 def properties_of(options: Mapping[str, Any], count: int) -> dict[str, Any]:

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import weakref
 from typing import Final
 
 from ...peers.job_status import JobStatus
 from ...peers.large_values import inline_size
 from ...peers.limits import CANCEL_MAX
 from ..connection.base_connection import BaseConnection
+from ..large.files import files_of
 from ..session.request import Request
 from ..types.job_ids import spans_of
 from .outcomes import JobOutcome
@@ -15,6 +17,7 @@ from .outcomes import JobOutcome
 # Results are deleted whenever they add up to this size. A shared broker keeps more, so that people can look at them.
 PRIVATE_BYTES, SHARED_BYTES = 8 << 20, 128 << 20
 SAVED_BYTES: Final = 4 << 20  # What the saved values of a job count for. The program does not learn their size.
+KEPT_BYTES: Final = 4 << 30  # The most bytes of loaded results that are kept for the futures that still exist.
 _DONE: Final = JobStatus.DONE.value
 
 
@@ -25,13 +28,34 @@ class SpentResults:
         self.takes_all = False
         self._connection, self._queue = connection, queue
         self._offsets: list[int] = []
-        self._bytes = 0
+        self._bytes = self._kept_bytes = 0
+        self._abandoned: list[tuple[int, int, bool]] = []
+
+    def has_room(self, outcome: JobOutcome) -> bool:
+        """Return whether a temporary executor can keep one more result that only a later call might need."""
+        files, size = files_of(self._connection), self._kept_bytes + inline_size(outcome.data or b"")
+        return files is None or size < PRIVATE_BYTES or size < min(KEPT_BYTES, files.room_bytes() // 2)
+
+    def keep_for(self, future: object, outcome: JobOutcome, has_saved: bool) -> None:
+        """Keep a result as long as its future exists, because the future may be an argument of a later call."""
+        if outcome.status == _DONE:
+            self._kept_bytes += (size := inline_size(outcome.data or b""))
+            weakref.finalize(future, self._abandoned.append, (outcome.offset, size, has_saved)).atexit = False
+
+    def add_abandoned(self) -> None:
+        """Add the kept results whose futures are gone."""
+        while self._abandoned:
+            offset, size, has_saved = self._abandoned.pop()
+            self._kept_bytes -= size
+            self._add(offset, size, has_saved)
 
     def add(self, outcome: JobOutcome, has_saved: bool = False) -> None:
-        if outcome.status != _DONE or not outcome.data:
-            return
-        self._offsets.append(outcome.offset)
-        self._bytes += inline_size(outcome.data) + has_saved * SAVED_BYTES
+        if outcome.status == _DONE and outcome.data:
+            self._add(outcome.offset, inline_size(outcome.data), has_saved)
+
+    def _add(self, offset: int, size: int, has_saved: bool) -> None:
+        self._offsets.append(offset)
+        self._bytes += size + has_saved * SAVED_BYTES
         if self._bytes >= (PRIVATE_BYTES if self.takes_all else SHARED_BYTES):
             offsets, self._offsets, self._bytes = sorted(self._offsets), [], 0
             for at in range(0, len(offsets), CANCEL_MAX):

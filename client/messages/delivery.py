@@ -14,6 +14,7 @@ from typing import Any, Protocol, TypeAlias
 
 from ...peers import wire
 from ...peers.errors import LeaseLost
+from ...peers.headers import FROM_PARENTS
 from ...peers.large_values import MARK
 from ...peers.runs import RunFields
 from .ack_batcher import Settlement
@@ -88,7 +89,8 @@ class Delivery:
     def __init__(self, consumer: DeliveryOwner, body: dict[str, Any], payload: bytes) -> None:
         bodies, self.headers = wire.unpack_payload(payload)
         self.consumer = consumer
-        self.has_stubs = MARK in payload  # whether a body may be too large for a message
+        # whether a body may be too large for a message, or may refer to the results of other jobs
+        self.has_stubs = MARK in payload or (self.headers is not None and FROM_PARENTS.encode() in payload)
         # Replies to `peek` and `read`, and replies from older brokers, do not name the queue.
         self.queue: str = body.get("queue") or consumer.queue
         self.lease: int = body["lease"] or 0

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from typing import TypeVar
 
 from ...peers.errors import InvalidArgument, NotFound, PermissionDenied
+from ...peers.headers import FROM_PARENTS
 from ...peers.large_values import inline_size
 from ..connection.steps import Steps
 from ..large.stubs import whole
@@ -25,4 +26,6 @@ def with_whole_bodies(messages: M) -> Steps[M]:
                 message.body = yield from whole(message.queue, message.offset, message.body)
             except (NotFound, InvalidArgument, PermissionDenied) as error:  # The other messages must still arrive.
                 log.warning("message %s has only a reference to its body, which cannot be read: %s", message.id, error)
+        if message._delivery.has_stubs and message.lease and FROM_PARENTS in message.all_headers:
+            log.warning("job %s has references to the results of other jobs, which only a pool loads", message.id)
     return messages

@@ -7,7 +7,8 @@ from contextlib import AbstractContextManager, nullcontext
 from typing import TYPE_CHECKING, Any
 
 from ...peers import values
-from ...peers.headers import KEY, client_header, of_users
+from ...peers.errors import InvalidArgument
+from ...peers.headers import FROM_PARENTS, KEY, client_header, of_users
 from ..types.headers import Header
 from .delivery import Delivery, Span
 
@@ -29,8 +30,11 @@ class BaseMessage:
     def arguments(self) -> Any:
         """The decoded arguments of a job.
 
-        Raises `ProtocolError` if the body is raw bytes rather than a msgpack value.
+        Raises `ProtocolError` if the body is raw bytes rather than a msgpack value, and `InvalidArgument` if the
+        arguments refer to the results of other jobs, which only a pool loads.
         """
+        if FROM_PARENTS in self.all_headers:
+            raise InvalidArgument(f"job {self.id} has the results of other jobs as arguments", "run it in a pool")
         return values.unpack(self.body)
 
     @property

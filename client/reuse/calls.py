@@ -88,9 +88,8 @@ def _submit(target: Target, planned: Sequence[Planned], tally: Tally, begun: Beg
     done = sorted({call.offset for call in calls if call.offset is not None and call.state == Stored.DONE})
     # The results of a study are loaded when they are read, even after its executor has been shut down.
     files = files_of(reader._producer._connection)
-    results = reader._run(
-        _results(reader.queue, done, spec.unpack, files if is_pickled and files and files.is_durable else None)
-    )
+    of_study = files if is_pickled and files and files.is_durable else None
+    results = reader._run(_results(reader.queue, done, spec.unpack, of_study, files is None))
     if is_pickled and (records := {at: it for at, each in results.items() if (it := _record_of(each.data or b""))}):
         recorded = [call for call in calls if call.offset in records]
         stored.check_inputs(recorded, [records[call.offset] for call in recorded])
@@ -128,11 +127,11 @@ def _submit(target: Target, planned: Sequence[Planned], tally: Tally, begun: Beg
 
 
 def _results(
-    queue: str, offsets: Sequence[int], unpack: Unpacker | None, files: Files | None
+    queue: str, offsets: Sequence[int], unpack: Unpacker | None, files: Files | None, is_shared: bool
 ) -> Steps[dict[int | None, JobOutcome]]:
-    """Return the results that still exist. With `files`, large results stay in their files."""
+    """Return the results that still exist. Large results stay in `files`, or in a broker that `is_shared`."""
     reading, found = ArrayReading(queue, spans_of(offsets), Deadline(None), 0, unpack), dict[int | None, JobOutcome]()
-    reading.keeps_stubs = files is not None
+    reading.keeps_stubs = files is not None or is_shared
     while not reading.over:
         found |= {it.offset: it for it in (yield from reading.more()) if it.status == JobStatus.DONE and it.data}
     for offset, outcome in [*found.items()] if files is not None else ():

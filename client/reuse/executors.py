@@ -8,7 +8,7 @@ import pickle
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
-from itertools import groupby, islice, zip_longest
+from itertools import groupby, islice, starmap, zip_longest
 from operator import itemgetter
 from typing import Any
 
@@ -18,10 +18,12 @@ from ..code.calls import CallMaker, Made, Prepared
 from ..code.digests import Doubt, hashed
 from ..code.local_broker import LocalBroker
 from ..code.modules import stamp_of
+from ..code.stages import linked
 from ..code.surroundings import matching_files, named_variables, script
 from ..connection.operations import forget_jobs
 from ..connection.steps import Steps
 from ..jobs.futures import JobFuture
+from ..jobs.inputs import Handle, Inputs, check_broker, contains, origins
 from ..jobs.spec import Arguments
 from ..jobs.support import warn_once
 from ..session.request import Request
@@ -76,8 +78,13 @@ class Reuser:
             warn_once(f"calls still run in {directory}, although this program has left it: pass absolute paths")
         stamps = {path: stamp_of(path) for path in matching_files(self._files, self._directory)}
 
-        def make(args: Sequence[Any], kwargs: Mapping[str, Any]) -> Made:
-            job, release = self._maker.make(spec, function, prepared, args, kwargs)
+        def link(args: Any, kwargs: Any) -> tuple[Any, Any, Inputs | None]:
+            if not contains((args, kwargs), Handle):
+                return args, kwargs, None
+            return linked(reader._producer._connection, args, kwargs, self._calls.is_pickled)
+
+        def make(args: Sequence[Any], kwargs: Mapping[str, Any], inputs: Inputs | None) -> Made:
+            job, release = self._maker.make(spec, function, prepared, args, kwargs, inputs)
             return job, partial(_check_files, stamps, stored, self._calls.is_study, release) if stamps else release
 
         try:
@@ -88,7 +95,7 @@ class Reuser:
             stored.warn(name, why := str(doubt))
             # These calls may run the initializer or fill a cache, so the worker has to see what they read.
             spec = spec.with_headers({RECORDED: record_key(b"", "", True)})
-            yield from (Planned(None, partial(make, *each), not is_lazy, why) for each in calls)
+            yield from (Planned(None, partial(make, *link(*each)), not is_lazy, why) for each in calls)
             return
         parts = with_options(parts, spec.options)
         prefix, tally.changed = reader._run(stored.prepare(name, parts | newer, age_ms))
@@ -100,19 +107,22 @@ class Reuser:
             spec = spec.with_headers({STUDY: self._study.list_stamps(stamps.values()) if stamps else ""})
         spec = spec.with_headers({RECORDED: record_key(prefix, version, bool(self._files))})
         stored.viewpoint = Viewpoint(name, self._maker._program._directory, self._calls.is_local)
-        for args, kwargs in calls:
+        for args, kwargs, inputs in starmap(link, calls):
             try:
                 digests = fingerprint.of_arguments(args, kwargs, bool(earlier))
             except Doubt as doubt:
                 stored.warn(name, doubt)
-                yield Planned(None, partial(make, args, kwargs), not is_lazy, str(doubt))
+                yield Planned(None, partial(make, args, kwargs, inputs), not is_lazy, str(doubt))
                 continue
             is_fixed = not is_lazy
             # The user's iterator may change an argument for the next call. A copy lets this call wait for its lookup.
             if is_lazy and digests.is_plain and len(data := pickle.dumps((args, kwargs))) <= COPIED_BYTES:
                 (args, kwargs), is_fixed = pickle.loads(data), True
-            id, earlier_id = ids_of(prefix, earlier, digests)
-            yield Planned(id, partial(make, args, kwargs), is_fixed, "", earlier_id)
+            if inputs is None:
+                id, earlier_id = ids_of(prefix, earlier, digests)
+            else:
+                id, earlier_id = ids_of(prefix + reader._run(origins(spec.queue, inputs.sources)), b"", digests)
+            yield Planned(id, partial(make, args, kwargs, inputs), is_fixed, "", earlier_id)
             if not is_fixed:
                 fingerprint.forget_arguments()
 
@@ -194,6 +204,7 @@ def plan_jobs(target: Target, calls: Iterable[Arguments], tally: Tally) -> Itera
     """Yield the calls of a task on a shared pool with their ids."""
     jobs = ((spec, values.pack(body)) for spec, (body,) in (target.spec.for_calls([each]) for each in calls))
     for spec, same in groupby(jobs, itemgetter(0)):
+        check_broker(target.reader._producer._connection, spec.inputs)
         while bodies := [body for _, body in islice(same, CALLS_MAX)]:
             own, ids, doubt = target.reader._run(identify(target.stored, spec, bodies, tally))
             job = own.pack(b"")

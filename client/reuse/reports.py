@@ -60,6 +60,10 @@ class Tally:
                 tell(f"{self.name}: call {self._states.total()} is not reused: {why}")
             self._states[state] += 1
 
+    @property
+    def reused(self) -> int:
+        return self._states[Stored.DONE]
+
     def report(self, verb: str = "to run") -> None:
         """Tell the user the counts, such as "197 reused, 3 to run"."""
         states = self._states

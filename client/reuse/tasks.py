@@ -8,13 +8,15 @@ job is never reused.
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 from typing import Any, Final
 
 from ...peers import values
-from ...peers.headers import LABELS, POSITIONAL, RECORDED, REUSE, TYPED
+from ...peers.headers import FROM_PARENTS, LABELS, POSITIONAL, RECORDED, REUSE, TYPED
 from ...peers.reuse import DECLARES_FILES, VERSIONED
 from ..code.digests import Doubt
 from ..connection.steps import Steps
+from ..jobs.inputs import origins
 from ..jobs.keeping import keep_together
 from ..jobs.spec import JobSpec
 from ..jobs.submit import PackedJobs, batches_of, submit_many
@@ -55,7 +57,7 @@ def identify(
     assert spec.reuse is not None
     try:
         for option in _EXCLUDING:
-            if options.get(option) is not None:
+            if options.get(option) is not None and not ("after" in option and spec.headers.get(FROM_PARENTS)):
                 raise Doubt(f"its job has the option {option}")
         if any(each and each.get("ranks") for each in options.get("needs") or ()):
             raise Doubt("its jobs have different numbers of ranks")
@@ -68,16 +70,18 @@ def identify(
     name = spec.source._job_name or name  # This tells different tasks with one name and `version` apart.
     parts = with_options(fingerprint.parts, options) | {"the name": name.encode()}
     prefix, tally.changed = yield from stored.prepare(name, parts, spec.reuse.age_ms)
-    earlier = stored.earlier_prefix(parts)
+    earlier = b"" if spec.inputs else stored.earlier_prefix(parts)
     headers = {REUSE: check_of(fingerprint), RECORDED: record_key(prefix, spec.source._version)}
     stored.viewpoint = Viewpoint(name, os.getcwd())
+    prefix += yield from origins(spec.queue, spec.inputs)
     return spec.with_headers(headers), [ids_of(prefix, earlier, each) for each in digests], ""
 
 
 def submit_reusing(
-    stored: StoredResults, producer: BaseProducer[Any], spec: JobSpec, packed: PackedJobs, is_single: bool
-) -> Steps[tuple[list[Span], int]]:
-    """Like `submit_many`, but return existing jobs for the calls that have one."""
+    stored: StoredResults, producer: BaseProducer[Any], spec: JobSpec, packed: PackedJobs, is_single: bool,
+    count: Callable[[int], object],
+) -> Steps[tuple[list[Span], int]]:  # fmt: skip
+    """Like `submit_many`, but return existing jobs for the calls that have one. `count` is told how many are done."""
     tally, offsets = Tally(str(spec)), list[Any]()
     spec, ids, doubt = yield from identify(stored, spec, packed, tally)
     if doubt or spec.reuse is None:
@@ -98,6 +102,7 @@ def submit_reusing(
             offsets += [(call.first or call).offset for call in calls]
         submitted = spans_of(offsets), 0
         yield from keep_together(producer._connection, producer.queue, submitted[0])
+    count(tally.reused)
     if not is_single:
         tally.report()
     return submitted

@@ -90,6 +90,7 @@ class Session:
         self.timeout_ms = 60_000
         self.max_message, self.max_batch = 64 * 2**20, 10_000
         self.max_value = self.max_body = 0  # the largest value, and the largest body with its values
+        self.nodes: set[str] = set()  # the addresses that the broker has announced
         self.files: Mapping[str, Any] | None = None  # where a private broker keeps large values
         self.revision = 1  # the protocol revision that the current node supports
         self.read_only = bool(hello.get("read_only"))
@@ -311,6 +312,7 @@ class Session:
             self.max_value, self.max_body = int(limits.get("max_value", 0)), int(limits.get("max_body", 0))
             self.files = body.get("files") if (self.endpoint or "").startswith("ipc://") else None
             self.revision = int(body.get("revision", 1))
+            self.nodes = {*filter(None, (body.get("primary"), *body.get("nodes", ())))}
             self._window.frame_max = self.max_message
         except (KeyError, TypeError, ValueError) as error:
             raise ProtocolError(f"the reply to hello has a missing or wrong field: {error}") from error

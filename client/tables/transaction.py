@@ -24,6 +24,7 @@ from ..connection.operations import describe
 from ..connection.steps import Steps, Wait
 from ..connection.sync_methods import SyncMethods
 from ..connection.traced_steps import Pack, traced
+from ..jobs.inputs import check_broker
 from ..jobs.spec import JobSpec, TaskLike, job_for
 from ..jobs.submit import with_queue
 from ..jobs.support import TRANSACTION
@@ -132,6 +133,7 @@ class BaseTransaction:
                 same queue and options.
         """
         spec, packed = job_for(TRANSACTION, queue, body, task, options)
+        check_broker(self._connection, spec.inputs)
         is_raw = isinstance(body, (bytes, bytearray, memoryview))
         packed, header, properties = spec.pack(bytes(body) if is_raw else packed, not is_raw)
         self._check_open()

@@ -150,7 +150,8 @@ class JobDetails:
         history: The events of the job's life.
         code: The version of the code that ran the job, once it has finished.
         runs: The latest attempts that pools have run, oldest first, as `JobRun` objects.
-        dependents: The ids of up to 100 jobs or job arrays that are waiting for this job.
+        dependents: The ids of up to 100 jobs or job arrays that are waiting for this job. For a dead job, those
+            that were cancelled when it died.
     """
 
     id: str

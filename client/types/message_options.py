@@ -291,12 +291,16 @@ def _pack(options: Mapping[str, Any], known: Iterable[str]) -> dict[str, Any]:
 
 def pack_after(value: After, what: str = "after") -> list[list[Any]]:
     """Pack parent jobs as [[queue, first offset, count], ...]. Raises InvalidArgument."""
-    parents = [value] if isinstance(value, str) or hasattr(value, "id") else value
+    parents = [value] if isinstance(value, str) or hasattr(value, "id") or hasattr(type(value), "job_id") else value
     packed: list[list[Any]] = []
     if not isinstance(parents, Iterable):
         raise InvalidArgument(f"{what} is {shown(value)}", "give jobs, or ids of jobs")
     for parent in parents:
-        name = parent if isinstance(parent, str) else getattr(parent, "id", None)
+        name = (
+            parent
+            if isinstance(parent, str)
+            else getattr(parent, "job_id" if hasattr(type(parent), "job_id") else "id", None)
+        )
         if name == "":
             continue  # an empty job array has nothing to wait for
         if not isinstance(name, str):

@@ -23,7 +23,7 @@ from ..rank.calling import Calling, arguments_of, checked_arguments
 from ..tasks.bundles import bundled_task, fetch_bundle
 from ..tasks.commands import command_tasks
 from ..tasks.current_job import Running
-from ..tasks.functions import AllowedModules, FinalError
+from ..tasks.functions import AllowedModules, FinalError, with_parents
 from ..tasks.hooks import Hooks
 from ..tasks.job_metadata import JobMetadata
 from ..tasks.programs import programs
@@ -111,6 +111,7 @@ def prepared(
                 if task is not None:
                     return _call_task(Calling(origin, hooks, None), task, body, headers)
                 function, args, kwargs = _loaded(str(name), arguments_of(body))
+                args, kwargs = with_parents(args, kwargs, name != FUNCTION)
                 return (from_script_of_today(function, bundle) if is_current and bundle else function)(*args, **kwargs)
 
         def call() -> Any:

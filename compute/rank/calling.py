@@ -22,7 +22,7 @@ from ...peers.errors import (
     StorageFull,
     TooLarge,
 )
-from ...peers.headers import CHECKED, ONLY_TASK, POSITIONAL, RECORDED, REUSE, TARGET, TYPED, pool_option
+from ...peers.headers import CHECKED, FROM_PARENTS, ONLY_TASK, POSITIONAL, RECORDED, REUSE, TARGET, TYPED, pool_option
 from ...peers.large_values import MARK, MARK_AT, InPieces, pack_stub
 from ...peers.log_lines import NOTE
 from ...peers.values import has_marked_keys, pack, unpack, unpack_marked
@@ -89,7 +89,10 @@ class Calling:
             _check_submitter(task)
 
         async def call() -> bytes:
-            arguments = checked_arguments(task, body, headers)
+            if headers and FROM_PARENTS in headers:  # Reading the results of the parents must not block the loop.
+                arguments = await _in_thread(checked_arguments, task, body, headers)
+            else:
+                arguments = checked_arguments(task, body, headers)
             values, arguments = ((), arguments) if task._parameters is None else _split(task, arguments, headers)
             with _recording(task, [*values, *arguments.values()]) as recorded:
                 with OnlyParent():
@@ -287,29 +290,44 @@ def arguments_of(body: bytes) -> dict[str, Any]:
     return value
 
 
-def checked_arguments(task: Task[..., Any], body: bytes, headers: Headers) -> dict[str, Any]:
+def checked_arguments(
+    task: Task[..., Any], body: bytes, headers: Headers, origin: JobOrigin | None = None
+) -> dict[str, Any]:
     """Return a job's arguments, converted and checked for its task. A batch task's arguments are only converted.
 
     Raises InvalidArgument for invalid arguments, or OtherVersion if the submitter's version of the task accepted them.
+    `origin` is needed outside a running call.
     """
-    arguments, signature = arguments_of(body), task._signature
+    arguments, signature, inputs = arguments_of(body), task._signature, dict[str, Any]()
+    if headers and FROM_PARENTS in headers and not pool_option(task.name):
+        from ..tasks.parent_values import for_task  # Imported late to keep startup fast.
+
+        inputs = for_task(arguments, headers, signature, origin)
+        arguments |= inputs
     if signature is not None:
         try:
             if signature.converts and ((is_marked := _has(headers, TYPED)) or task.typed):
                 arguments = unpack_marked(body) if is_marked and has_marked_keys(body) else arguments
-                arguments = signature.from_plain(arguments, is_json=not is_marked)
+                own = {name: value for name, value in arguments.items() if name not in inputs} if inputs else arguments
+                arguments |= signature.from_plain(own, is_json=not is_marked) | inputs
             if task.batch:
                 return arguments
             signature.check(arguments)
             if signature.watched:
                 _note(task, signature.plain_warning(arguments, _has(headers, TYPED)))
         except InvalidArgument as error:
-            if (_has(headers, CHECKED) or _has(headers, ONLY_TASK)) and not task.bundle:
+            if (_has(headers, CHECKED) or _has(headers, ONLY_TASK)) and not task.bundle and not inputs:
                 raise OtherVersion(error) from None
             raise
     if task.validate is not None and not task.batch:
         task._validate(arguments)
     return arguments
+
+
+def batch_arguments(task: Task[..., Any], body: bytes, headers: Headers, origin: JobOrigin) -> dict[str, Any]:
+    """Return the arguments of a batch task's job. Most need only to be decoded."""
+    converts = (task._signature is not None and task._signature.converts) or (headers and FROM_PARENTS in headers)
+    return checked_arguments(task, body, headers, origin) if converts else arguments_of(body)
 
 
 def _has(headers: Mapping[str, Any] | None, name: str) -> bool:

@@ -29,7 +29,7 @@ from ..tasks.current_job import Running
 from ..tasks.job_metadata import JobMetadata
 from ..tasks.task import Task
 from ..tasks.task_module import Tasks
-from .calling import Calling, arguments_of, batch_outcomes, checked_arguments
+from .calling import Calling, batch_arguments, batch_outcomes
 from .mpi_waiting import wait
 from .progress_reporter import JobReporter
 from .supervisor_link import SupervisorLink
@@ -118,14 +118,13 @@ class BatchMember:
         flags = self._link.reports.cancel_flags
         any_cancelled = not flags.empty
         arguments, left_out = [], {}
-        converts = task._signature is not None and task._signature.converts
         for place, given, job in jobs:
             if any_cancelled and flags.holds(frame.batch, place):
                 left_out[place] = Fault(place, job_cancelled(frame.rank))
                 continue
             try:
                 body = self._calling.origin.whole(job, given) if is_stub(given) else given
-                arguments.append(checked_arguments(task, body, job.headers) if converts else arguments_of(body))
+                arguments.append(batch_arguments(task, body, job.headers, self._calling.origin))
             except Exception as error:  # For example, the body holds a data frame whose library is not installed here.
                 left_out[place] = exception(place, error)
         return arguments, left_out

@@ -30,7 +30,7 @@ from ..tasks.current_job import Reporter, Running
 from ..tasks.job_metadata import JobMetadata
 from ..tasks.result_error import ResultError
 from ..tasks.task import Task
-from .calling import Calling, arguments_of, batch_outcomes, checked_arguments
+from .calling import Calling, batch_arguments, batch_outcomes
 
 # Results of short jobs are sent together, but are delayed by at most this long, even if the next job is slow. If the
 # process dies, unsent results are lost and their jobs run again.
@@ -129,10 +129,9 @@ class TaskCaller(ABC):
     ) -> list[bytes | Fault]:
         """Call a batch task, and return the outcome of each job. Exceptions from the task propagate."""
         bodies = [self._origin.whole(job, it) if is_stub(it) else it for it, job in zip(bodies, jobs, strict=True)]
-        if task._signature is not None and task._signature.converts:
-            arguments = [checked_arguments(task, body, job.headers) for body, job in zip(bodies, jobs, strict=True)]
-        else:
-            arguments = [arguments_of(body) for body in bodies]
+        arguments = [
+            batch_arguments(task, body, job.headers, self._origin) for body, job in zip(bodies, jobs, strict=True)
+        ]
         answers = self.calling.call_batch(task, *self.leading_arguments(task), arguments)
 
         def fault(place: int, error: BaseException) -> Fault:

@@ -21,7 +21,7 @@ from ...client.types.job_errors import ARGUMENTS_MAX, SAVED_ERROR, WithoutInit, 
 from ...peers import values
 from ...peers.bundles import Reference, reference_in
 from ...peers.errors import InvalidArgument, PenstockError
-from ...peers.headers import AS_TASK, BUNDLED, CALL, FUNCTION, PICKLED, REUSE, STUDY
+from ...peers.headers import AS_TASK, BUNDLED, CALL, FROM_PARENTS, FUNCTION, PICKLED, REUSE, STUDY
 from ...peers.large_values import InPieces
 from ..process.lone_mpi import lone_mpi
 from .blocks import NUMBERS, Call, Outcomes, run_block
@@ -119,6 +119,7 @@ def function_tasks(queue: str, allow: Sequence[str]) -> dict[str, Task[..., Any]
             programs.compare_state()
             if block:
                 return _call(_named_block, (found, args, kwargs or {}), {}, final)
+            args, kwargs = with_parents(args, kwargs or {}, may_unpickle=False)
             if (recorded := recorded_call(running)) is None:
                 return _call(found, args, kwargs or {}, final)
             with closing(recorded):
@@ -167,6 +168,15 @@ def _call_of_bundle(
             partial(_loaded_block, function, arguments, namespace, pickled_results), final, pickled_results
         )
     return _call_loaded(partial(programs.load, function, arguments, namespace), final, pickled_results)
+
+
+def with_parents(args: Any, kwargs: Any, may_unpickle: bool = True) -> tuple[Any, Any]:
+    """Return the arguments of the running call, with the results of its parents in place of their references."""
+    if (running := running_call()) is None or FROM_PARENTS not in running.headers:
+        return args, kwargs
+    from .parent_values import for_function  # Imported late to keep startup fast.
+
+    return for_function(args, kwargs, running.headers, may_unpickle)
 
 
 def _named_block(function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> Outcomes:
@@ -220,6 +230,7 @@ def _call_loaded(load: Callable[[], tuple[Any, Any, Any]], final: bool, pickled_
     try:
         try:
             function, args, kwargs = load()
+            args, kwargs = with_parents(args, kwargs)
         except InitializerFailed as error:
             raise FinalError from error
         except Exception as error:

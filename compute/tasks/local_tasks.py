@@ -8,6 +8,8 @@ from contextvars import copy_context
 from functools import partial
 from typing import Any
 
+from ...client.jobs.inputs import Handle, contains
+from ...client.jobs.support import warn_once
 from ...peers.errors import InvalidArgument
 from .current_job import cancellable
 from .hooks import Hooks
@@ -44,8 +46,11 @@ def _checked(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple
         if (args and signature is None) or _are_jobs(given[0], signature):
             return given, rest  # This is a direct call with a list of jobs, and not one job.
     named = task.by_name(args, kwargs)
-    named = signature.from_plain(named, is_json=True) if signature and task.typed else named
-    if task.validate is not None:
+    known = {name: value for name, value in named.items() if not contains(value, Handle)}
+    named |= signature.from_plain(known, is_json=True) if signature and task.typed else {}
+    if task.validate is not None and len(known) < len(named):
+        warn_once(f"Executor.local cannot validate the calls of {task.name} that have futures as arguments")
+    elif task.validate is not None:
         task._validate(named)
     count = 0 if task.batch else len(args)
     if parameters is not None and (parameters.rest in named or task._positional is not None):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 import types
 import typing
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from datetime import date, datetime, time
 from functools import cached_property
 from typing import Any
@@ -166,8 +166,8 @@ class Signature:
             raise InvalidArgument(f"{self.name}: {sorted(twice)[0]} is given twice", f"it is {self.text}")
         return {**placed, **arguments}
 
-    def check(self, arguments: Mapping[str, Any]) -> None:
-        """Raise InvalidArgument if an argument is unknown, missing or of the wrong type."""
+    def check(self, arguments: Mapping[str, Any], pending: Container[str] = ()) -> None:
+        """Raise InvalidArgument if an argument is unknown or missing, or has the wrong type and is not `pending`."""
         given = arguments.keys()
         if not self.takes_any and not self.known.issuperset(arguments):
             unknown = ", ".join(sorted(map(repr, given - self.known)))
@@ -178,7 +178,7 @@ class Signature:
             raise InvalidArgument(f"{self.name} needs the argument {missing}", f"it is {self.text}")
         for name, value in arguments.items():
             check = self.checks.get(name)
-            if check is not None and not check(value) and name not in self.parameters.converted:
+            if check is not None and not check(value) and name not in self.parameters.converted and name not in pending:
                 hint = f"give {words_of(self.hints[name])}"
                 raise InvalidArgument(f"{self.name}: {name} is {_shortened(value)}", hint)
 

@@ -12,22 +12,25 @@ from __future__ import annotations
 
 import copy
 import typing
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import cached_property, update_wrapper
 from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, Protocol, TypeAlias, TypeVar, Unpack, overload
 
 from ...client.code.surroundings import script
+from ...client.jobs.inputs import contains
 from ...client.jobs.spec import JobSpec, Reuse
 from ...client.reuse.options import NO_REUSE, check_version, keeping, reuse_ms_of
 from ...client.types.message_options import ArrayOptions, Backoff, JobOptions, OwnRetryOptions
+from ...client.values.plain_values import can_travel, to_plain
 from ...client.values.rebuilding import hints_of, needs_rebuilding
 from ...peers.errors import InvalidArgument, shown
 from ...peers.headers import AS_TASK, BUNDLED, CHECKED, ONLY_TASK, POSITIONAL, TYPED, pool_option
 from ...peers.job_needs import Needs, pack_needs
 from ...peers.queue_options import Options
 from ...peers.units import Duration, duration_ms
+from ...peers.values import ParentValue
 from .hooks import registered
 from .known import current_home, job_name, known_tasks, register
 from .local_tasks import local_call
@@ -206,7 +209,7 @@ class Task(Generic[P, R]):
             raise InvalidArgument(f"{self.name}: {error}") from error
 
     def _prepare(
-        self, values: Sequence[Any], arguments: Mapping[str, Any], is_written: bool = False
+        self, values: Sequence[Any], arguments: Mapping[str, Any], is_written: bool = False, has_inputs: bool = False
     ) -> tuple[dict[str, Any], dict[str, Any]]:
         """Check one call, and return the body of its job and the headers that depend on the call.
 
@@ -218,15 +221,30 @@ class Task(Generic[P, R]):
                 'put these lines under `if __name__ == "__main__":`',
             )
         named = self.by_name(values, arguments)
-        plain = self._converted(named)
+        pending = [name for name, it in named.items() if contains(it, ParentValue)] if has_inputs else ()
+        plain = self._with_inputs(named, pending) if pending else self._converted(named)
         headers: dict[str, Any] = {} if plain is None else {TYPED: True}
         if self._signature is not None and self._signature.watched:
-            warn(self, self._signature.plain_warning(named, plain is not None))
+            known = {name: it for name, it in named.items() if name not in pending} if pending else named
+            warn(self, self._signature.plain_warning(known, plain is not None))
         if (parameters := self._parameters) is not None:
             if parameters.is_wrapped and (values or (is_written and arguments and parameters.guesses_positions)):
                 headers[POSITIONAL] = min(len(values), len(parameters.places))
             warn(self, parameters.split(named, headers.get(POSITIONAL))[2])
         return plain or named, headers
+
+    def _with_inputs(self, arguments: Mapping[str, Any], pending: Collection[str]) -> dict[str, Any] | None:
+        """Like `_converted`, but leave to the pool the `pending` arguments, which are results, and `validate`."""
+        if (signature := self._signature) is None:
+            return None
+        own = {name: value for name, value in arguments.items() if name not in pending}
+        plain = signature.to_plain(own)
+        if plain is not None or self.typed:
+            own = signature.from_plain(plain or own, is_json=plain is None)
+        signature.check({**arguments, **own}, pending)
+        around = {name: _plain_around(arguments[name]) for name in pending if signature._hint_of(name) is not None}
+        around = {name: it for name, it in around.items() if it is not arguments[name]}
+        return {**arguments, **(plain or {}), **around} if plain is not None or around else None
 
     def _converted(self, arguments: Mapping[str, Any]) -> dict[str, Any] | None:
         """Check a job's arguments, and return them as plain values, or None if they need no conversion."""
@@ -553,6 +571,15 @@ class TaskSubmitter(Generic[P, R]):
         """
         spec, sent = self._job_spec({}).for_rows(arguments)
         return client.submit_many(spec.queue, sent, task=typing.cast(str, spec), gather=gather, **spec.options)
+
+
+def _plain_around(value: Any) -> Any:
+    """Convert the dataclasses and models beside the references in an annotated argument. The pool rebuilds them."""
+    if can_travel(value):
+        return value
+    if type(value) in (list, tuple):
+        return type(value)(map(_plain_around, value))
+    return {key: _plain_around(it) for key, it in value.items()} if type(value) is dict else to_plain(value)
 
 
 @contextmanager

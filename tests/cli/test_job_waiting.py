@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 from kit.terminal import Window
 
-from penstock.cli.jobs.waiting import RUNNING_MAX, Waiting
-from penstock.cli.live.running import Running
 from penstock.cli.local.processes import PENSTOCK
 from penstock.client import connect
+from penstock.client.display.running import Running
+from penstock.client.display.waiting import RUNNING_MAX, Waiting
 from penstock.client.jobs import idle
 from penstock.testing import Broker
 

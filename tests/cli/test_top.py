@@ -12,14 +12,14 @@ from kit.terminal import Window
 from rich.cells import cell_len
 
 from penstock.cli.live.figures import CLIENTS, NODES, POOLS, History, Sample
-from penstock.cli.live.lines import TICKS, fit, sparkline
-from penstock.cli.live.running import Running
 from penstock.cli.live.screen import arranged, draw
 from penstock.cli.live.terminal import keys_of
 from penstock.cli.live.view import View
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.cli.local.processes import PENSTOCK
 from penstock.client import ClientInfo, QueueCounts
+from penstock.client.display.lines import TICKS, fit, sparkline
+from penstock.client.display.running import Running
 from penstock.client.types.cluster_info import ClusterInfo, MemberInfo
 from penstock.client.types.info import PoolInfo, WorkerInfo
 

@@ -130,9 +130,9 @@ def test_one_job_of_an_array_that_has_ended_is_no_error() -> None:
 
 def test_dead_jobs_are_retried_until_there_are_no_more_or_enough() -> None:
     pages = [{"offset": 0, "count": n, "retried": [[0, n, 50_000]]} for n in (2_000, 4)]
-    again, asked = play(operations.retry_dead("jobs", None), *pages)
+    again, asked = play(operations.retry_dead("jobs", None), *pages, *[{"dependents": []}] * operations.TOLD_MAX)
     assert again == [(50_000, 2_000), (50_000, 4)]
-    assert [each.args["limit"] for each in asked] == [2_000, 2_000]
+    assert [each.args["limit"] for each in asked[:2]] == [2_000, 2_000]
     nothing = {"offset": None, "count": 0, "retried": []}
     assert play(operations.retry_dead("jobs", 3), nothing)[1][0].args["limit"] == 3
 

@@ -24,6 +24,8 @@ def cell(tmp_path):
         def collect(message):
             if message["msg_type"] == "stream":
                 streams[message["content"]["name"]] += message["content"]["text"]
+            elif message["msg_type"] == "update_display_data":
+                streams["stdout"] += message["content"]["data"]["text/plain"] + "\n"
 
         reply = client.execute_interactive(textwrap.dedent(code), timeout=LIMIT_S, output_hook=collect)["content"]
         assert reply["status"] == "ok", f"{reply.get('ename')}: {reply.get('evalue')}\n{streams['stderr']}"
@@ -129,3 +131,12 @@ def test_an_edit_counts_only_once_autoreload_has_reloaded_the_module(cell, tmp_p
     cell("edit(-3)")
     assert compare(cell, "model.weight") == "[-3, -6]\n"
     cell("pool.shutdown()")
+
+
+def test_progress_is_one_line_that_the_notebook_updates(cell):
+    shown = cell("""
+        import penstock
+        with penstock.Executor.local(max_workers=1) as pool:
+            list(pool.map(abs, range(5), progress=True))
+    """)
+    assert ("5 of 5" in shown.stdout, shown.stderr) == (True, "")

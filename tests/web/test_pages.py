@@ -326,6 +326,18 @@ def test_the_dead_jobs_of_an_array_are_retried_and_others_cancelled(
     assert (found["dead"], found["retried"], found["cancelled"], found["queued"]) == (1, 2, 6, 2), "with the retries"
 
 
+def test_the_page_of_a_cancelled_job_shows_the_first_error_and_retries_the_pipeline(web, client):
+    client.create_queue("stages", max_failures=1)
+    last = client.submit("stages", {"data": client.submit("stages", {"data": client.submit("stages", {})})})
+    with client.consumer("stages", prefetch=0) as consumer:
+        consumer.receive(timeout=60).reject(error=ValueError("<no input>")).wait()
+    assert last.wait(60) == "cancelled"
+    page = web.get(f"/jobs/{last.id}").text
+    assert all(text in page for text in ("First error", "ValueError: &lt;no input&gt;", f"/jobs/{last.id}/retry"))
+    answer = web.post(f"/jobs/{last.id}/retry", headers=SAME_SITE)
+    assert "submitted again as stages/5" in unquote(answer.headers["set-cookie"])
+
+
 def test_ids_of_jobs_in_texts_are_links() -> None:
     def links(text: str, queues: list[str] | None = None) -> list[str]:
         return re.findall(r'href="([^"]*)"', linked(text, "/lab", queues))

@@ -13,8 +13,21 @@ from ...client.connection import operations
 from ...client.types.headers import TRACE, TRACE_STATE
 from ...client.types.job_ids import array_id
 from ...peers import wire
-from ...peers.errors import NotFound
-from ...peers.headers import AFTER, CHECKED, KEY, NEEDS, ONLY_TASK, RECORDED, RESERVED, REUSE, STUDY, TASK, TIME_LIMIT
+from ...peers.errors import InvalidArgument, NotFound
+from ...peers.headers import (
+    AFTER,
+    CHECKED,
+    FROM_PARENTS,
+    KEY,
+    NEEDS,
+    ONLY_TASK,
+    RECORDED,
+    RESERVED,
+    REUSE,
+    STUDY,
+    TASK,
+    TIME_LIMIT,
+)
 from ...peers.job_needs import NEED_OPTIONS
 
 # These headers describe one submission and its arguments, so they would be wrong on a copy.
@@ -47,6 +60,8 @@ async def copy_of(client: AsyncClient, id: str) -> tuple[dict[str, Any], list[st
     if not answer.data:
         raise NotFound(f"the options of job {id} are no longer kept")
     info, headers = answer.body, (wire.unpack_payload(answer.data)[1] or [None])[0] or {}
+    if FROM_PARENTS in headers:
+        raise InvalidArgument("its arguments are the results of other jobs")
     kept = {name: value for name, value in headers.items() if name not in OF_ORIGINAL}
     offers = await client._run(operations.pool_offers(job.queue)) if ONLY_TASK in headers else []
     if offers and not any((job.queue, info["task"]) in offer.runs for offer in offers):

@@ -48,6 +48,7 @@ async def job(view: View, queue: str, offset: int) -> dict[str, Any]:
         "editable": plain,
         "copy": await view.asked("copy", lambda: _copy(view, queue, details)) if plain and shown is not None else None,
         "result": result,
+        "first": await view.asked("first", lambda: _first(handle)) if details.status == JobStatus.CANCELLED else None,
         "reasons": [reason.text for reason in await handle.explain()] if is_waiting else [],
         "trace_url": view.settings.trace_url.replace("{trace}", details.trace_id or ""),
     }
@@ -63,6 +64,15 @@ async def _result(handle: Any) -> str:
         return value_text(handle.outcome.result())
     except PenstockError as error:  # The result has expired.
         return error.message
+
+
+async def _first(handle: Any) -> dict[str, Any] | None:
+    """Return the first error of the pipeline, if that has cancelled the job."""
+    await handle.wait(0)
+    if (found := handle.outcome._first) is None:
+        return None
+    cause = (handle.outcome.error.__cause__ or handle.outcome.error) if found[0].status else None
+    return {"job": found[0], "message": cause and cause.message, "traceback": getattr(cause, "traceback", "")}
 
 
 def _steps(details: JobDetails) -> Iterator[Step]:
@@ -91,8 +101,16 @@ async def cancel(view: View, form: FormData, queue: str, offset: int) -> Done:
 
 @action("/jobs/{queue}/{offset:int}/retry")
 async def retry(view: View, form: FormData, queue: str, offset: int) -> Done:
-    again = await view.client.job(f"{queue}/{offset}").retry(fresh=bool(form.get("fresh")))
-    return Done(f"{queue}/{offset} was submitted again as {again.id}.", f"/jobs/{again.id}")
+    job, fresh = view.client.job(f"{queue}/{offset}"), bool(form.get("fresh"))
+    details = await job.describe()
+    if details.status == JobStatus.CANCELLED and not details.retried_as:
+        (again,) = await view.client.job_array(job.id).retry(fresh=fresh, status=JobStatus.CANCELLED)
+    else:
+        again = await job.retry(fresh=fresh)
+    more = (
+        f" To revive {details.dependents[0]}, retry it or the last job of its pipeline." if details.dependents else ""
+    )
+    return Done(f"{queue}/{offset} was submitted again as {again.id}.{more}", f"/jobs/{again.id}")
 
 
 @action("/jobs/{queue}/submit")

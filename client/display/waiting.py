@@ -1,4 +1,4 @@
-"""The progress display that a terminal shows while a command waits for jobs."""
+"""The progress display that is shown while a command or a program waits for jobs."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ import sys
 import threading
 import time
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from ...peers.errors import PenstockError
 from ...peers.job_status import JobStatus
@@ -17,8 +17,7 @@ from ...peers.units import age_text, count_text
 if TYPE_CHECKING:
     from rich.text import Text
 
-    from ...client import Client, JobArray
-    from ..live.running import Running
+    from .running import Running
 
 RUNNING_MAX: Final = 10  # The most running jobs to show. With more, the first line could scroll off the screen.
 LOOK_S: Final = 1.0
@@ -28,7 +27,10 @@ NAME_MAX: Final = 24
 # The seconds to wait before measuring the job rate, so that jobs which had already finished are counted first.
 SETTLE_S: Final = 2.0
 SURE_S: Final = 5.0  # The remaining time is estimated only after the rate has been measured for this many seconds.
-COLORS: Final = {JobStatus.DONE: "green", JobStatus.DEAD: "red"}
+FAILED, REUSED = "failed", "reused"  # Python programs show these in addition to the statuses of jobs.
+COLORS: Final[Mapping[str, str]] = {JobStatus.DONE: "green", JobStatus.DEAD: "red", FAILED: "red"}
+PLAIN_S: Final = 30.0  # The seconds between two lines of progress in a log file.
+PLAIN_WIDTH: Final = 120
 
 
 class Waiting:
@@ -38,53 +40,60 @@ class Waiting:
         self.ended: Counter[str] = Counter()
         self.running: Sequence[Running] = ()
         self._name = name if len(name) <= NAME_MAX else "jobs"
-        self._total, self._began_s = total, now_s
+        self.total, self._began_s = total, now_s
         # The time at which the rate measurement started, and the value of `done` at that time.
         self._start: tuple[float, float] | None = None
 
     @property
     def done(self) -> float:
         """The number of finished jobs, plus the reported fraction of each running job."""
-        return self.ended.total() + sum(job.progress or 0.0 for job in self.running)
+        return sum([*self.ended.values()]) + sum(job.progress or 0.0 for job in self.running)
+
+    def count(self, reused: int, statuses: Mapping[str, int]) -> None:
+        """Take the numbers of an array's finished jobs, of which `reused` were done before they were submitted."""
+        ended = Counter({FAILED if status == JobStatus.DEAD else status: it for status, it in statuses.items()})
+        ended[REUSED] = min(reused, ended[JobStatus.DONE])
+        ended[JobStatus.DONE] -= ended[REUSED]
+        self.ended = ended
 
     def left_s(self, now_s: float) -> float | None:
         """Estimate the remaining seconds from the rate so far and the running jobs. Return None if that is a guess."""
-        from ...client.stats.time_left import SURE_JOBS, SURE_PART, time_left
+        from ..stats.time_left import SURE_JOBS, SURE_PART, time_left
 
         if now_s - self._began_s < SETTLE_S:
             return None
         if self._start is None:
             self._start = now_s, self.done
         took_s, gained = now_s - self._start[0], self.done - self._start[1]
-        if took_s < SURE_S or gained < min(SURE_JOBS, SURE_PART * self._total):
+        if took_s < SURE_S or gained < min(SURE_JOBS, SURE_PART * self.total):
             return None
         running = [(0.0 if job.since_s is None else now_s - job.since_s, job.progress) for job in self.running]
-        is_last = self.ended.total() + len(running) >= self._total
-        return time_left(max(0.0, self._total - self.done) * took_s / gained, running, is_last)
+        is_last = self.ended.total() + len(running) >= self.total
+        return time_left(max(0.0, self.total - self.done) * took_s / gained, running, is_last)
 
     def lines(self, width: int, now_s: float) -> Iterator[Text]:
-        from ..live.lines import DIM, bar, words
-        from ..live.running import running_lines
+        from .lines import DIM, bar, words
+        from .running import running_lines
 
-        ended = self.ended.total()
+        ended = sum([*self.ended.values()])  # Another thread may add a status.
         # `self.running` may be stale after the last job has finished.
-        running = 0 if ended == self._total else len(self.running)
-        queued = max(0, self._total - ended - running)
+        running = 0 if ended == self.total else len(self.running)
+        queued = max(0, self.total - ended - running)
         left_s = self.left_s(now_s) if queued or running else None
         others = [
-            (f"{count_text(count)} {it}", COLORS.get(JobStatus(it), DIM)) for it, count in sorted(self.ended.items())
+            (f"{count_text(count)} {it}", COLORS.get(it, DIM)) for it, count in sorted([*self.ended.items()]) if count
         ]
         others += [(f"{running} running", "cyan")] if running else []
         others += [(f"{count_text(queued)} queued", DIM)] if queued else []
         took = age_text(now_s - self._began_s) + ("" if left_s is None else f", about {age_text(left_s)} left")
-        whole = (bar(self.done / max(1, self._total), BAR), "green")
-        yield words([(self._name, "bold"), whole, f"{ended:,} of {self._total:,}", took, *others], width)
+        whole = (bar(self.done / max(1, self.total), BAR), "green")
+        yield words([(self._name, "bold"), whole, f"{ended:,} of {self.total:,}", took, *others], width)
         if running:
             yield from running_lines(self.running[:RUNNING_MAX], width, now_s)[1:]
 
 
 @contextmanager
-def shown(client: Client, arrays: Sequence[JobArray], name: str) -> Iterator[Waiting]:
+def shown(client: Any, arrays: Sequence[Any], name: str) -> Iterator[Waiting]:
     """Show the jobs' progress on stderr, if it is a terminal. The caller updates `ended` on the yielded object."""
     waiting = Waiting(name, sum(map(len, arrays)), time.time())
     if not sys.stderr.isatty():
@@ -93,8 +102,8 @@ def shown(client: Client, arrays: Sequence[JobArray], name: str) -> Iterator[Wai
     from rich.console import Console, Group
     from rich.live import Live
 
-    from ...client.types.job_ids import parse_array_id, parse_id
-    from ..live.running import running_jobs
+    from ..types.job_ids import parse_array_id, parse_id
+    from .running import running_jobs
 
     console, stopping = Console(stderr=True), threading.Event()
     first: dict[str, int] = {}
@@ -123,3 +132,43 @@ def shown(client: Client, arrays: Sequence[JobArray], name: str) -> Iterator[Wai
             yield waiting
         finally:
             stopping.set()
+
+
+@contextmanager
+def shown_in_python(name: str, total: int) -> Iterator[Waiting]:
+    """Show the progress that the caller records in the yielded object: in a notebook, a terminal or a log file."""
+    waiting, stopping = Waiting(name, total, time.time()), threading.Event()
+
+    def line() -> str:
+        return next(waiting.lines(PLAIN_WIDTH, time.time())).plain.rstrip()
+
+    def repeat(show: Callable[[], object], pause_s: float) -> None:
+        while not stopping.wait(pause_s):
+            show()
+
+    show: Callable[[], object]
+    if getattr(sys.modules.get("IPython") and sys.modules["IPython"].get_ipython(), "kernel", None) is not None:
+        cell = sys.modules["IPython"].display.display({"text/plain": line()}, raw=True, display_id=True)
+        show, pause_s = lambda: cell.update({"text/plain": line()}, raw=True), LOOK_S / 2
+    elif sys.stderr is not None and sys.stderr.isatty():
+        from rich.console import Console, Group
+        from rich.live import Live
+
+        console = Console(stderr=True)
+        with Live(
+            console=console,
+            get_renderable=lambda: Group(*waiting.lines(console.width, time.time())),
+            refresh_per_second=2,
+            redirect_stdout=sys.stdout is not None and sys.stdout.isatty(),  # Output to a file must stay in the file.
+        ):
+            yield waiting
+        return
+    else:
+        show, pause_s = lambda: sys.stderr is not None and sys.stderr.write(f"{line()}\n"), PLAIN_S
+    (thread := threading.Thread(target=repeat, args=(show, pause_s), name="penstock-progress", daemon=True)).start()
+    try:
+        yield waiting
+    finally:
+        stopping.set()
+        thread.join()
+        show()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from rich.text import Text
 
@@ -11,7 +11,7 @@ from ...peers.units import age_text, count_text
 from .lines import DIM, PROGRESS, Column, progress, table, words
 
 if TYPE_CHECKING:
-    from ...client import Client, QueueInfo, TenantInfo
+    from ..types.queues import QueueInfo, TenantInfo
 
 LOOKED_AT: Final = 100  # The most running jobs to fetch from each queue.
 TENANTS_SHOWN: Final = 10  # The most users or tenants to list above the running jobs.
@@ -27,7 +27,7 @@ class Running(NamedTuple):
     text: str
 
 
-def running_jobs(client: Client, first: Mapping[str, int]) -> Iterator[Running]:
+def running_jobs(client: Any, first: Mapping[str, int]) -> Iterator[Running]:
     """Yield the running jobs, oldest first. `first` maps each queue to the lowest offset to include."""
     ranks = {worker.job: f"rank {worker.rank} on {pool.host}" for pool in client.pools() for worker in pool.workers}
     for queue, offset in first.items():

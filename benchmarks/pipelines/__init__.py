@@ -1,0 +1,1 @@
+"""Compares graphs of calls in `Executor.local()` with Dask's futures."""

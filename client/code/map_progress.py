@@ -1,0 +1,73 @@
+"""Counts the calls of a `map` with `progress=True`, and shows them in the display that the command line has."""
+
+from __future__ import annotations
+
+import threading
+from collections import deque
+from collections.abc import Iterable, Iterator
+from concurrent.futures import Future
+from contextlib import ExitStack
+from typing import Any
+
+from ...peers.job_status import JobStatus
+from ..display.waiting import FAILED, REUSED, shown_in_python
+from ..jobs.futures import JobFuture, StoredResult
+from .blocks import BlockFuture
+
+
+class CountedCalls(deque[JobFuture | StoredResult]):
+    """The unread calls of a `map`. The display stays until all calls have finished, or the program stops reading."""
+
+    def __init__(self, name: str, total: int) -> None:
+        super().__init__()
+        self._stack, self._lock = ExitStack(), threading.RLock()
+        self._display = self._stack.enter_context(shown_in_python(name, total))
+        self._added, self._is_complete = 0, False
+
+    def append(self, call: JobFuture | StoredResult) -> None:
+        super().append(call)
+        with self._lock:
+            self._added += call._count if isinstance(call, BlockFuture) else 1
+            self._display.total = max(self._display.total, self._added)
+        if isinstance(call, StoredResult):
+            self._count(REUSED, 1)
+        else:
+            Future.add_done_callback(call, self._finished)  # The call's own method would count as reading its result.
+
+    def extend(self, calls: Iterable[JobFuture | StoredResult]) -> None:
+        for call in calls:
+            self.append(call)
+
+    def _finished(self, call: Any) -> None:
+        count = call._count if isinstance(call, BlockFuture) else 1
+        if call.cancelled() or Future.exception(call) is not None:
+            self._count(JobStatus.CANCELLED if call.cancelled() else FAILED, count)
+        elif isinstance(call, BlockFuture):
+            values, _, errors = call.result()
+            self._count(FAILED, len(errors))
+            self._count(JobStatus.DONE, len(values) - len(errors))
+            for single in call._rest:
+                Future.add_done_callback(single, self._finished)
+        else:
+            self._count(JobStatus.DONE, 1)
+
+    def _count(self, status: str, count: int) -> None:
+        with self._lock:
+            self._display.ended[status] += count
+            if self._is_complete and self._display.ended.total() >= self._added:
+                self.close()
+
+    def complete(self) -> None:
+        """Note that no more calls will be added."""
+        self._is_complete = True
+        self._count(JobStatus.DONE, 0)
+
+    def close(self) -> None:
+        with self._lock:
+            self._stack.close()
+
+    def closing(self, results: Iterator[Any]) -> Iterator[Any]:
+        try:
+            yield from results
+        finally:
+            self.close()

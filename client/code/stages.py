@@ -1,0 +1,82 @@
+"""What an executor needs for pipelines: calls with other calls as arguments, and stages with options of their own."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from concurrent import futures
+from typing import Any, NamedTuple, TypeVar
+
+from ..connection.base_connection import BaseConnection
+from ..jobs.futures import JobFuture
+from ..jobs.inputs import Handle, Inputs, check_broker, contains, is_same_broker, replaced, with_references
+from ..jobs.spec import JobSpec
+
+T = TypeVar("T")
+
+
+def linked(connection: BaseConnection, args: Any, kwargs: Any, is_pickled: bool) -> tuple[Any, Any, Inputs | None]:
+    """Return the arguments of a call with references in place of its futures, and the call's parents.
+
+    A future whose result this broker does not have is replaced by that result. Raises InvalidArgument.
+    """
+
+    known: dict[JobFuture, Any] = {}  # A future that the arguments have twice stands for one object.
+
+    def passed(future: JobFuture) -> Any:
+        return known[future] if future in known else known.setdefault(future, of_future(future))
+
+    def of_future(handle: JobFuture) -> Any:
+        is_foreign = not is_same_broker(connection, own := handle._reader._producer._connection) or (
+            own is not connection and own.dead is not None and own.session.files is not None
+        )
+        if is_foreign and not handle.done():
+            check_broker(connection, [handle._source()])
+        return handle.result() if is_foreign else handle._as_argument()
+
+    value = replaced((args, kwargs), JobFuture, passed)
+    if not contains(value, Handle):
+        return *value, None
+    (args, kwargs), inputs = with_references(value, is_pickled)
+    check_broker(connection, inputs.sources)
+    return args, kwargs, inputs
+
+
+class Stage(futures.Executor):
+    """An executor with other options for its calls. `Executor.options` returns one."""
+
+    def __init__(self, executor: Any, options: Mapping[str, Any]) -> None:
+        self._executor, self._options = executor, options  # These may include `reuse` and `version`.
+        self._latest: tuple[JobSpec, JobSpec] | None = None  # a spec of the executor, and that spec with the options
+
+    def options(self, **options: Any) -> Stage:
+        """Return a stage with these options in addition."""
+        stage: Stage = self._executor.options(**{**self._options, **options})
+        return stage
+
+    def submit(self, fn: Callable[..., Any], /, *args: Any, **kwargs: Any) -> JobFuture:
+        """Like `Executor.submit`, with the options of this stage."""
+        future: JobFuture = self._executor.submit(WithOptions(fn, self), *args, **kwargs)
+        return future
+
+    def map(self, fn: Callable[..., T], *iterables: Iterable[Any], **options: Any) -> Iterator[T]:
+        """Like `Executor.map`, with the options of this stage."""
+        results: Iterator[T] = self._executor.map(WithOptions(fn, self), *iterables, **options)
+        return results
+
+    def starmap(self, fn: Callable[..., T], *arguments: Any, **options: Any) -> Iterator[T]:
+        """Like `Executor.starmap`, with the options of this stage."""
+        results: Iterator[T] = self._executor.starmap(WithOptions(fn, self), *arguments, **options)
+        return results
+
+    def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
+        """Do nothing, because the workers belong to the executor."""
+
+    def __repr__(self) -> str:
+        return f"{self._executor!r}.options({', '.join(f'{name}={it!r}' for name, it in self._options.items())})"
+
+
+class WithOptions(NamedTuple):
+    """A function on its way from a stage to the executor."""
+
+    function: Any
+    stage: Stage

@@ -1,0 +1,80 @@
+"""Finds the job whose failure has cancelled a later stage of a pipeline."""
+
+from __future__ import annotations
+
+import re
+from typing import Any, Final, NamedTuple
+
+from ...peers.errors import InvalidArgument, NotFound, PermissionDenied
+from ...peers.headers import BUNDLED, FROM_PARENTS, TARGET, pool_option
+from ...peers.job_status import PARENT_FAILED, JobStatus
+from ..connection.steps import Steps
+from ..session.request import Request
+from ..types.job_errors import job_failed
+from ..types.job_ids import parse_id
+
+_CAUSE: Final = re.compile(rf"{PARENT_FAILED}: (\S+/\d+) (?:is|was|has) ")
+_FRAME: Final = re.compile(r'^  File ".*", line \d+, in (\S+)$', re.MULTILINE)
+KNOWN_MAX: Final = 10_000
+
+
+class FirstError(NamedTuple):
+    """The first job of a pipeline that did not succeed. `status` is "" if only its id may be read, or is kept."""
+
+    id: str
+    status: str = ""
+    data: bytes | None = None
+    reason: str = ""
+    stage: str = ""  # the name of its task or function, if that is known
+
+    @property
+    def name(self) -> str:
+        return f"the stage {self.stage} (job {self.id})" if self.stage else f"job {self.id}"
+
+
+def failed_parent(status: str, reason: str | None) -> str | None:
+    """Return the id of the parent whose failure has cancelled a job, or None for any other job."""
+    found = _CAUSE.match(reason or "") if status == JobStatus.CANCELLED else None
+    return found and found[1]
+
+
+def info_of(id: str) -> Steps[dict[str, Any] | None]:
+    """Return the broker's details of a job, or None if the caller may not read them or the queue is gone."""
+    queue, offset = parse_id(id)
+    try:
+        info: dict[str, Any] = (yield Request("job_info", {"queue": queue, "offset": offset})).body
+    except (PermissionDenied, NotFound, InvalidArgument):
+        return None
+    return info
+
+
+def takes_results(id: str) -> Steps[bool]:
+    """Return whether a job has the results of its parents as arguments."""
+    return FROM_PARENTS in ((yield from info_of(id)) or {}).get("headers", ())
+
+
+def first_error(parent: str, known: dict[str, FirstError]) -> Steps[FirstError]:
+    """Follow the cancellations from a failed parent to the first error. `known` caches the answers by job id."""
+    if len(known) > KNOWN_MAX:
+        known.clear()
+    path: dict[str, None] = {}
+    while parent not in known:
+        path[parent], info = None, (yield from info_of(parent))
+        if info is None or not (info["reason"] or info["status"] == JobStatus.DEAD):
+            known[parent] = FirstError(parent)
+        elif (earlier := failed_parent(info["status"], info["reason"])) is None or earlier in path:
+            known[parent] = FirstError(parent, info["status"], info["error"], info["reason"], _stage_of(info))
+        else:
+            parent = earlier
+    known |= dict.fromkeys(path, known[parent])
+    return known[parent]
+
+
+def _stage_of(info: dict[str, Any]) -> str:
+    """Return the name of a job's task. The function of an executor's call is the first one in its traceback."""
+    if info["task"] == BUNDLED:
+        return str(info["headers"].get(TARGET, "")).partition(":")[2]
+    if info["task"] and not pool_option(info["task"]):
+        return str(info["task"])
+    found = _FRAME.search(job_failed("", info["error"], "").traceback)
+    return found[1] if found else ""

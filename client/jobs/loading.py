@@ -1,0 +1,190 @@
+"""Turns the outcomes of an executor's calls into their values and exceptions, at once or on request."""
+
+from __future__ import annotations
+
+import logging
+import pickle
+import threading
+import weakref
+from collections.abc import Callable
+from contextlib import suppress
+from copy import copy
+from functools import partial
+from typing import Any, BinaryIO, TypeVar
+
+from ...peers import values
+from ...peers.errors import JobFailed, NoQuorum, PenstockError, SessionExpired, Timeout
+from ...peers.large_values import MARK, MARK_AT, is_stub
+from ..connection.connection import Connection
+from ..connection.steps import Steps
+from ..large.files import files_of
+from ..large.stubs import opened_pickle, saved_whole, whole
+from ..types.job_errors import INITIALIZER_FAILED, SAVED_ERROR, is_crash, kind_of, original
+from ..types.job_ids import parse_id
+from . import namesakes
+from .first_errors import FirstError
+from .outcomes import JobOutcome
+
+log = logging.getLogger("penstock")
+
+OPEN_MAX = 200  # the most results of a closed executor that are kept as open files
+
+T = TypeVar("T")
+
+
+def broken_pool(cause: Exception) -> Exception:
+    """Return the exception that `ProcessPoolExecutor` raises when it cannot run any call."""
+    from concurrent.futures.process import BrokenProcessPool  # imported here because importing it is slow
+
+    error = BrokenProcessPool(str(cause))
+    error.__cause__ = cause
+    return error
+
+
+def process_lost(message: str, traceback: str = "", rank: int | None = None) -> JobFailed:
+    """Return an exception that is both a `JobFailed` and a `BrokenProcessPool`."""
+    from .crashes import ProcessLost
+
+    return ProcessLost(message, traceback=traceback, rank=rank)
+
+
+def _unpickled(classes: namesakes.Reached | None, load: Callable[..., Any], *arguments: Any) -> Any:
+    """Call a function that unpickles an outcome. An exception such as SystemExit must not end the calling thread."""
+    token = namesakes.reached.set(classes)  # `namesakes.using` is too slow to use for every result.
+    try:
+        return load(*arguments)
+    except BaseException as error:
+        is_ctrl_c = isinstance(error, KeyboardInterrupt) and threading.current_thread() is threading.main_thread()
+        if isinstance(error, Exception) or is_ctrl_c:
+            raise
+        raise process_lost(f"unpickling the outcome of a call raised {error!r}") from error
+    finally:
+        namesakes.reached.reset(token)
+
+
+def exception_of(outcome: JobOutcome, error: Exception, pickled: bool, classes: namesakes.Reached | None) -> Exception:
+    """Return the exception that a future raises for an outcome with this `error`. Unpickling can raise anything."""
+    raised: Exception | None = _unpickled(classes, original, outcome.data, pickled)
+    if raised is not None:
+        raised.__cause__ = error
+        return raised
+    if kind_of(outcome.data) == INITIALIZER_FAILED:
+        return broken_pool(error)
+    if isinstance(error, JobFailed) and is_crash(outcome.data, outcome.reason):
+        return process_lost(error.message, error.traceback, error.rank)
+    return error
+
+
+class Unloaded:
+    """A result that is loaded only on request, because usually only a later call needs it."""
+
+    __slots__ = ("__weakref__", "_error", "_lock", "_value", "load")
+
+    def __init__(self, load: Callable[[], Any]) -> None:
+        self.load: Callable[[], Any] | None = load
+        self._lock = threading.RLock()
+        self._value: Any = None
+        self._error: Exception | None = None
+
+    def error(self) -> Exception | None:
+        """Load the result, and return the exception that this has raised, if any."""
+        with self._lock:
+            if self.load is not None:
+                try:
+                    self._value = self.load()
+                except Exception as error:  # Unpickling can raise anything.
+                    self._error = error
+                self.load = None
+        return self._error
+
+    def value(self) -> Any:
+        if (error := self.error()) is not None:
+            raise error
+        return self._value
+
+
+class ResultLoader:
+    """Loads the results of the calls in one queue. Thread-safe."""
+
+    def __init__(self, connection: Connection, queue: str) -> None:
+        self._connection, self._queue = connection, queue
+        self._later: Connection | None = None
+        # The results that are not loaded, and that disappear with a private broker.
+        self._in_broker: weakref.WeakKeyDictionary[Unloaded, tuple[Any, ...]] = weakref.WeakKeyDictionary()
+
+    def exception_of_stage(self, first: FirstError, pickled: bool) -> Exception:
+        """Return the exception of the call that has failed first in a pipeline."""
+        outcome = JobOutcome(*parse_id(first.id), first.status, first.data, first.reason)
+        assert outcome.error is not None
+        error = exception_of(self.with_whole_error(outcome, pickled), outcome.error, pickled, None)
+        error.add_note(f"This exception comes from {first.name}, whose result the call needs.")
+        return error
+
+    def value_of(self, outcome: JobOutcome, pickled: bool, classes: namesakes.Reached | None) -> Any:
+        """Return the value of a job that is done. `classes` is set if the outcome comes from another call."""
+        if outcome.data is None or not outcome.data.startswith(MARK, MARK_AT):
+            return _unpickled(classes, pickle.loads, outcome.value) if pickled else outcome.value
+        stub, outcome = outcome.data, copy(outcome)
+        if not pickled:
+            outcome.data = self._download(partial(whole, self._queue, outcome.offset, stub))
+            return outcome.value
+        outcome._warn_of_other_code()
+        files = files_of(self._connection)
+        with opened_pickle(self._download, files, self._queue, outcome.offset, stub, classes is not None) as file:
+            return _unpickled(classes, pickle.load, file)
+
+    def with_whole_error(self, outcome: JobOutcome, pickled: bool) -> JobOutcome:
+        """Return a dead job's outcome with the whole pickle of its exception, which the job saves if it is large."""
+        if pickled and outcome.data and SAVED_ERROR.encode() in outcome.data:
+            error = values.unpack(outcome.data)
+            if bytes(error.get("pickle") or b"").endswith(SAVED_ERROR.encode()):
+                data = self._download(partial(saved_whole, outcome.queue, outcome.offset, SAVED_ERROR))
+                outcome = copy(outcome)
+                outcome.data = values.pack(error | {"pickle": values.unpack(data)}) if data else outcome.data
+        return outcome
+
+    def unloaded(self, outcome: JobOutcome, pickled: bool, classes: namesakes.Reached | None) -> Unloaded:
+        """Return the value of a job that is done, in a form that loads it on request."""
+        value, files = Unloaded(partial(self.value_of, outcome, pickled, classes)), files_of(self._connection)
+        if files is not None and is_stub(outcome.data or b"") and not (pickled and files.is_durable):
+            self._in_broker[value] = outcome, pickled, classes
+        return value
+
+    def detach(self) -> None:
+        """Let the results that are not loaded outlive a private broker. An open file needs no memory."""
+        files = files_of(self._connection)
+        for number, (value, (outcome, pickled, classes)) in enumerate([*self._in_broker.items()]):
+            with suppress(PenstockError, OSError):  # The future then raises the error when it loads the result.
+                if value.load is not None and pickled and number < OPEN_MAX:
+                    file = opened_pickle(self._download, files, self._queue, outcome.offset, outcome.data, False)
+                    value.load = partial(_load_and_close, file, classes)
+                    weakref.finalize(value, file.close)
+                    continue
+            value.error()
+
+    def _download(self, steps: Callable[[], Steps[T]]) -> T:
+        """Read a part of a large result. Keep trying during an outage, as for the outcomes themselves."""
+        while True:
+            try:
+                return (self._connection.run if self._connection.dead is None else self._run_after_close)(steps())
+            except (Timeout, NoQuorum, SessionExpired) as error:
+                if not threading.main_thread().is_alive():
+                    raise
+                log.warning("a result of %r cannot be read: %s; trying again", self._queue, error)
+
+    def _run_after_close(self, steps: Steps[T]) -> T:
+        """Read from a shared broker with a new connection, because a future outlives its executor."""
+        old = self._connection
+        if old.session.files is not None:
+            return self._connection.run(steps)
+        if self._later is None:
+            self._later = type(old)(old._endpoints, old._hello, old.retry_for_ms, old.credentials)
+            weakref.finalize(self, self._later.close)
+        return self._later.run(steps)
+
+
+def _load_and_close(file: BinaryIO, classes: namesakes.Reached | None) -> Any:
+    file.seek(0)
+    value = _unpickled(classes, pickle.load, file)
+    file.close()
+    return value

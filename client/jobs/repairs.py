@@ -1,0 +1,136 @@
+"""Retries the last jobs of a pipeline together with the failed jobs that they need.
+
+Everything is checked before the first job is retried. If a repair is interrupted, repeating it continues the work,
+because a job always waits for the latest retries of its parents.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from graphlib import TopologicalSorter
+from itertools import islice
+from typing import Any, Final
+
+from ...peers.access import MANAGE, PUSH, Grant, rights_on
+from ...peers.errors import InvalidArgument, PermissionDenied
+from ...peers.headers import FROM_PARENTS
+from ...peers.job_status import PARENT_FAILED, UNFINISHED, JobStatus
+from ..connection.operations import retry_jobs
+from ..connection.steps import AllOf, Steps
+from ..session.request import Request
+from ..types.job_ids import Span, array_id, parse_id, spans_of
+from .reruns import rerun
+
+AT_ONCE: Final = 100
+Job = tuple[str, int]
+Range = tuple[str, int, int]
+_UNCHANGED: Final = "nothing was retried"
+
+
+def is_stalled(status: str, reason: str | None) -> bool:
+    """Return whether a job was cancelled because one of its parents did not succeed."""
+    return status == JobStatus.CANCELLED and (reason or "").startswith(PARENT_FAILED)
+
+
+def plan_repair(queue: str, offsets: Sequence[int]) -> Steps[Repair]:
+    """Plan the retry of these cancelled jobs. Raises InvalidArgument or PermissionDenied, and changes nothing."""
+    plan = Repair(queue, offsets, (yield Request("whoami", {})).body if offsets else {})
+    yield from plan.add(plan.last)
+    return plan
+
+
+def _by_queue(jobs: Iterable[Any]) -> dict[str, list[int]]:
+    found: dict[str, list[int]] = {}
+    for queue, offset in sorted(jobs):
+        found.setdefault(queue, []).append(offset)
+    return found
+
+
+class Repair:
+    """The jobs to retry. `needs` has the ranges of parents of each cancelled job, and the failed jobs of each range."""
+
+    def __init__(self, queue: str, offsets: Sequence[int], caller: Mapping[str, Any]) -> None:
+        self.last, self._queue = {(queue, offset): None for offset in offsets}, queue
+        self.dead: set[Job] = set()
+        self.needs: dict[Any, list[Any]] = {}
+        self._caller = caller
+
+    def run(self, args: Mapping[str, Any]) -> Steps[list[Span]]:
+        """Retry the jobs, parents first, and return the new last jobs. Only those get the `args` of `job_rerun`."""
+        for name, some in _by_queue(self.dead).items():
+            yield from retry_jobs(name, spans_of(some), args["fresh"], tells=False)
+        order, new = TopologicalSorter(self.needs), dict[int, int]()
+        order.prepare()
+        while ready := order.get_ready():
+            jobs = [it for it in ready if len(it) == 2 and it in self.needs]
+            for name, some in _by_queue(it for it in jobs if it not in self.last).items():
+                yield from rerun(name, some, {"fresh": args["fresh"]})
+            own = sorted(it[1] for it in jobs if it in self.last)
+            spans = yield from rerun(self._queue, own, args)
+            new |= zip(own, (at for first, count in spans for at in range(first, first + count)), strict=True)
+            order.done(*ready)
+        return spans_of([new[offset] for _, offset in self.last])
+
+    def add(self, jobs: Iterable[Job]) -> Steps[None]:
+        """Add these jobs, and all failed jobs that they need."""
+        waiting = {*jobs}
+        while some := [*islice(waiting, AT_ONCE)]:
+            requests = [Request("job_info", {"queue": queue, "offset": offset}) for queue, offset in some]
+            yield AllOf(requests)
+            for job, request in zip(some, requests, strict=True):
+                self._check(job, info := request.body)
+                if info["status"] == JobStatus.DEAD:
+                    self.dead.add(job)
+                    continue
+                self.needs[job] = [(*parents,) for parents in info["parents"]]
+                for parents in self.needs[job]:
+                    if parents not in self.needs:
+                        self.needs[parents] = yield from _failed(parents, FROM_PARENTS in info["headers"])
+                        waiting.update(it for it in self.needs[parents] if it not in self.needs and it not in self.dead)
+            waiting.difference_update(some)
+
+    def _check(self, job: Job, info: Mapping[str, Any]) -> None:
+        id = f"{job[0]}/{job[1]}"
+        if not self._may_retry(job[0], info["user"]):
+            raise PermissionDenied(
+                f"job {id} has to run again, and you may not retry it", f"{_UNCHANGED}; ask its owner"
+            )
+        if info["size"] is None:
+            raise InvalidArgument(
+                f"job {id} has to run again, but its arguments are no longer kept",
+                f"{_UNCHANGED}; submit the jobs again",
+            )
+
+    def _may_retry(self, queue: str, user: str | None) -> bool:
+        caller = self._caller
+        enough = {MANAGE, PUSH} if user == caller["user"] else {MANAGE}
+        limits = [] if caller["user"] is None else [it for it in (caller["grants"], caller["scope"]) if it is not None]
+        return all(enough & rights_on(queue, map(Grant.parse, grants)) for grants in limits)
+
+
+def _failed(parents: Range, needs_results: bool) -> Steps[list[Job]]:
+    """Return the latest retries of the jobs in a range that have to run again. Raises an error if one cannot."""
+    (queue, at, count), offsets, found = parents, list[int](), list[Job]()
+    try:
+        while at < parents[1] + count:
+            body = (yield Request("job_ranges", {"queue": queue, "offset": at, "count": parents[1] + count - at})).body
+            others = [it for it in body["ranges"] if it[2] != JobStatus.DONE and it[2] not in UNFINISHED]
+            offsets += [offset for first, some, *_ in others for offset in range(first, first + some)]
+            at = body["next"]
+    except PermissionDenied:
+        id = array_id(queue, [parents[1:]])
+        raise PermissionDenied(f"the jobs need {id}, which you may not read", f"{_UNCHANGED}; ask its owner") from None
+    while some := offsets[-AT_ONCE:]:
+        del offsets[-AT_ONCE:]
+        for info in (yield Request("job_status", {"queue": queue, "offsets": some})).body["jobs"]:
+            status, reason, id = info["status"], info.get("reason"), f"{queue}/{info['offset']}"
+            if info.get("retried_as") and (retry := parse_id(info["retried_as"]))[0] == queue:
+                offsets.append(retry[1])
+            elif status == JobStatus.DEAD or is_stalled(status, reason):
+                found.append((queue, info["offset"]))
+            elif status == JobStatus.CANCELLED:
+                hint = f"{_UNCHANGED}; first run `penstock job retry {id} --status cancelled`"
+                raise InvalidArgument(f"the jobs need job {id}, which was cancelled by hand", hint)
+            elif status != JobStatus.DONE and status not in UNFINISHED and (reason or needs_results):
+                raise InvalidArgument(f"the jobs need job {id}, which has expired", f"{_UNCHANGED}; submit them again")
+    return found

@@ -1,0 +1,149 @@
+"""Loads the results of a job's parents where its arguments refer to them. `client/jobs/inputs.py` is the other side."""
+
+from __future__ import annotations
+
+import pickle
+from bisect import bisect_right
+from collections.abc import Iterator, Mapping
+from functools import partial
+from itertools import accumulate, groupby
+from typing import TYPE_CHECKING, Any, Final
+
+from ...client.connection.steps import AllOf, Deadline, Steps
+from ...client.jobs.array_reading import ArrayReading
+from ...client.jobs.decoders import Decoders
+from ...client.jobs.inputs import CLASSES, contains, replaced
+from ...client.jobs.outcomes import JobOutcome, fetch_large
+from ...client.large.files import files_of
+from ...client.large.stubs import opened_pickle
+from ...client.session.request import Request
+from ...client.types.job_ids import spans_of
+from ...peers.errors import InvalidArgument, NotFound, PermissionDenied
+from ...peers.headers import AFTER, client_header
+from ...peers.job_status import JobStatus
+from ...peers.large_values import is_stub
+from ...peers.values import ParentValue, is_marked, unpack_marked
+from .current_job import running_call
+from .job_metadata import Headers
+from .saved_values import JobOrigin
+
+if TYPE_CHECKING:
+    from .signature import Signature
+
+FEW: Final = 16  # Up to this many parents of one queue are read with a request each, which saves a round trip.
+Job = tuple[str, int]
+
+
+class ParentValues:
+    """The results of one job's parents. A result that the arguments have twice is one object, as in a plain call."""
+
+    def __init__(self, origin: JobOrigin, headers: Headers, references: list[ParentValue]) -> None:
+        self._origin, self._parents = origin, client_header(headers, AFTER) or ()
+        self._starts = [*accumulate((count for _, _, count in self._parents), initial=0)]
+        self._outcomes: dict[Job, JobOutcome] = {}
+        self._values: dict[Job, Any] = {}
+        self._lists: dict[int, list[Any]] = {}  # by the `id` of their references
+        wanted = sorted({job for reference in references for job in self._jobs(reference)})
+        try:
+            for queue, jobs in groupby(wanted, lambda job: job[0]):
+                found = origin.read(partial(_read, queue, [offset for _, offset in jobs]))
+                self._outcomes |= {(queue, outcome.offset): outcome for outcome in found}
+        except (NotFound, PermissionDenied) as error:
+            raise InvalidArgument(f"the pool cannot read the result of a parent: {error.message}", error.hint) from None
+
+    def _jobs(self, reference: ParentValue) -> Iterator[Job]:
+        first, count = self._starts[-1] + reference.place, 1 if reference.number is None else reference.number
+        if count and not 0 <= first <= self._starts[-1] - count:
+            raise InvalidArgument(f"an argument is {reference}, but the job lacks that parent", "submit the job again")
+        for place in range(first, first + count):
+            at = bisect_right(self._starts, place) - 1
+            yield self._parents[at][0], self._parents[at][1] + place - self._starts[at]
+
+    def value(self, reference: ParentValue, is_rebuilt: bool = False) -> Any:
+        """Return what a reference stands for. With `is_rebuilt`, the caller converts it to an annotated type."""
+        jobs = [*self._jobs(reference)]
+        outcomes = [self._outcomes[job] for job in jobs if job not in self._values]
+        if not reference.is_pickled and outcomes:
+            self._origin.read(lambda client: client._run(_with_types(outcomes)))
+        for outcome in outcomes:
+            if (error := outcome.error) is not None:
+                raise InvalidArgument(f"an argument is the result of a job that has none: {error.message}") from error
+            load = self._unpickled if reference.is_pickled else partial(_unpacked, is_rebuilt)
+            self._values[outcome.queue, outcome.offset] = load(outcome)
+        if reference.number is None:
+            return self._values[jobs[0]]
+        return self._lists.setdefault(id(reference), [self._values[job] for job in jobs])
+
+    def _unpickled(self, outcome: JobOutcome) -> Any:
+        if outcome.data is None or not is_stub(outcome.data):
+            return pickle.loads(outcome.value)
+        files = files_of(self._origin.client._connection)
+
+        def run(steps: Any) -> Any:
+            return self._origin.read(lambda client: client._run(steps()))
+
+        with opened_pickle(run, files, outcome.queue, outcome.offset, outcome.data, is_old=True) as file:
+            return pickle.load(file)
+
+
+def _read(queue: str, offsets: list[int], client: Any) -> list[JobOutcome]:
+    found: list[JobOutcome] = client._run(_outcomes(queue, offsets))
+    return found
+
+
+def _outcomes(queue: str, offsets: list[int]) -> Steps[list[JobOutcome]]:
+    """Read the outcomes of finished jobs. Large results stay stubs."""
+    if len(offsets) <= FEW:
+        yield AllOf(requests := [Request("job_result", {"queue": queue, "offset": at}) for at in offsets])
+        return [JobOutcome.from_answer(queue, *each) for each in zip(offsets, requests, strict=True)]
+    reading, found = ArrayReading(queue, spans_of(offsets), Deadline(None)), list[JobOutcome]()
+    reading.keeps_stubs = True
+    while not reading.over:
+        found += yield from reading.more()
+    return found
+
+
+def _with_types(outcomes: list[JobOutcome]) -> Steps[None]:
+    """Download the large results among the outcomes of one queue, and give the outcomes the decoders of their tasks."""
+    yield from fetch_large(outcomes)
+    done = sorted((it for it in outcomes if it.status == JobStatus.DONE), key=lambda it: it.offset)
+    yield from Decoders(outcomes[0].queue, typed=True).attach(done)
+
+
+def _unpacked(is_rebuilt: bool, outcome: JobOutcome) -> Any:
+    try:
+        return outcome.value
+    except InvalidArgument as error:
+        if is_rebuilt and outcome.data and is_marked(outcome.data):
+            return unpack_marked(outcome.data)
+        error.hint = "import the parent's task in the pool, or annotate the parameter with the type of the result"
+        raise
+
+
+def for_function(args: Any, kwargs: Mapping[str, Any], headers: Headers, may_unpickle: bool) -> tuple[Any, Any]:
+    """Return the arguments of an executor's call with the results of its parents in place of the references."""
+    call = args, {name: value for name, value in kwargs.items() if name != CLASSES}
+    found: tuple[Any, Any] = replaced(call, ParentValue, _parents_of(call, headers, may_unpickle).value)
+    return found
+
+
+def for_task(
+    arguments: Mapping[str, Any], headers: Headers, signature: Signature | None, origin: JobOrigin | None
+) -> dict[str, Any]:
+    """Return the arguments of a task that refer to its parents, with the results in place of the references."""
+    parents, found = _parents_of(arguments, headers, False, origin), {}
+    for name, value in arguments.items():
+        if contains(value, ParentValue):
+            is_rebuilt = signature is not None and signature._hint_of(name) is not None
+            found[name] = replaced(value, ParentValue, partial(parents.value, is_rebuilt=is_rebuilt))
+    return found if signature is None or not signature.converts else signature.from_plain(found, is_json=False)
+
+
+def _parents_of(value: Any, headers: Headers, may_unpickle: bool, origin: JobOrigin | None = None) -> ParentValues:
+    running, references = running_call(), dict[int, ParentValue]()
+    origin = origin if running is None else running.origin
+    assert origin is not None
+    replaced(value, ParentValue, lambda reference: references.setdefault(id(reference), reference))
+    if not may_unpickle and any(reference.is_pickled for reference in references.values()):
+        raise InvalidArgument("an argument is a pickled result, but the call is not pickled")
+    return ParentValues(origin, headers, [*references.values()])
