@@ -117,9 +117,11 @@ class Files(NamedTuple):
 
     def verify(self, id: str) -> None:
         """Delete a file that does not match its checksum, so that its call runs again, and raise NotFound."""
+        if name_of(id).startswith(UNCHECKED):
+            return
         with open(path := self.path_of(id), "rb", buffering=0) as file:
             found = checksum_of(iter(lambda: file.read(BLOCK_BYTES), b""))
-        if not name_of(id).startswith((found, UNCHECKED)):
+        if not name_of(id).startswith(found):
             os.unlink(path)
             raise NotFound(f"the stored result in {path} is damaged", "run the program again to compute it again")
 
