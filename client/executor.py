@@ -309,8 +309,13 @@ class Executor(futures.Executor):
         reached: namesakes.Reached = {}
         future = as_future(self._submit_reusing(spec, fn, None, deque(), [(args, kwargs)], reached=reached)[0])
         code = {cls: None for some in reached.values() for cls, _ in some.values()}
-        if contains((args, kwargs), Handle):
-            code |= with_references((args, kwargs), is_pickled=True)[1].classes
+        inputs = with_references((args, kwargs), is_pickled=True)[1] if contains((args, kwargs), Handle) else None
+        if spec.reuse.version is not None and self._reuser is not None:
+            function = fn.func if type(fn) is partial else fn
+            function = spec.source.function if spec.source else function
+            future._versioned = [function, *code, *(inputs.versioned if inputs else ())]
+            code |= self._reuser.classes_of(function)
+        code |= inputs.classes if inputs else {}
         future._code = code, [*self._maker.latest_roots.values()] if self._maker else ()
         return future
 

@@ -31,7 +31,7 @@ def linked(connection: BaseConnection, args: Any, kwargs: Any, is_pickled: bool)
         )
         if is_foreign and not handle.done():
             check_broker(connection, [handle._source()])
-        return handle.result() if is_foreign else handle._as_argument()
+        return handle._unchanged_result() if is_foreign else handle._as_argument()
 
     value = replaced((args, kwargs), JobFuture, passed)
     if not contains(value, Handle):

@@ -99,7 +99,9 @@ class JobFuture(Handle, Future[Any]):
     _is_input = False  # true if a later call takes the result, which the program then loads only on request
     _is_spent = False  # true if the broker may delete the result as soon as the future has it
     _is_of_map = False  # true if the program never sees this future, so that it cannot become an argument
-    _original: JobOutcome | None = None  # a small outcome that the broker may have deleted
+    _original: JobOutcome | None = None  # the outcome, if keeping it costs little memory
+    _is_read = False  # true once the program has the result, and may change it
+    _versioned: Collection[Any] = ()  # see `Source`
     _has_inputs = False  # true if the call takes the results of other calls
     _code: Sequence[Collection[Any]] = ()  # what the call has sent, including the classes that its result may have
     _is_withdrawn = False  # true once the program has tried to cancel the call
@@ -129,7 +131,7 @@ class JobFuture(Handle, Future[Any]):
     def result(self, timeout: float | None = None) -> Any:
         """Wait for the call, and return its result or raise its exception, as `concurrent.futures.Future` does."""
         try:
-            value = super().result(timeout)
+            value, self._is_read = super().result(timeout), True
             return value.value() if type(value) is Unloaded else value
         finally:
             del self  # The exception's traceback would otherwise keep this future alive.
@@ -148,7 +150,7 @@ class JobFuture(Handle, Future[Any]):
     def _source(self) -> Source:
         classes = [it for some in self._code for it in some if isinstance(it, type) and _is_of_script(it)]
         reader, spans = self._reader, [(self._receipt.wait(), 1)]
-        return Source(reader._producer._connection, reader.queue, spans, False, self._pickled, classes)
+        return Source(reader._producer._connection, reader.queue, spans, False, self._pickled, classes, self._versioned)
 
     def _as_argument(self) -> Any:
         """Return this future, and keep its result in the broker for a later call.
@@ -160,12 +162,21 @@ class JobFuture(Handle, Future[Any]):
         if self._is_input:
             return self
         wait([self])
-        if self.cancelled() or self.exception() is not None:
-            return self
-        if self._original is not None:  # The program may have changed its own copy.
-            return self._reader.loader.value_of(self._original, self._pickled, self._classes)
-        warn_once("a call gets this program's copy of a future's result, with any changes, because TMPDIR lacks space")
-        return self.result()
+        return self if self.cancelled() or self.exception() is not None else self._unchanged_result()
+
+    def _unchanged_result(self) -> Any:
+        """Return the result as the call has returned it, or warn if only the copy that the program has read is left."""
+        if self._original is not None and self._is_read:
+            with suppress(PenstockError):  # A large result may have been deleted.
+                return self._reader.loader.value_of(self._original, self._pickled, self._classes)
+        was_read, value = self._is_read, self.result()
+        if was_read and type(value) not in (str, bytes):
+            warn_once(
+                "a call gets this program's copy of a future's result, with any changes, because the original is gone: "
+                "pass future.result() to say that you want this"
+            )
+        self._is_read = was_read
+        return value
 
     def cancel(self) -> bool:
         """Cancel the call, and return whether it is cancelled. This fails once a pool has leased the job.
@@ -191,6 +202,8 @@ class JobFuture(Handle, Future[Any]):
             self._end_cancelled()
             return
         outcome._unpack = self._unpack
+        if not self._is_of_map and (self._is_input or len(outcome.data or b"") < COPIED_BYTES):
+            self._original = outcome
         error: Exception | None = outcome.error
         try:
             if error is None:
@@ -612,9 +625,8 @@ class FutureReader:
 
     def _spend(self, future: JobFuture, outcome: JobOutcome, has_saved: bool) -> bool:
         """Return whether the broker may delete a result once its future has it. The caller holds the lock."""
-        if not (future._is_input or future._is_of_map) and len(outcome.data or b"") < COPIED_BYTES:
-            future._original = None if is_stub(outcome.data or b"") else outcome
-        may_be_needed = not future._is_of_map and future._original is None
+        data = outcome.data or b""
+        may_be_needed = not future._is_of_map and (len(data) >= COPIED_BYTES or is_stub(data))
         if future._is_input or (may_be_needed and self.spent.has_room(outcome)):
             self.spent.keep_for(future, outcome, has_saved)
         else:

@@ -7,6 +7,7 @@ if a retry replaces each parent by that parent's latest retry.
 from __future__ import annotations
 
 import gc
+from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from copy import copy
 from itertools import pairwise
@@ -30,7 +31,10 @@ _LEAVES: Final = frozenset({type(None), bool, int, float, str, bytes})
 
 
 class Source(NamedTuple):
-    """The jobs behind an argument. `classes` are those of the script that their pickled results may refer to."""
+    """The jobs behind an argument. `classes` are those of the script that their pickled results may refer to.
+
+    `versioned` has the functions and classes whose code a `version` has left out of the keys of these jobs.
+    """
 
     connection: BaseConnection
     queue: str
@@ -38,6 +42,7 @@ class Source(NamedTuple):
     is_array: bool = False
     is_pickled: bool = False
     classes: Collection[type] = ()
+    versioned: Collection[Any] = ()
 
 
 class Handle:
@@ -59,6 +64,10 @@ class Inputs(NamedTuple):
     @property
     def classes(self) -> dict[type, None]:
         return {cls: None for source in self.sources for cls in source.classes}
+
+    @property
+    def versioned(self) -> list[Any]:
+        return [*{id(code): code for source in self.sources for code in source.versioned}.values()]
 
 
 def contains(value: Any, kind: type) -> bool:
@@ -118,8 +127,13 @@ def with_references(value: Any, is_pickled: bool = False) -> tuple[Any, Inputs]:
 
     Raises InvalidArgument. `is_pickled` says whether the call may unpickle the results of its parents.
     """
-    handles: dict[int, Handle] = {}
-    replaced(value, Handle, lambda handle: handles.setdefault(id(handle), handle))
+    handles, uses = dict[int, Handle](), Counter[int]()
+
+    def note(handle: Handle) -> Handle:
+        uses[id(handle)] += 1
+        return handles.setdefault(id(handle), handle)
+
+    replaced(value, Handle, note)
     sources = {key: handle._source() for key, handle in handles.items()}
     if not is_pickled and any(source.is_pickled for source in sources.values()):
         raise InvalidArgument(
@@ -148,7 +162,7 @@ def with_references(value: Any, is_pickled: bool = False) -> tuple[Any, Inputs]:
         """Return one reference for a list of consecutive jobs, which keeps the body of a wide call small."""
         some = [sources[id(item)] for item in items]
         kinds = {(it.queue, it.is_array, it.is_pickled) for it in some}
-        if kinds != {(some[0].queue, False, some[0].is_pickled)}:
+        if kinds != {(some[0].queue, False, some[0].is_pickled)} or any(uses[id(item)] > 1 for item in items):
             return None
         if any(one.spans[0][0] + 1 != other.spans[0][0] for one, other in pairwise(some)):
             return None

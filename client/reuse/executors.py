@@ -7,6 +7,7 @@ import os
 import pickle
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from itertools import groupby, islice, starmap, zip_longest
 from operator import itemgetter
@@ -22,6 +23,7 @@ from ..code.stages import linked
 from ..code.surroundings import matching_files, named_variables, script
 from ..connection.operations import forget_jobs
 from ..connection.steps import Steps
+from ..jobs import namesakes
 from ..jobs.futures import JobFuture
 from ..jobs.inputs import Handle, Inputs, check_broker, contains, origins
 from ..jobs.spec import Arguments
@@ -110,6 +112,7 @@ class Reuser:
         for args, kwargs, inputs in starmap(link, calls):
             try:
                 digests = fingerprint.of_arguments(args, kwargs, bool(earlier))
+                of_parents = self._code_of_parents(inputs) if inputs and version is None else b""
             except Doubt as doubt:
                 stored.warn(name, doubt)
                 yield Planned(None, partial(make, args, kwargs, inputs), not is_lazy, str(doubt))
@@ -121,10 +124,27 @@ class Reuser:
             if inputs is None:
                 id, earlier_id = ids_of(prefix, earlier, digests)
             else:
-                id, earlier_id = ids_of(prefix + reader._run(origins(spec.queue, inputs.sources)), b"", digests)
+                of_parents += reader._run(origins(spec.queue, inputs.sources))
+                id, earlier_id = ids_of(prefix + of_parents, b"", digests)
             yield Planned(id, partial(make, args, kwargs, inputs), is_fixed, "", earlier_id)
             if not is_fixed:
                 fingerprint.forget_arguments()
+
+    def classes_of(self, function: Any) -> dict[Any, None]:
+        """Return the classes that a function with a `version` can reach, and that its reused result may have."""
+        reached: namesakes.Reached = {}
+        with namesakes.using(reached), suppress(Doubt):  # A child without a `version` warns of the same doubt.
+            Fingerprint(function, self._scope(None))
+        return {cls: None for some in reached.values() for cls, _ in some.values()}
+
+    def _code_of_parents(self, inputs: Inputs) -> bytes:
+        """Return a digest of what parents with a `version` can reach, because their results may bring those classes."""
+        found = b""
+        for code in inputs.versioned:
+            parts = Fingerprint(code, self._scope(None), "a parent").parts
+            is_class = isinstance(code, type)  # The statements of a parent's own function cannot reach its children.
+            found += digest_of_parts({name: it for name, it in parts.items() if is_class or name != "a parent"})
+        return found
 
     def _scope(self, version: str | None) -> Scope:
         calls, read = self._calls, self._maker.sources if self._calls.is_pickled else loaded_sources

@@ -35,14 +35,13 @@ Job = tuple[str, int]
 
 
 class ParentValues:
-    """The results of one job's parents. A result that the arguments have twice is one object, as in a plain call."""
+    """The results of one job's parents. A future that a pickled call has twice is one object, as in a plain call."""
 
     def __init__(self, origin: JobOrigin, headers: Headers, references: list[ParentValue]) -> None:
         self._origin, self._parents = origin, client_header(headers, AFTER) or ()
         self._starts = [*accumulate((count for _, _, count in self._parents), initial=0)]
         self._outcomes: dict[Job, JobOutcome] = {}
-        self._values: dict[Job, Any] = {}
-        self._lists: dict[int, list[Any]] = {}  # by the `id` of their references
+        self._values: dict[int, Any] = {}  # by the `id` of their references
         wanted = sorted({job for reference in references for job in self._jobs(reference)})
         try:
             for queue, jobs in groupby(wanted, lambda job: job[0]):
@@ -61,18 +60,15 @@ class ParentValues:
 
     def value(self, reference: ParentValue, is_rebuilt: bool = False) -> Any:
         """Return what a reference stands for. With `is_rebuilt`, the caller converts it to an annotated type."""
-        jobs = [*self._jobs(reference)]
-        outcomes = [self._outcomes[job] for job in jobs if job not in self._values]
-        if not reference.is_pickled and outcomes:
-            self._origin.read(lambda client: client._run(_with_types(outcomes)))
-        for outcome in outcomes:
-            if (error := outcome.error) is not None:
+        if id(reference) not in self._values:
+            outcomes = [self._outcomes[job] for job in self._jobs(reference)]
+            if not reference.is_pickled and outcomes:
+                self._origin.read(lambda client: client._run(_with_types(outcomes)))
+            for error in filter(None, (outcome.error for outcome in outcomes)):
                 raise InvalidArgument(f"an argument is the result of a job that has none: {error.message}") from error
-            load = self._unpickled if reference.is_pickled else partial(_unpacked, is_rebuilt)
-            self._values[outcome.queue, outcome.offset] = load(outcome)
-        if reference.number is None:
-            return self._values[jobs[0]]
-        return self._lists.setdefault(id(reference), [self._values[job] for job in jobs])
+            loaded = [*map(self._unpickled if reference.is_pickled else partial(_unpacked, is_rebuilt), outcomes)]
+            self._values[id(reference)] = loaded[0] if reference.number is None else loaded
+        return self._values[id(reference)]
 
     def _unpickled(self, outcome: JobOutcome) -> Any:
         if outcome.data is None or not is_stub(outcome.data):

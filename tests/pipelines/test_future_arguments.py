@@ -50,6 +50,8 @@ for _ in range(RUNS):
         for size in (3, 3_000, 300_000):  # A change to the program's copy of a result never reaches a later call.
             (numbers := executor.submit(list, range(size))).result(100).clear()
             assert executor.options(reuse=False).submit(len, numbers).result(100) == size
+        (one := executor.submit(list)).result(100)
+        assert not executor.submit(lambda a, b: a is b, one, executor.submit(list)).result(100)
         assert executor.submit(lambda a, b: a is b, *[futures[1:4]] * 2).result(100)
     assert np.array_equal(inner.result().values, large.values) and inner.exception() is None
 """
@@ -109,6 +111,8 @@ def test_the_last_call_raises_the_first_exception_and_misplaced_futures_are_refu
             assert "2 pending" not in repr(other) and "pending" in repr(running)
             open("go", "w").close()
             assert other.submit(repr, running.result() or running).result() == "None"
+            (numbers := executor.submit(list, range(3))).result().clear()
+            assert other.submit(len, numbers).result() == 3
     """)
 
 
@@ -192,6 +196,33 @@ def test_a_study_runs_only_the_stages_that_a_change_reaches(desk):
     desk.write("a", "300")
     value, runs = run("max")
     assert (value, [name for name in runs if name != "load"]) == (600, ["combine", "fit", "prepare"])
+
+
+@pytest.mark.parametrize("home", ["script", "module"])
+def test_the_version_of_a_parent_does_not_hide_an_edit_of_the_class_of_its_result(desk, home):
+    def run(factor, comment):
+        model = f"class Model:\n    def predict(self):\n        return {factor}\n"
+        desk.write("model.py", model)
+        return desk.python(
+            (model if home == "script" else "from model import Model\n")
+            + f"""
+import penstock
+
+def fit():
+    print("fit", {comment!r}[:0], flush=True)
+    return Model()
+
+def predict(model):
+    print("predict", flush=True)
+    return model.predict()
+
+with penstock.Executor.local("study", max_workers=1) as executor:
+    pinned = executor.options(version="1")
+    print(executor.submit(predict, pinned.submit(lambda it: it, pinned.submit(fit))).result())
+"""
+        ).stdout.split()
+
+    assert [run(2, "a"), run(2, "b"), run(300, "b")] == [["fit", "predict", "2"], ["2"], ["predict", "300"]]
 
 
 def test_progress_counts_done_failed_and_reused_calls(desk):
