@@ -313,8 +313,8 @@ class Executor(futures.Executor):
         if spec.reuse.version is not None and self._reuser is not None:
             function = fn.func if type(fn) is partial else fn
             function = spec.source.function if spec.source else function
-            future._versioned = [function, *code, *(inputs.versioned if inputs else ())]
             code |= self._reuser.classes_of(function)
+            future._versioned = [function, *code, *(inputs.versioned if inputs else ())]
         code |= inputs.classes if inputs else {}
         future._code = code, [*self._maker.latest_roots.values()] if self._maker else ()
         return future

@@ -122,6 +122,15 @@ def _changed(container: Any, changes: Mapping[Any, Any]) -> Any:
     return getattr(container, "_make", type(container))(made) if isinstance(container, tuple) else made
 
 
+def repeats_in(value: Any) -> bytes:
+    """Describe which places in `value` hold the same handle, whose result is one object. Return b"" if none do."""
+    seen: list[int] = []
+    if contains(value, Handle):
+        replaced(value, Handle, lambda handle: seen.append(id(handle)))
+    numbers = {key: number for number, key in enumerate(dict.fromkeys(seen))}
+    return b"" if len(numbers) == len(seen) else repr([numbers[key] for key in seen]).encode()
+
+
 def with_references(value: Any, is_pickled: bool = False) -> tuple[Any, Inputs]:
     """Return `value` with references in place of its handles, and the parents that they refer to.
 

@@ -6,10 +6,10 @@ import logging
 import os
 import pickle
 import re
+import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from functools import partial
-from itertools import groupby, islice, starmap, zip_longest
+from itertools import groupby, islice, zip_longest
 from operator import itemgetter
 from typing import Any
 
@@ -25,7 +25,7 @@ from ..connection.operations import forget_jobs
 from ..connection.steps import Steps
 from ..jobs import namesakes
 from ..jobs.futures import JobFuture
-from ..jobs.inputs import Handle, Inputs, check_broker, contains, origins
+from ..jobs.inputs import Handle, Inputs, check_broker, contains, origins, repeats_in
 from ..jobs.spec import Arguments
 from ..jobs.support import warn_once
 from ..session.request import Request
@@ -109,7 +109,8 @@ class Reuser:
             spec = spec.with_headers({STUDY: self._study.list_stamps(stamps.values()) if stamps else ""})
         spec = spec.with_headers({RECORDED: record_key(prefix, version, bool(self._files))})
         stored.viewpoint = Viewpoint(name, self._maker._program._directory, self._calls.is_local)
-        for args, kwargs, inputs in starmap(link, calls):
+        for call in calls:
+            args, kwargs, inputs = link(*call)
             try:
                 digests = fingerprint.of_arguments(args, kwargs, bool(earlier))
                 of_parents = self._code_of_parents(inputs) if inputs and version is None else b""
@@ -117,14 +118,15 @@ class Reuser:
                 stored.warn(name, doubt)
                 yield Planned(None, partial(make, args, kwargs, inputs), not is_lazy, str(doubt))
                 continue
+            of_parents += b"" if args is call[0] and kwargs is call[1] else repeats_in(call)
             is_fixed = not is_lazy
             # The user's iterator may change an argument for the next call. A copy lets this call wait for its lookup.
             if is_lazy and digests.is_plain and len(data := pickle.dumps((args, kwargs))) <= COPIED_BYTES:
                 (args, kwargs), is_fixed = pickle.loads(data), True
-            if inputs is None:
+            of_parents += reader._run(origins(spec.queue, inputs.sources)) if inputs else b""
+            if inputs is None and not of_parents:
                 id, earlier_id = ids_of(prefix, earlier, digests)
             else:
-                of_parents += reader._run(origins(spec.queue, inputs.sources))
                 id, earlier_id = ids_of(prefix + of_parents, b"", digests)
             yield Planned(id, partial(make, args, kwargs, inputs), is_fixed, "", earlier_id)
             if not is_fixed:
@@ -133,9 +135,16 @@ class Reuser:
     def classes_of(self, function: Any) -> dict[Any, None]:
         """Return the classes that a function with a `version` can reach, and that its reused result may have."""
         reached: namesakes.Reached = {}
-        with namesakes.using(reached), suppress(Doubt):  # A child without a `version` warns of the same doubt.
-            Fingerprint(function, self._scope(None))
-        return {cls: None for some in reached.values() for cls, _ in some.values()}
+        try:
+            with namesakes.using(reached):
+                Fingerprint(function, self._scope(None))
+            found = [cls for some in reached.values() for cls, _ in some.values()]
+        except Doubt:  # The function may use any class of the script.
+            found = [*vars(sys.modules["__main__"]).values()]
+        classes = [it for it in found if isinstance(it, type) and it.__module__ == "__main__"]
+        for cls in classes:  # The loop also visits the classes that it appends.
+            classes += [it for it in type.__subclasses__(cls) if it.__module__ == "__main__"]
+        return dict.fromkeys(classes)
 
     def _code_of_parents(self, inputs: Inputs) -> bytes:
         """Return a digest of what parents with a `version` can reach, because their results may bring those classes."""

@@ -225,6 +225,43 @@ with penstock.Executor.local("study", max_workers=1) as executor:
     assert [run(2, "a"), run(2, "b"), run(300, "b")] == [["fit", "predict", "2"], ["2"], ["predict", "300"]]
 
 
+@pytest.mark.parametrize("lookup", ["Base.__subclasses__()[0]", "globals()['Model']"])
+def test_a_versioned_parent_may_find_the_class_of_its_result_at_run_time(desk, lookup):
+    def run(factor):
+        return desk.python(f"""
+            import penstock
+
+            class Base: ...
+
+            class Model(Base):
+                def predict(self):
+                    return {factor}
+
+            def fit():
+                return {lookup}()
+
+            with penstock.Executor.local("study", max_workers=1) as executor:
+                print(executor.submit(lambda it: it.predict(), executor.options(version="1").submit(fit)).result())
+        """).stdout.strip()
+
+    assert [run(2), run(2), run(300)] == ["2", "2", "300"]
+
+
+def test_a_study_tells_one_future_given_twice_from_two_futures_with_equal_results(desk):
+    desk.python("""
+        import penstock
+
+        def are_one(a, b):
+            return a is b
+
+        with penstock.Executor.local("study", max_workers=1) as study, penstock.Executor.local(max_workers=1) as other:
+            for source in (study, other):
+                (one := source.submit(list)).result()
+                (two := source.submit(list)).result()
+                assert [study.submit(are_one, one, each).result() for each in (one, two)] == [True, False]
+    """)
+
+
 def test_progress_counts_done_failed_and_reused_calls(desk):
     done = desk.python("""
         import penstock
