@@ -112,6 +112,10 @@ bench-peers: $(READY) ## Compare Penstock with the job systems and brokers that 
 	@echo
 	@PYTHONPATH=benchmarks $(BIN)/python -P -m brokers --rounds $(ROUNDS)
 
+bench-slurm: $(READY) ## Compare Executor.cluster with submitit and dask-jobqueue on a two-node Slurm. It needs root.
+	@$(INSTALL) --group peers
+	@PYTHONPATH=benchmarks:tests $(BIN)/python -P -m on_slurm --rounds $(ROUNDS)
+
 bench-stalls: $(READY) ## Measure how long the broker's own work delays a message, and what an idle broker costs.
 	@PYTHONPATH=benchmarks $(BIN)/python -P -m stalls
 

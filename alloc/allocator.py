@@ -25,7 +25,7 @@ class Allocator:
 
     - `manager` is "slurm" or "pbs". `options` are extra options for sbatch or qsub.
     - `queues` are values for `penstock pool start --queue`, such as "sim=3". `pool` holds extra options for that
-      command.
+      command. The allocator of `Executor.cluster` has no queues, because it starts its pools in its own way.
     - `tasks` names the modules with the tasks, separated by commas. `folder` is the directory that contains them.
     - `time_ms` and `nodes` are the duration and size of one allocation.
     - `layout` is "nodes" for one pool per node, or "world" for one pool across all nodes.
@@ -86,7 +86,11 @@ class Allocator:
                 "cpus is missing",
                 "PBS requires the number of CPUs per node",
             ),
-            (self.manager == "pbs" and self.nodes > 1, all_nodes, "with PBS, use one node per allocation"),
+            (
+                self.manager == "pbs" and self.nodes > 1 and bool(self.queues),
+                all_nodes,
+                "with PBS, use one node per allocation",
+            ),
         ]
 
     @property

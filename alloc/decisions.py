@@ -10,7 +10,7 @@ from typing import Final
 from .allocation import CANCELLED, ENDED, SUBMITTING, WAITING, Allocation, followed
 from .allocator import ACTIVE, ENDING, REMOVED, Allocator
 from .demand import longest_s, nodes_for, shares_of
-from .learned import AllocatorRecords, Learned, Seen, learn, misfit
+from .learned import AllocatorRecords, Learned, Seen, estimated, learn, misfit
 
 # Allocations that are still waiting for nodes are cancelled once they have not been needed for this long.
 SPARE_MS: Final = 60_000
@@ -67,28 +67,30 @@ def decide(records: AllocatorRecords, seen: Seen) -> Decision:
     )
 
 
-def missing_nodes(allocator: Allocator, learned: Learned, allocations: Sequence[Allocation], seen: Seen) -> int:
+def missing_nodes(
+    allocator: Allocator, learned: Learned, allocations: Sequence[Allocation], seen: Seen, is_eager: bool = False
+) -> int:
     """Return how many more nodes are needed for the jobs in the queues. A negative result means surplus nodes.
 
     An allocation counts only for the jobs that can still finish in it. So two-hour jobs get new nodes even if the
-    existing nodes have one hour left.
+    existing nodes have one hour left. `is_eager` means that the jobs are the calls of one waiting program.
     """
     node = shares_of(allocator, learned.node_ranks)
     held, leased = _held(seen), sum(kind.leased for kind in seen.demand)
     # The fraction of the leased jobs that our pools hold. Other pools hold the rest.
-    share = min(1.0, held / leased) if leased else 0.0
+    share = 1.0 if is_eager else min(1.0, held / leased) if leased else 0.0
     kinds = [kind._replace(leased=round(kind.leased * share)) for kind in seen.demand]
-    kinds = [kind for kind in kinds if kind.ready + kind.leased]
+    kinds = [estimated(kind, learned, seen.now_ms) for kind in kinds if kind.ready + kind.leased]
     kinds = [kind for kind in kinds if misfit(kind, allocator, learned, seen.now_ms) == ("", "")]
     useful = [each for each in allocations if each.is_useful]
     left_s = sorted(
         (each.left_ms(seen.now_ms) - allocator.save_ms) / 1000 for each in useful for _ in range(each.nodes)
     )
-    missing = max(allocator.min_nodes, nodes_for(kinds, node)) - len(left_s)
+    missing = max(allocator.min_nodes, nodes_for(kinds, node, is_eager)) - len(left_s)
     waiting = [kind._replace(leased=0) for kind in kinds if kind.ready]
     for time_s in {longest_s(kind, allocator) for kind in waiting}:
         long = [kind for kind in waiting if longest_s(kind, allocator) >= time_s]
-        missing = max(missing, nodes_for(long, node) - (len(left_s) - bisect_left(left_s, time_s)))
+        missing = max(missing, nodes_for(long, node, is_eager) - (len(left_s) - bisect_left(left_s, time_s)))
     return missing
 
 

@@ -15,6 +15,7 @@ from ..peers.units import duration_text, size_text
 from .allocator import Allocator
 
 HORIZON_S: Final = 600.0  # Request enough nodes to finish all waiting jobs within this many seconds.
+EAGER_HORIZON_S: Final = 20.0  # The same for the calls of a program that is waiting.
 STARTED_MS: Final = 60_000  # The time to allow for a pool to become ready.
 LONGER: Final = 1.2  # A job is assumed to take up to this multiple of the mean run time.
 
@@ -74,23 +75,23 @@ def longest_s(kind: KindDemand, allocator: Allocator) -> float:
     return kind.time_s or min(half_s, LONGER * (kind.seconds_each or 0.0))
 
 
-def nodes_for(kinds: Sequence[KindDemand], node: Shares) -> int:
+def nodes_for(kinds: Sequence[KindDemand], node: Shares, is_eager: bool = False) -> int:
     """Return the number of nodes that these jobs need, but never more than they can fill.
 
     Each item of `kinds` describes the jobs with one task and the same resource needs. If their run time is still
-    unknown, they count as one node.
+    unknown, they count as one node. With `is_eager`, somebody is waiting for the results, and such jobs count in full.
     """
     if not kinds:
         return 0
     if node.ranks is None:
         return 1
-    total_ranks, load_s, unknown = 0, 0.0, 0
+    total_ranks, load_s, unknown, horizon_s = 0, 0.0, 0, EAGER_HORIZON_S if is_eager else HORIZON_S
     for kind in kinds:
         wanted = (kind.ready + kind.leased) * width_of(kind, node)
         total_ranks += wanted
-        if kind.seconds_each is None:
+        if kind.seconds_each is None and not is_eager:
             unknown += 1
         else:
-            load_s += wanted * kind.seconds_each
-    worth = math.ceil(load_s / (node.ranks * HORIZON_S)) + unknown
+            load_s += wanted * (horizon_s if kind.seconds_each is None else kind.seconds_each)
+    worth = math.ceil(load_s / (node.ranks * horizon_s)) + unknown
     return max(1, min(worth, math.ceil(total_ranks / node.ranks)))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, fields, replace
+from math import inf
 from typing import Any, Final, NamedTuple
 
 from ..client.types.demand import KindDemand
@@ -30,6 +31,7 @@ PAUSE_MS, PAUSE_MAX_MS = 30_000, 3_600_000
 # Jobs that idle pools do not take are ignored when counting the nodes needed. These are the first and the longest time
 # for which they are ignored; it doubles each time.
 IGNORE_MS, IGNORE_MAX_MS = 600_000, 43_200_000
+GUESS_MIN_S: Final = 20.0  # A shorter guess of a run time says too little to act on.
 FREE_MS: Final = 10_000  # A pool that has been idle for this long has taken every job that it can run.
 
 
@@ -56,6 +58,7 @@ class Learned:
     - `untaken` holds the kinds of jobs that are waiting although a pool is idle, each with the time since when.
     - `untouched` holds the kinds of jobs that are waiting and that no pool has leased. Each has the time since when,
       and how many jobs of that kind had finished by then.
+    - `running` holds the kinds of jobs that pools have leased, in the same way. None has finished since that time.
     - `ignored` holds the kinds of jobs for which no nodes are requested because no pool takes them. Each has the time
       until which it is ignored, and the length of that pause.
     - `spare_ms` is the time since which more allocations have been pending than needed, or 0.
@@ -71,6 +74,7 @@ class Learned:
     untaken: Mapping[str, int] = field(default_factory=dict)
     untouched: Mapping[str, tuple[int, int]] = field(default_factory=dict)
     ignored: Mapping[str, tuple[int, int]] = field(default_factory=dict)
+    running: Mapping[str, tuple[int, int]] = field(default_factory=dict)
     spare_ms: int = 0
     resumed_ms: int = 0
 
@@ -113,9 +117,13 @@ def learn(
     if ready:
         ranks = max(ready) // (allocator.nodes if allocator.is_world else 1)
         learned = replace(learned, node_ranks=max(1, ranks))
+    waiting = [kind for kind in seen.demand if kind.ready and not kind.leased]
     learned = replace(
-        learned, untaken=_untaken(allocator, learned, after, seen), untouched=_untouched(learned.untouched, seen)
+        learned,
+        untaken=_untaken(allocator, learned, after, seen),
+        untouched=_unchanged(learned.untouched, waiting, seen.now_ms),
     )
+    learned = with_running(learned, seen)
     refused = {key for key, since_ms in learned.untaken.items() if seen.now_ms - since_ms >= FREE_MS}
     unused_ms = [now.made_ms for was, now in zip(before, after, strict=True) if _ended_unused(was, now)]
     refused |= {key for key, (since_ms, _) in learned.untouched.items() if since_ms <= max(unused_ms, default=-1)}
@@ -158,17 +166,33 @@ def _untaken(allocator: Allocator, learned: Learned, allocations: Iterable[Alloc
     return {key: learned.untaken.get(key, seen.now_ms) for key in sorted(map(_key, waiting))}
 
 
-def _untouched(before: Mapping[str, tuple[int, int]], seen: Seen) -> dict[str, tuple[int, int]]:
-    """Return the kinds of jobs (queue, task and needs) that are waiting and that no pool has leased.
-
-    Each is mapped to the time since when, and to how many jobs of that kind had finished by then.
-    """
+def _unchanged(
+    before: Mapping[str, tuple[int, int]], kinds: Iterable[KindDemand], now_ms: int
+) -> dict[str, tuple[int, int]]:
+    """Map each of these kinds of jobs to the time since which none has finished, and to how many had by then."""
     found = {}
-    for kind in sorted(seen.demand, key=_key):
-        if kind.ready and not kind.leased:
-            since_ms, settled = before.get(_key(kind), (seen.now_ms, kind.settled))
-            found[_key(kind)] = (since_ms if settled == kind.settled else seen.now_ms, kind.settled)
+    for kind in sorted(kinds, key=_key):
+        since_ms, settled = before.get(_key(kind), (now_ms, kind.settled))
+        found[_key(kind)] = (since_ms if settled == kind.settled else now_ms, kind.settled)
     return found
+
+
+def with_running(learned: Learned, seen: Seen) -> Learned:
+    """Note since when the leased jobs of each kind have been running."""
+    return replace(learned, running=_unchanged(learned.running, (it for it in seen.demand if it.leased), seen.now_ms))
+
+
+def estimated(kind: KindDemand, learned: Learned, now_ms: int) -> KindDemand:
+    """Return `kind` with the best guess of its run time, which matters most before its first job has finished.
+
+    Until then, a job is assumed to use half of its time limit, and a running job to be halfway through.
+    """
+    since_ms, settled = learned.running.get(_key(kind), (now_ms, kind.settled))
+    age_s = (now_ms - since_ms) / 1000 if settled == kind.settled else 0.0
+    if kind.seconds_each is not None:
+        return kind._replace(seconds_each=max(kind.seconds_each, age_s))
+    guess_s = min(max(kind.time_s / 2, 2 * age_s), kind.time_s or inf)
+    return kind._replace(seconds_each=guess_s) if guess_s >= GUESS_MIN_S else kind
 
 
 def _ended_unused(was: Allocation, now: Allocation) -> bool:

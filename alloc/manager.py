@@ -8,7 +8,7 @@ import shutil
 import subprocess
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from ..peers.errors import PenstockError
 from .allocation import Listed
@@ -49,6 +49,14 @@ class ManagerFailed(PenstockError):
 Jobs = Mapping[str, str | None]
 
 
+class Node(NamedTuple):
+    """A node of a batch job. `launcher` is the command prefix that starts one process there, with all its CPUs."""
+
+    name: str
+    cpus: int
+    launcher: Sequence[str]
+
+
 class Run(Protocol):
     """The signature of `run_program`."""
 
@@ -65,6 +73,7 @@ class Manager(ABC):
     NAME: str
     SUBMIT: Sequence[str]  # The command that reads a script from stdin and prints the job's id.
     CANCEL: str  # The command that cancels jobs by id.
+    JOB: str  # The environment variable that holds the id of the job inside a batch job.
     CPUS: str  # The environment variable that holds a node's number of CPUs inside the script.
     REFUSED: Sequence[str]  # The sbatch or qsub options that users may not pass, because the batch script sets them.
 
@@ -79,6 +88,14 @@ class Manager(ABC):
     @abstractmethod
     def launcher(self, allocator: Allocator) -> list[str]:
         """Return the command prefix that starts one pool per node, or a single pool for the "world" layout."""
+
+    @abstractmethod
+    def own_nodes(self, run: Run, environment: Mapping[str, str]) -> list[Node]:
+        """Return the nodes of the batch job in which a process with this environment is running."""
+
+    def own_end(self, run: Run, id: str) -> str:
+        """Return the Unix time at which a running batch job ends, or "" if it is unknown."""
+        return ""
 
     def submit(self, script: str, run: Run) -> str:
         """Submit `script` and return the job's id. Raise ManagerFailed if that fails."""

@@ -8,12 +8,14 @@ from __future__ import annotations
 import getpass
 import re
 import shlex
-from collections.abc import Iterator, Sequence
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
 from typing import Final
 
 from .allocation import ENDED, STARTING, WAITING, Listed
 from .allocator import Allocator
-from .manager import Jobs, Manager, ManagerFailed, Run
+from .manager import Jobs, Manager, ManagerFailed, Node, Run
 
 MARGIN_S = 30  # Seconds to allow between the start of the allocation's clock and the start of the script.
 QUEUED: Final = ("Q", "H", "W", "T")
@@ -27,16 +29,17 @@ class Pbs(Manager):
     NAME = "pbs"
     SUBMIT = ("qsub",)
     CANCEL = "qdel"
+    JOB = "PBS_JOBID"
     CPUS = "NCPUS"
     REFUSED = ("-N", "-o", "-e", "-j", "-J", "-v", "-V", "select", "walltime", "nodes")
 
     def header(self, allocator: Allocator, name: str, output: str) -> list[str]:
         minutes = -(-allocator.time_ms // 60_000)
-        parts = ["select=1", f"ncpus={allocator.cpus}"]
+        parts = [f"select={allocator.nodes}", f"ncpus={allocator.cpus}"]
         parts += [f"ngpus={allocator.gpus}"] if allocator.gpus else []
         parts += [f"mem={allocator.memory_bytes >> 20}mb"] if allocator.memory_bytes else []
         options = [f"-N {name}", "-o /dev/null", "-j oe", "-r n", f"-l walltime={minutes // 60}:{minutes % 60:02}:00"]
-        options += [f"-l {':'.join(parts)}", shlex.join(allocator.options)]
+        options += [f"-l {':'.join(parts)}", "-l place=scatter" * (allocator.nodes > 1), shlex.join(allocator.options)]
         # Redirect the output in the shell. PBS would copy it only when the job ends, using tools that break on paths
         # with spaces.
         lines = [*(f"#PBS {option}" for option in options if option), f"exec >{shlex.quote(output)} 2>&1"]
@@ -48,6 +51,13 @@ class Pbs(Manager):
 
     def launcher(self, allocator: Allocator) -> list[str]:
         return []  # A PBS allocation has a single node, and the script already runs on it.
+
+    def own_nodes(self, run: Run, environment: Mapping[str, str]) -> list[Node]:
+        lines, cpus = Path(environment["PBS_NODEFILE"]).read_text().split(), int(environment.get(self.CPUS, "1"))
+        return [
+            Node(name, max(cpus, count), ["pbsdsh", "-n", str(lines.index(name)), "--"])
+            for name, count in Counter(lines).items()
+        ]
 
     def listed(self, run: Run, jobs: Jobs) -> dict[str, Listed]:
         """Return the state of those `jobs` that PBS lists. Details are requested only for these jobs."""

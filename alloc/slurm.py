@@ -5,14 +5,14 @@ from __future__ import annotations
 import logging
 import re
 import shlex
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from functools import lru_cache
-from itertools import takewhile
+from itertools import chain, repeat, takewhile
 from typing import Final
 
 from .allocation import CANCELLED, ENDED, NODE_LOST, PREEMPTED, STARTING, TIME, WAITING, Listed
 from .allocator import Allocator
-from .manager import Jobs, Manager, ManagerFailed, Run
+from .manager import Jobs, Manager, ManagerFailed, Node, Run
 
 log = logging.getLogger("penstock")
 
@@ -96,6 +96,7 @@ class Slurm(Manager):
     NAME = "slurm"
     SUBMIT = ("sbatch", "--parsable")
     CANCEL = "scancel"
+    JOB = "SLURM_JOB_ID"
     CPUS = "SLURM_CPUS_ON_NODE"
     REFUSED = (
         *("-t", "--time", "-N", "--nodes", "-J", "--job-name", "-o", "--output", "-e", "--error", "-a", "--array"),
@@ -125,6 +126,24 @@ class Slurm(Manager):
             return ["env", "SLURM_EXPORT_ENV=ALL"]
         cpus = f'--cpus-per-task="${self.CPUS}"'
         return ["srun", "--export=ALL", "--ntasks-per-node=1", cpus, "--kill-on-bad-exit=0"]
+
+    def own_nodes(self, run: Run, environment: Mapping[str, str]) -> list[Node]:
+        names = environment.get("SLURM_JOB_NODELIST", "").split()
+        if not names or not re.fullmatch(r"[\w.-]+", names[0]):
+            names = run(["scontrol", "show", "hostnames", *names]).split()
+        counts = re.findall(r"(\d+)(?:\(x(\d+)\))?", environment.get("SLURM_JOB_CPUS_PER_NODE", ""))
+        cpus = [int(count) for count, times in counts for _ in range(int(times or 1))]
+        # --overlap lets the step share its CPUs with the script's own step, and with the steps that MPI starts.
+        srun = ["srun", "--quiet", "--export=ALL", "--overlap", "--mpi=none", "--cpu-bind=none", "--input=none"]
+        srun += ["--nodes=1", "--ntasks=1", "--ntasks-per-node=1"]
+        return [
+            Node(name, count, [*srun, f"--nodelist={name}", f"--cpus-per-task={count}"])
+            for name, count in zip(names, chain(cpus, repeat(1)), strict=False)
+        ]
+
+    def own_end(self, run: Run, id: str) -> str:
+        words = run(["env", "SLURM_TIME_FORMAT=%s", "squeue", "-h", "-j", id, "-o", "%e"]).split()
+        return words[-1] if words and words[-1].isdecimal() else ""
 
     def given(self, script: str) -> list[str]:
         """Return all #SBATCH options of the script, to repeat them on the command line.

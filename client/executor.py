@@ -6,7 +6,6 @@ call into a job, and `FutureReader` resolves the futures.
 
 from __future__ import annotations
 
-import logging
 import os
 import threading
 import weakref
@@ -17,19 +16,20 @@ from contextlib import suppress
 from functools import partial
 from itertools import chain, islice, starmap
 from operator import index, length_hint
-from pathlib import Path
 from types import FunctionType, TracebackType
-from typing import TYPE_CHECKING, Any, NamedTuple, Self, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack
 
 from ..peers import values
-from ..peers.errors import AlreadyExists, Closed, InvalidArgument, PenstockError, shown
+from ..peers.errors import Closed, InvalidArgument, PenstockError, shown
 from ..peers.headers import FUNCTION, PICKLED
 from ..peers.units import Duration
 from .client import Client
 from .code.blocks import OF_SINGLE_JOBS, Blocks
 from .code.calls import CallMaker, CallOptions, Prepared
+from .code.cluster import NOT_OF_CLUSTER, START_ONCE, allocator_fields, copies_of_script, warn_of_unused_nodes
 from .code.local_broker import LocalBroker
 from .code.map_results import as_they_come, in_order, withdrawn
+from .code.private_lifetime import Parts, close_broker, take_over, watch
 from .code.program import Wishes, delay_of
 from .code.stages import Stage, WithOptions, linked
 from .code.study import study_in
@@ -42,10 +42,9 @@ from .jobs import namesakes
 from .jobs.functions import FUNCTIONS_QUEUE
 from .jobs.futures import Begun, FutureReader, JobFuture, as_future
 from .jobs.inputs import Handle, check_broker, contains, with_references
-from .jobs.loading import process_lost
 from .jobs.spec import Arguments, JobSpec, Reuse, is_task, spec_for, warn_of_partial
 from .jobs.submit import with_queue
-from .jobs.support import EXECUTOR, LOCAL, check_support, warn_once
+from .jobs.support import EXECUTOR, LOCAL, warn_once
 from .reuse.options import NO_REUSE, check_version, keeping, reuse_ms_of
 
 # The reading thread would otherwise import these on first use, perhaps while the program exits after Ctrl-C. Defining a
@@ -58,8 +57,6 @@ if TYPE_CHECKING:
     from .reuse.executors import Reuser
     from .reuse.reports import Tally
     from .reuse.samples import Samples
-
-log = logging.getLogger("penstock")
 
 T = TypeVar("T")
 
@@ -244,37 +241,109 @@ class Executor(futures.Executor):
             AlreadyExists: Another program is using `directory`, or an executor inside its `with` block is.
             InvalidArgument: An option is invalid or not supported.
         """
-        for name, number in (("max_workers", max_workers), ("max_tasks_per_child", max_tasks_per_child)):
-            if number is not None and index(number) < 1:
-                raise ValueError(f"{name} must be greater than 0")
-        for name in sorted(options.keys() & {"endpoint", "queue"}):
-            raise InvalidArgument(f"a local executor has no {name}", f"leave it out, or write Executor({name}=...)")
+        if max_workers is not None and index(max_workers) < 1:
+            raise ValueError("max_workers must be greater than 0")
         if not isinstance(directory, str | os.PathLike | None):
             raise InvalidArgument(f"directory is {shown(directory)}", 'write Executor.local("study", max_workers=4)')
+        warn_of_unused_nodes()
+        options |= {"initializer": initializer, "initargs": initargs}
+        return cls._private(directory, max_workers and index(max_workers), max_tasks_per_child, None, options)
+
+    @classmethod
+    def cluster(
+        cls,
+        directory: str | os.PathLike[str],
+        *,
+        time: Duration = "1h",
+        cpus: int | None = None,
+        node_ranks: int | None = None,
+        node_memory: int | str | None = None,
+        node_gpus: int = 0,
+        nodes: int = 1,
+        min_nodes: int = 0,
+        max_nodes: int = 10,
+        waiting: int = 10,
+        idle: Duration = "5m",
+        save: Duration = "60s",
+        setup: str | Sequence[str] = "",
+        options: str | Sequence[str] = (),
+        manager: str | None = None,
+        address: str = "",
+        **more: Any,
+    ) -> Self:
+        """Return an executor like `Executor.local(directory)` that runs its calls on the nodes of Slurm or PBS.
+
+        On a login node, it requests nodes while calls are waiting, and releases them when the program ends. Inside a
+        batch job, it uses all nodes and CPUs of that job, and ignores the settings that describe allocations. Without a
+        batch system, it runs the calls on this machine, with a warning.
+
+        The nodes must see `directory`, your working directory and your Python environment under the same paths. Their
+        connections are encrypted, with keys that last for this run. If no nodes can be had, the futures of the waiting
+        calls raise a `PenstockError` with the reason.
+
+        Args:
+            directory: The study directory, as for `Executor.local`. Each of the two reuses the other's results.
+            time: How long an allocation lasts. Calls that are still running at its end start again on another node.
+            cpus: The CPUs to request on each node. By default, whole nodes are requested.
+            node_ranks: How many calls run at once on a node. The default is one for each GPU, or else for each CPU.
+            node_memory: The memory to request on each node, such as `"64GiB"`.
+            node_gpus: The GPUs to request on each node.
+            nodes: The nodes of one allocation. An MPI call that needs more gets a larger allocation.
+            min_nodes: Keep this many nodes even when no call is waiting.
+            max_nodes: The most nodes at once, including the pending ones.
+            waiting: The most pending allocations.
+            idle: Release an allocation that has had no calls for this long.
+            save: How long before the end of an allocation its calls are asked to save their state.
+            setup: Shell commands that an allocation runs first, such as `"module load cuda"`.
+            options: Options for `sbatch` or `qsub`, such as `["--partition=main"]`.
+            manager: `"slurm"` or `"pbs"`. By default, the one that is installed.
+            address: `"HOST"` or `"HOST:PORT"`, at which the nodes reach this machine. By default, they try all its
+                addresses, at a free port.
+            **more: Other arguments of `Executor.local`, except `max_workers`. `ranks`, `memory` and `gpus` are options
+                of the calls, and not of the nodes.
+
+        Raises:
+            AlreadyExists: Another program is using `directory`.
+            InvalidArgument: A setting is invalid, or `srun` or `mpirun` has started several copies of the script.
+        """
+        settings = allocator_fields(locals())
+        for name in sorted(more.keys() & NOT_OF_CLUSTER.keys()):
+            raise InvalidArgument(f"Executor.cluster has no {name}", NOT_OF_CLUSTER[name])
+        if not isinstance(directory, str | os.PathLike):
+            raise InvalidArgument(f"directory is {shown(directory)}", 'write Executor.cluster("study", time="2h")')
+        if (copies := copies_of_script()) > 1:
+            raise InvalidArgument(f"srun or mpirun has started {copies} copies of this script", START_ONCE)
+        return cls._private(directory, None, more.pop("max_tasks_per_child", None), settings, more)
+
+    @classmethod
+    def _private(
+        cls, directory: Any, ranks: int | None, per_child: int | None, cluster: Mapping[str, Any] | None,
+        options: dict[str, Any],
+    ) -> Self:  # fmt: skip
+        """Start a private broker, and return its executor. `cluster` has the settings for nodes, or is None."""
+        if per_child is not None and index(per_child) < 1:
+            raise ValueError("max_tasks_per_child must be greater than 0")
+        for name in sorted(options.keys() & {"endpoint", "queue"}):
+            hint = f"leave it out, or write Executor({name}=...)"
+            hint += '; a queue of PBS goes into options=["-q", "NAME"]' * bool(cluster and name == "queue")
+            raise InvalidArgument(f"a {'cluster' if cluster else 'local'} executor has no {name}", hint)
         is_forced = directory is not None and options.get("reuse") is False
         if directory is not None and (is_forced or "reuse" not in options):
             options["reuse"] = True
         study = None if directory is None else study_in(directory, must_exist=False)
         if study is not None:
-            _take_over(study)
+            take_over(study)
         executor = cls.__new__(cls)
-        broker = LocalBroker(
-            max_workers and index(max_workers), max_tasks_per_child and index(max_tasks_per_child), study
-        )
+        broker = LocalBroker(ranks, per_child and index(per_child), study, cluster)
         executor._broker, executor._is_study = broker, study is not None
-        executor._counts_jobs = max_tasks_per_child is not None
+        executor._counts_jobs = per_child is not None
         try:
-            options = {"pickled_results": True, "bundle": True, **options}
-            Executor.__init__(executor, broker.endpoint, initializer=initializer, initargs=initargs, **options)
+            Executor.__init__(executor, broker.endpoint, **{"pickled_results": True, "bundle": True, **options})
         except BaseException:
             broker.close()
             raise
         executor._spec = _forced(executor._spec, is_forced)
-        parts = executor._readers, executor._client
-        broker.when_lost(partial(_give_up, *parts))
-        weakref.finalize(executor, _close_later, *parts, broker, os.getpid()).atexit = False
-        if study is not None:
-            _studies[broker] = _OpenStudy(study.resolve(), weakref.ref(executor), *parts)
+        watch(executor, Parts(executor._readers, executor._client._connection, executor._client.close, broker))
         return executor
 
     @property
@@ -324,7 +393,8 @@ class Executor(futures.Executor):
     ) -> Stage:
         """Return this executor with other options for some calls, as in `executor.options(cores=2).submit(fit, data)`.
 
-        The result has the methods `submit`, `map` and `starmap`, and uses this executor's workers.
+        The result has the methods `submit`, `map` and `starmap`, and uses this executor's workers. With `ranks=N`, a
+        function runs on N MPI ranks, which share `MPI.COMM_WORLD`, and its future gets the result of rank 0.
 
         Args:
             reuse: As for the executor. `False` runs these calls even if their results are stored.
@@ -336,8 +406,6 @@ class Executor(futures.Executor):
             InvalidArgument: An option is invalid or not supported.
         """
         spec_for(LOCAL if self._broker else EXECUTOR, self._spec.queue, FUNCTION, options).pack(b"")
-        if options.get("ranks") and self._broker is not None:
-            check_support(LOCAL, ["ranks"], "these calls")
         check_version(version, reuse_ms_of(reuse) is not None or self._spec.reuse is not None)
         of_reuse = {name: it for name, it in (("reuse", reuse), ("version", version)) if it is not None}
         return Stage(self, {**options, **of_reuse})
@@ -349,6 +417,8 @@ class Executor(futures.Executor):
         (function, stage), own = given, self._spec_of(given.function)
         if (latest := stage._latest) is None or latest[0] is not own:
             options = {**own.options, **stage._options}
+            if options.get("ranks") and own.source is not None:
+                own.source._job_spec({"ranks": options["ranks"]})  # This refuses a task that is not collective.
             asked, version, reuse = options.pop("reuse", None), options.pop("version", None), own.reuse
             if (age_ms := reuse_ms_of(asked)) is not None:
                 reuse = Reuse(age_ms, False, reuse and reuse.version)
@@ -363,7 +433,10 @@ class Executor(futures.Executor):
         broker, pending = self._broker, sum(len(it._waiting) + len(it._sent) for it in [*self._readers.values()])
         where = f"for the queue {self._spec.queue}"
         if broker is not None:
-            where = f"with {broker.ranks} local workers" + (f" in {broker.study.parent}" if broker.study else "")
+            where = (
+                f"with {broker.ranks} local workers" if broker.nodes is None else f"on up to {broker.nodes.most} nodes"
+            )
+            where += f" in {broker.study.parent}" if broker.study else ""
         return f"<{type(self).__name__} {where}, {'shut down, ' * self._closed}{pending} pending>"
 
     def map(
@@ -574,8 +647,7 @@ class Executor(futures.Executor):
         if self._owns_client:
             self._client.close()
         if self._broker is not None:
-            self._broker.close()
-            _studies.pop(self._broker, None)
+            close_broker(self._broker)
 
     def _spec_of(self, function: Any) -> JobSpec:
         """Describe the jobs for the calls of a function or a task."""
@@ -749,67 +821,10 @@ class _ReadyZip(_Zip):
     """A `zip` of iterables whose items already exist."""
 
 
-def _give_up(readers: Mapping[str, FutureReader], client: Client) -> None:
-    """Fail all calls of a local executor, because its broker or its pool has exited."""
-    for reader in readers.values():
-        cause = Closed("the private broker or its pool has exited")
-        reader.lost = process_lost(cause.message)
-        reader.lost.__cause__ = cause
-    client._connection.end()
-
-
-class _OpenStudy(NamedTuple):
-    """What is needed to close a study of this process, even if its executor has been dropped."""
-
-    path: Path
-    executor: weakref.ref[Executor]
-    readers: Mapping[str, FutureReader]
-    client: Client
-
-
-def _take_over(study: Path) -> None:
-    """Shut down an earlier executor of this process that has the study. Raises AlreadyExists."""
-    for broker, (path, reference, readers, client) in [*_studies.items()]:
-        if path != study.resolve():
-            continue
-        earlier = reference()
-        if earlier is not None and earlier._is_entered and not earlier._closed:
-            raise AlreadyExists(
-                f"the study in {study.parent} is in use by an executor of this program, inside its `with` block",
-                "use that executor, or another directory",
-            )
-        if any(reader.pending() for reader in [*readers.values()]):
-            log.warning(
-                "waiting for the calls of an earlier executor in %s; its kill_workers() stops them", path.parent
-            )
-        if earlier is not None:
-            earlier._refusal = f"a later Executor.local() has taken over the study in {path.parent}; use that executor"
-            earlier.shutdown()
-        else:
-            _close(readers, client, broker)
-
-
-def _close(readers: Mapping[str, FutureReader], client: Client, broker: LocalBroker) -> None:
-    for reader in readers.values():
-        reader.join()
-        reader.loader.detach()
-    client.close()
-    broker.close()
-    _studies.pop(broker, None)
-
-
-def _close_later(readers: Mapping[str, FutureReader], client: Client, broker: LocalBroker, pid: int) -> None:
-    """Stop the processes of a local executor that was dropped without `shutdown`, once its calls have finished."""
-    if os.getpid() == pid:
-        threading.Thread(target=_close, args=(readers, client, broker), name="end of an executor", daemon=True).start()
-
-
 _executors: weakref.WeakSet[Executor] = weakref.WeakSet()
-_studies: dict[LocalBroker, _OpenStudy] = {}
 
 
 def _after_fork_in_child() -> None:
-    _studies.clear()
     for executor in list(_executors):
         executor._forked()
 

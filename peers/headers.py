@@ -8,12 +8,14 @@ headers with `client_header`.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, TypeVar, cast
 
 from .job_needs import NEEDS as NEEDS_KIND
 from .kinds import Integer, JobId, Kind, ListOf, Milliseconds, Name, Text
 from .limits import DELAY_MAX_MS, PARENTS_MAX, REASON_KEPT_MAX, REASON_MAX
 from .message_options import PARENT
+
+T = TypeVar("T")
 
 RESERVED = "penstock-"
 
@@ -68,6 +70,8 @@ PICKLED = "penstock.pickled"  # Runs a function call that is sent as one pickle.
 CALL = "penstock.call"
 BUNDLED = "penstock.bundled"  # Runs a task that is defined in a code bundle.
 COMMAND = "penstock.command"  # Runs a command line.
+# The built-in tasks for Python code have twins that run on MPI ranks. Their names end in one of these suffixes.
+ON_RANKS, IN_BATCHES = "+mpi", "+mpi-batch"
 _POOL_OPTIONS: Mapping[str, str] = {
     FUNCTION: "--allow MODULE", **dict.fromkeys((PICKLED, CALL, BUNDLED), "--allow '*'"), COMMAND: "--allow-commands",
 }  # fmt: skip
@@ -113,7 +117,14 @@ OF_DEAD_LETTERS = (ORIGIN_QUEUE, ORIGIN_OFFSET, FAILURES, REASON)
 
 def pool_option(task: str | None) -> str | None:
     """Return the pool option that enables this built-in task, or None if the task is not built in."""
-    return _POOL_OPTIONS.get(CALL if task is not None and task.startswith(f"{CALL}.") else task or "")
+    if task is None or not task.startswith("penstock."):
+        return None
+    return _POOL_OPTIONS.get(CALL if task.startswith(f"{CALL}.") else task.partition("+")[0])
+
+
+def without_suffix(task: T) -> T:
+    """Return the name of the built-in task whose MPI twin has this name. Return any other value unchanged."""
+    return cast(T, task.partition("+")[0]) if isinstance(task, str) and pool_option(task) else task
 
 
 def of_users(headers: Mapping[str, Any]) -> dict[str, Any]:

@@ -45,7 +45,7 @@ from ..compute.tasks.task_module import (
     unknown_task,
 )
 from ..peers.errors import InvalidArgument, LeaseLost
-from ..peers.headers import BUNDLED, ONLY_TASK, pool_option
+from ..peers.headers import BUNDLED, ONLY_TASK, pool_option, without_suffix
 from ..peers.large_values import INLINE_BYTES
 from ..peers.log_lines import NOTE
 from .hooks import hooks_for, namespace_of
@@ -339,7 +339,7 @@ def _task_for(message: Message, spec: JobSpec, tasks: dict[str, Task[..., Any]])
     If the job was submitted with its own code (a bundle), that code is ignored and the test's task runs instead.
     """
     name = spec.task or default_task(tasks)
-    if name == BUNDLED and spec.target.partition(":")[2] in tasks:
+    if without_suffix(name) == BUNDLED and spec.target.partition(":")[2] in tasks:
         return spec.target.partition(":")[2]
     if name is not None and name not in tasks:
         meant = find_task(spec.queue, name)

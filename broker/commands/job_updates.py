@@ -9,6 +9,8 @@ from ...peers.limits import SAVED_MAX
 from ...peers.notices import NOTICES
 from ...peers.queue_options import QUEUE, Options
 from ...peers.reuse import SAVED_VALUES
+from ...peers.runs import Run
+from ...peers.version import RESULTS_PROTOCOL
 from ...peers.wire import unpack_payload
 from ..queues import job_records
 from ..queues.message_ranges import SavedValues
@@ -90,6 +92,11 @@ def save(state: State, entry: Entry, command: cmd.SaveValue) -> Body:
         saved = saved._replace(stamp_ms=state.stamp_ms)
     if record is None or record.saved != saved or record.interruptions:
         queue.job_records.change(offset, offset + 1, job_records.with_saved(saved))
+        state.touched_queues.add(queue.id)
+    run = record.runs[-1] if record is not None and record.runs and state.protocol >= RESULTS_PROTOCOL else None
+    if run is not None and run.open_ms >= lease.since_ms and not name.startswith("penstock."):
+        saved_us = Run._make(run.run).took_us + 1000 * (state.stamp_ms - run.open_ms)
+        queue.job_records.change(offset, offset + 1, job_records.with_run(run._replace(saved_us=saved_us)))
         state.touched_queues.add(queue.id)
     state.save_value(queue, saved, name, unpack_payload(entry.payload)[0][0])
     return {}

@@ -16,18 +16,19 @@ import math
 import os
 import time
 from collections.abc import Callable, Iterable, Sequence
+from typing import NamedTuple
 
 import zmq
 from zmq import zmq_poll
 
 from ...peers.texts.endpoints import parse
-from ...peers.transport.curve import KeyPair
+from ...peers.transport.curve import KeyPair, raw
 from ...peers.transport.listening import CannotListen, bind
 from ..config import Limits
 from ..node.outbox import Frames, Message
-from ..node.turn_context import Counters
+from ..node.turn_context import READERS, Counters
 from ..storage.data_folder import StartError
-from .connection_gate import KEY, REVOKED_S, ConnectionGate, host_of
+from .connection_gate import KEY, NO_KEY, REVOKED_S, ZAP_DOMAIN, ConnectionGate, host_of
 from .flow_control import LOOK_MS, Connection, FlowControl
 
 # The receive high-water mark is unlimited. With a limit, libzmq stops reading a connection that has reached it, and if
@@ -48,6 +49,20 @@ KEY_NAME = KEY.decode()
 # The timeout for unbinding an endpoint. It normally takes under a millisecond, unless the machine is busy.
 UNBIND_S = 5.0
 LAST_MESSAGES_S = 0.1  # How long a closed connection's last messages may still be in transit inside libzmq.
+
+
+class Guests(NamedTuple):
+    """Who may connect to the broker of a study, besides its program.
+
+    Clients at the endpoint `for_readers` cannot change anything. If the broker has the keys `own`, it also listens at
+    `for_nodes`, where it admits only the public keys `pools` and `readers`.
+    """
+
+    for_readers: str
+    own: KeyPair | None = None
+    for_nodes: str = ""
+    pools: str = ""
+    readers: str = ""
 
 
 class ClientSocket:
@@ -83,7 +98,6 @@ class ClientSocket:
         self.gate = ConnectionGate(self._context, counters)
         self.flow = FlowControl(self.gate, counters)
         self.keys: dict[bytes, bytes] = {}
-        self._seal_bytes, self._headers_bytes = 0, HEADERS_BYTES
         if own is not None:
             self._use_keys(own)
         self.change_limits(limits)
@@ -106,10 +120,23 @@ class ClientSocket:
 
     def _use_keys(self, own: KeyPair) -> None:
         """Accept only encrypted connections on endpoints that are bound after this call."""
-        self._seal_bytes, self._headers_bytes = SEAL_BYTES, HEADERS_BYTES + 4 * SEAL_BYTES
         self.gate.keys = {}
         self._socket.setsockopt(zmq.CURVE_SERVER, 1)
         self._socket.setsockopt(zmq.CURVE_SECRETKEY, own.secret.encode())
+
+    def let_in(self, guests: Guests) -> None:
+        """Listen for the guests of a private broker, and add their endpoints to `endpoints`. Raises StartError.
+
+        libzmq applies the options that a socket had when an endpoint was bound, so earlier endpoints stay as they are.
+        """
+        self._socket.setsockopt(zmq.ZAP_DOMAIN, READERS)
+        self.endpoints.append(self._bind(guests.for_readers))
+        if guests.own is not None:
+            self.gate.guests = {raw(guests.pools): b"", raw(guests.readers): READERS}
+            self._socket.setsockopt(zmq.ZAP_DOMAIN, ZAP_DOMAIN)
+            self._socket.setsockopt(zmq.CURVE_SERVER, 1)
+            self._socket.setsockopt(zmq.CURVE_SECRETKEY, guests.own.secret.encode())
+            self.endpoints.append(self._bind(guests.for_nodes))
 
     def encrypt(self, own: KeyPair) -> None:
         """Switch to encrypted connections: close all connections and bind the same endpoints again.
@@ -201,7 +228,7 @@ class ClientSocket:
         """
         received: list[Message] = []
         flow = self.flow
-        receive, connections, seal_bytes = self._socket.recv, self._connections, self._seal_bytes
+        receive, connections = self._socket.recv, self._connections
         self.signalled = False
         size, new_max = 0, messages_max
         if flow.held:
@@ -228,7 +255,7 @@ class ClientSocket:
                 # `Frame.more` is faster than asking the socket whether more frames follow.
                 frame = receive(NOBLOCK, copy=False)
                 frames.append(frame.bytes)
-                length = len(frame.bytes) + seal_bytes
+                length = len(frame.bytes) + connection.seal_bytes
                 read_bytes += length + (2 if length < 256 else 9)  # Include the frame header.
             size += read_bytes
             connection.arrival.read_bytes += read_bytes
@@ -281,6 +308,7 @@ class ClientSocket:
             # the client, exactly as if the id were in use, so that it cannot probe which ids are in use.
             connection.is_held, connection.is_served = True, False
         self.keys[name] = key = bytes.fromhex(str(first.get(KEY_NAME)))
+        connection.seal_bytes = SEAL_BYTES if key not in (NO_KEY, READERS) else 0
         connection.load = load = self.gate.load_of(key)
         if load is not None:
             load.met += 1
@@ -311,7 +339,7 @@ class ClientSocket:
                     raise
                 self._counters.dropped_replies += 1
                 lost.append(name)
-            connection.sent_bytes += self._headers_bytes + sum(map(len, frames))
+            connection.sent_bytes += HEADERS_BYTES + 4 * connection.seal_bytes + sum(map(len, frames))
             if connection.sent_bytes > connection.allowed_bytes:
                 self.flow.check(connection)
         return lost

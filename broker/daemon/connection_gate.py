@@ -40,7 +40,7 @@ from ...peers.transport.curve import NO_ROOM
 from ...peers.transport.kernel_socket import KernelSocket
 from ...peers.transport.monitor import socket_event
 from ..node.limit_checks import RESERVED
-from ..node.turn_context import Counters
+from ..node.turn_context import READERS, Counters
 from ..state.access import Caller
 from .backlog import Arrival, Backlog
 from .guesses import Guesses
@@ -91,6 +91,8 @@ class ConnectionGate:
         self.unbound = 0  # The number of endpoints that have been unbound.
         self.keys: Mapping[bytes, int | None] | None = None
         self.knows_all_keys = False
+        # The keys that may connect to the encrypted endpoint of a private broker, each with b"" or READERS.
+        self.guests: Mapping[bytes, bytes] = {}
         # A function that returns the user and rights for a public key, or None for unknown keys and for the keys of
         # nodes.
         self.caller_of: Callable[[bytes], Caller | None] = lambda public: None
@@ -256,6 +258,11 @@ class ConnectionGate:
         """
         *envelope, _, address, _, _ = question[:8]
         key = question[8] if question[8:] else NO_KEY  # With CURVE, the only credential is the public key.
+        if self.keys is None and (key or question[4] == READERS):
+            if (role := self.guests.get(key) if key else READERS) is None:
+                self._refuse(question, BAD_KEY, f"a client at {address.decode()}", "its key is not of this run")
+                return
+            key += role
         if self.keys is not None and not self._may_connect(question, key, address.decode(), has_waited):
             return
         metadata = bytes([len(KEY)]) + KEY + len(key.hex()).to_bytes(4) + key.hex().encode()

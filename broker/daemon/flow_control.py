@@ -48,6 +48,7 @@ class Connection:
     arrival: Arrival
     load: UserLoad | None = None
     host: str = ""
+    seal_bytes: int = 0  # The bytes that encryption adds to each frame.
     sent_bytes: int = 0
     arrived_bytes: int = 0  # How many of `sent_bytes` are known to have reached the client.
     allowed_bytes: int = 0  # When `sent_bytes` exceeds this value, ask the kernel how much has been delivered.

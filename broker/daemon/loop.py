@@ -38,7 +38,7 @@ from ..storage.store import Store
 from ..storage.value_files import ValueFiles
 from .audit_hash import AuditHash
 from .client_access import ClientAccess
-from .client_socket import ClientSocket
+from .client_socket import ClientSocket, Guests
 from .clock import Clock, ClockLog
 from .error_log import ErrorLog
 from .full_log import FullLog
@@ -57,7 +57,7 @@ LOOK_MS = 250
 logger = logging.getLogger("penstock.daemon")
 
 
-def serve(config: Config, source: str | None = None, is_private: bool = False) -> None:
+def serve(config: Config, source: str | None = None, is_private: bool = False, guests: Guests | None = None) -> None:
     """Run a node until SIGTERM or SIGINT. `source` is the configuration file, which is reloaded on SIGHUP.
 
     The clients of a broker that `is_private` share its disk, and keep large values in files.
@@ -68,6 +68,8 @@ def serve(config: Config, source: str | None = None, is_private: bool = False) -
     raise_file_limit()
     with contextlib.ExitStack() as closing:
         daemon = Daemon(config, source, closing, is_private)
+        if guests is not None:
+            daemon.client_socket.let_in(guests)
         try:
             daemon.run()
         except CorruptEntry as error:

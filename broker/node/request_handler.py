@@ -46,7 +46,7 @@ from .client_connections import ClientConnections, check_hello
 from .full_storage import GROWING, check_growth
 from .limit_checks import CREATION_CHECKS
 from .pool_reports import PoolReports, default_tasks
-from .turn_context import LARGE_BYTES, SHARE_MAX, Frames, TurnContext
+from .turn_context import LARGE_BYTES, READERS, SHARE_MAX, Frames, TurnContext
 
 BULK_WORK = 16  # The estimated cost of each message in a bulk operation such as a move, in the units of `State.work`.
 # The base charge for a change to users, roles or keys, in the units of `State.work`. Scanning the keys, users and
@@ -173,7 +173,11 @@ class RequestHandler:
 
         Raises InvalidArgument or PermissionDenied.
         """
-        if self.context.around.only_reads and (operation.counted or request.op in NO_READS):
+        around = self.context.around
+        is_reader = around.files and around.keys.get(route, b"").endswith(READERS)
+        if (around.only_reads or is_reader) and (operation.counted or request.op in NO_READS):
+            if is_reader:
+                raise PermissionDenied("`penstock look` cannot change a study", "only its own program can")
             raise PermissionDenied(
                 "this is a copy to look at, and nothing in it can be changed", "ask the running broker"
             )

@@ -32,6 +32,8 @@ from .internal_errors import InternalErrors
 
 Frames = list[bytes]
 Delivery = tuple[bytes, int, int]  # A lease that was sent to a consumer, as (connection name, session id, lease id).
+# In a private broker, this ends the key of a connection that may not change anything.
+READERS = b"readers"
 ROOM_MS = 100  # The interval between checks of the free disk space. In between, the node subtracts what is published.
 # The disk space that is reserved each time the node checks the free space. It checks again after publishing this many
 # bytes.

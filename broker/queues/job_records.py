@@ -28,7 +28,7 @@ def job_record_of(fields: Any) -> JobRecord:
     first, end, failures, *rest = fields
     record = JobRecord(first, end, tuple(Failure(*failure) for failure in failures), *rest)
     if record.runs:
-        record = record._replace(runs=tuple(map(StoredRun._make, record.runs)))
+        record = record._replace(runs=tuple(StoredRun(*run) for run in record.runs))
     return record if record.saved is None else record._replace(saved=SavedValues(*record.saved))
 
 
@@ -36,6 +36,8 @@ def _packed(record: JobRecord) -> bytes:
     """Pack a record. Later fields are omitted if they are unused, so that earlier releases can read the row."""
     if record.saved is not None and not record.saved.stamp_ms:
         record = record._replace(saved=record.saved[:-1])  # type: ignore[arg-type]
+    if record.runs:
+        record = record._replace(runs=tuple(run if run.saved_us else run[:-1] for run in record.runs))  # type: ignore[misc]
     packed: bytes = msgpack.packb(record if record.runs else record[:-1])
     return packed
 
@@ -193,7 +195,8 @@ def with_run(run: StoredRun) -> Change:
 
     def change(record: JobRecord) -> JobRecord:
         others = [each for each in record.runs if each.attempt != run.attempt]
-        return record._replace(runs=(*others, run)[-FAILURES_MAX:])
+        saved_us = sum(each.saved_us for each in record.runs if each.attempt == run.attempt)
+        return record._replace(runs=(*others, run._replace(saved_us=run.saved_us or saved_us))[-FAILURES_MAX:])
 
     return change
 

@@ -153,6 +153,7 @@ class StoredRun(NamedTuple):
     owner: str
     run: RunFields
     open_ms: int
+    saved_us: int = 0  # How long the attempt had run when it last saved its work. From disk format 10 on.
 
 
 class SavedValues(NamedTuple):

@@ -8,7 +8,7 @@ from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from ...peers.commands import JobKinds, Ranges
-from ...peers.headers import CALL, pool_option
+from ...peers.headers import CALL, pool_option, without_suffix
 from ...peers.job_needs import JobKind, Room, kind_of
 from ...peers.job_status import IN_HAND, UNFINISHED, JobStatus, status_in
 from ...peers.units import moment_text, size_text
@@ -192,9 +192,9 @@ def _no_taker(name: str, kind: JobKinds, present: AbstractSet[Wanted]) -> str:
             f"if you have renamed its function, write @task(name={task!r}) above it"
         )
         if option := pool_option(task):
-            advice = f"start a pool with `penstock pool start {option}`"
+            advice = f"start a pool with `penstock pool start {option}`" + ", with MPI" * (without_suffix(task) != task)
         if task.startswith(f"{CALL}."):
-            advice += f" on the Python of the submitter, {task.removeprefix(f'{CALL}.')}"
+            advice += f" on the Python of the submitter, {without_suffix(task).removeprefix(f'{CALL}.')}"
     return f"it {job}, and the consumers of {name} take only {_some_of(iter(known))}: {advice}"
 
 

@@ -26,15 +26,19 @@ ARRAY_MIN: Final = 5  # Fewer consecutive jobs of one submitter are not listed a
 
 
 def job_runs(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
-    """Describe consecutive jobs with their runs. `next` in the reply is the offset to continue from."""
+    """Describe consecutive jobs with their runs. `next` in the reply is the offset to continue from.
+
+    `saved` lists the attempts that have saved their work, as (offset, attempt, microseconds until the last save).
+    """
     jobs, at = Jobs(state, job_queue(state, args["queue"]), now_ms), args["offset"]
-    work_max, found = state.work + WORK_MAX, []
+    work_max, found, saved = state.work + WORK_MAX, [], list[tuple[int, int, int]]()
     for first, at, status, outcome, record in _parts(jobs, at, at + args["count"]):  # noqa: B020  # `at` is the end
         found.append(_described(jobs, first, at, status, outcome, record))
+        saved += [(first, run.attempt, run.saved_us) for run in (record.runs if record else ()) if run.saved_us]
         state.work += PART_WORK * (1 + len(found[-1][-1]))
         if state.work >= work_max:
             break
-    return ReadResult({"jobs": found, "next": at, "now_ms": state.clock.at(now_ms)})
+    return ReadResult({"jobs": found, "saved": saved, "next": at, "now_ms": state.clock.at(now_ms)})
 
 
 def _parts(jobs: Jobs, first: int, end: int) -> Iterator[tuple[int, int, str, Outcome | None, JobRecord | None]]:

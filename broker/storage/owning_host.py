@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 from ...peers.durable_file import sync_folder
 from ...peers.system import system
+from .batch_jobs import has_ended, own_job
 from .file_system import file_system_of
 
 HOST = "daemon.host"
@@ -29,6 +30,7 @@ class Owner(NamedTuple):
     pid_namespace: int
     has_global_locks: bool
     inode: int  # The inode of the record itself, which tells the original from a copy.
+    batch_job: str = ""  # See `batch_jobs.own_job`.
 
 
 def other_owner(folder: Path, is_lock_free: bool) -> Owner | None:
@@ -48,7 +50,7 @@ def other_owner(folder: Path, is_lock_free: bool) -> Owner | None:
         return None
     if is_same_kernel and owner.pid_namespace == pid_namespace and system.parent_of(owner.pid) is None:
         return None
-    return owner
+    return None if owner.batch_job and has_ended(owner.batch_job) else owner
 
 
 class HostRecord:
@@ -67,6 +69,7 @@ class HostRecord:
         with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w", encoding="utf-8") as file:
             inode = os.fstat(file.fileno()).st_ino
             mine = Owner(socket.gethostname(), os.getpid(), *system.namespace("pid"), disk.has_global_locks, inode)
+            mine = mine._replace(batch_job=own_job())
             json.dump(mine._asdict(), file)
             file.flush()
             system.sync(file.fileno())
@@ -87,5 +90,5 @@ def _read(folder: Path) -> Owner | None:
     # A power cut can leave an incomplete record, and then its writer is gone.
     with contextlib.suppress(FileNotFoundError, ValueError, TypeError, KeyError):
         found = json.loads((folder / HOST).read_bytes())
-        return Owner(*(found[name] for name in Owner._fields))
+        return Owner(**{name: found[name] for name in Owner._fields if name in found})
     return None

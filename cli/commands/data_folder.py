@@ -113,7 +113,7 @@ def backup(options: Options, folder: Path, config: str | None, data: str | None)
 @click.argument("command", nargs=-1, metavar="[-- COMMAND...]")
 @click.pass_obj
 def look(options: Options, folder: Path, command: tuple[str, ...]) -> int:
-    """Inspect a backup without restoring it.
+    """Inspect a backup or a study without changing it.
 
     COMMAND is a read-only `penstock` command, such as `job list`. It shows what the broker would have shown when the
     backup in FOLDER was taken. Without COMMAND, opens a shell in which every `penstock` command and every call of
@@ -123,18 +123,25 @@ def look(options: Options, folder: Path, command: tuple[str, ...]) -> int:
     live broker and its clients. FOLDER can also be a node's data directory. If that node is running, the data is copied
     first.
 
+    FOLDER can also be the study directory of an executor. If its script is running, commands show what it is doing now,
+    and cannot disturb it. The calls are in the queue `functions`.
+
     \b
     Examples:
+      penstock look study job list functions
       penstock look /backup/today -- job list mail --status dead
       penstock look /backup/today
     """
+    from ...client.code.study import DATA, OWN
     from ..local.look import run_in, shown  # Imported late, so that --help does not load lmdb.
+    from ..local.look_at_study import shown_study
 
-    with shown(folder) as broker:
+    with shown_study(folder.absolute() / OWN) if (folder / OWN / DATA).is_dir() else shown(folder) as broker:
         if words := [word for at, word in enumerate(command) if at or word != "--"]:
             words = [*PENSTOCK, *(words[1:] if words[0] == "penstock" else words)]
         else:
-            output.note(f"`penstock` shows {folder} as of {broker.moment:%Y-%m-%d %H:%M:%S} now, until `exit`")
+            when = "" if broker.moment is None else f" as of {broker.moment:%Y-%m-%d %H:%M:%S}"
+            output.note(f"`penstock` shows {folder}{when} now, until `exit`")
             words = [os.environ.get("SHELL") or "/bin/sh"]
         code = run_in(broker, words)
     return code if code >= 0 else SIGNALLED - code

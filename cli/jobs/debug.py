@@ -47,14 +47,14 @@ def debug(options: Options, id: str, current: bool, tasks: str | None, data: str
 
     from ...compute.debugging.running import prepared
     from ...compute.protocol.job_errors import trace_of_user
-    from ..local.study import opened
+    from ..local.study import looked_at
 
     def trusts(user: str) -> bool:
         question = f"This job runs code that {user} submitted, with your permissions. Run it?"
         return trust or click.confirm(question, err=True)
 
     with ExitStack() as stack:
-        client = stack.enter_context(options.connect() if data is None else opened(data))
+        client = stack.enter_context(options.connect() if data is None else looked_at(data))
         call = stack.enter_context(prepared(client.job(id), current, trusts, tasks))
         try:
             result = call()

@@ -33,19 +33,22 @@ class Shown(NamedTuple):
     """The endpoint of a broker that serves a backup, and the time of the backup's last change."""
 
     endpoint: str
-    moment: datetime
+    moment: datetime | None
 
 
 @contextmanager
-def shown(folder: Path) -> Iterator[Shown]:
-    """Run a read-only broker on `folder` for the duration of the block. Raise StartError if it cannot start."""
+def shown(folder: Path, files_in: Path | None = None) -> Iterator[Shown]:
+    """Run a read-only broker on `folder` for the duration of the block. Raise StartError if it cannot start.
+
+    `files_in` is the data directory that has the large values of a study, if `folder` is a copy without them.
+    """
     with ExitStack() as stack:
         data = stack.enter_context(opened(folder))
         endpoint = f"ipc://{stack.enter_context(TemporaryDirectory(prefix='penstock-look-'))}/socket"
         disks = {NODE: LayeredDisk(data)}
         thread = NodeThread({NODE: endpoint}, Limits(session_timeout_ms=NEVER_MS), data.moment_ms, 0, disks)
         stack.callback(thread.close)
-        thread.call(lambda: _start(thread, data, folder))
+        thread.call(lambda: _start(thread, data, files_in or folder))
         yield Shown(endpoint, datetime.fromtimestamp(data.moment_ms / 1000).astimezone())
 
 
@@ -66,6 +69,7 @@ def run_in(broker: Shown, command: Sequence[str]) -> int:
     environment = {name: value for name, value in os.environ.items() if name not in LOGINS}
     before = signal.signal(signal.SIGINT, lambda number, frame: None)  # Leave Ctrl-C to the child process.
     child = subprocess.Popen(command, env=environment | {"PENSTOCK_ENDPOINT": broker.endpoint})
+    at_term = signal.signal(signal.SIGTERM, lambda number, frame: child.terminate())  # A copy must not stay behind.
     try:
         return child.wait()
     finally:
@@ -73,3 +77,4 @@ def run_in(broker: Shown, command: Sequence[str]) -> int:
             child.terminate()
             child.wait()
         signal.signal(signal.SIGINT, before)
+        signal.signal(signal.SIGTERM, at_term)

@@ -1,4 +1,4 @@
-"""The helper process behind `Executor.local`.
+"""The helper process behind `Executor.local` and `Executor.cluster`.
 
 It runs a broker and a pool in a private directory until the user's program exits. The helper is not killed together
 with the program, because it must then kill its own descendants and delete the directory. The broker and the pool are
@@ -20,15 +20,21 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from ...client.code.local_broker import OPENED
+from ...client.code.study import ALLOCATIONS, RUN
 from ...client.jobs.functions import EVERYTHING, FUNCTIONS_QUEUE
 from ...compute.process import program_runner
 from ...compute.process.process_table import freeze
 from ...compute.process.resources import Resources, cores_of, gpus_of, memory_of
 from ...compute.tasks.ending import CLEANUP_S
+from ...peers.errors import PenstockError
 from ...peers.system import system
+
+if TYPE_CHECKING:
+    from ...client.code.cluster import Nodes
+    from ..cluster.run import Keys, Run
 
 LOOK_S: Final = 0.1  # Seconds between checks of whether the user's program is still running.
 START_LOOK_S: Final = 0.005
@@ -38,6 +44,7 @@ DIRECTORY_BYTES_MAX: Final = 30
 STOP_S: Final = 15.0  # How long the broker of a study may take for its last checkpoint.
 SAVE_S: Final = 2.0  # How long the running calls of a study may take to save their state once the program has ended.
 POOL_STOP_S: Final = SAVE_S + CLEANUP_S + 0.5
+NODES_STOP_S: Final = 25.0  # This includes the time that the batch system may take to cancel the allocations.
 KEPT: Final = "36500d"  # How long a study keeps results.
 ABANDONED_S: Final = 90 * 86_400  # How long a study keeps an interrupted call that no program submits again.
 RESULT_BYTES_MAX: Final = 1_000 << 20  # This limits only what is not a file, such as an exception.
@@ -48,49 +55,162 @@ def main(asked: Mapping[str, Any]) -> int:
     signal.pthread_sigmask(signal.SIG_BLOCK, _ENDS)
     if system.HAS_PRCTL:
         program_runner.adopt_orphans()
-    usual = tempfile.gettempdir()
-    directory = sockets = Path(tempfile.mkdtemp(prefix="penstock-"))
-    if len(os.fsencode(usual)) > DIRECTORY_BYTES_MAX:
-        sockets = Path(tempfile.mkdtemp(prefix="penstock-", dir="/tmp"))
-    broker = pool = None
-    for descriptor in asked["locks"]:
+    for descriptor in (*asked["locks"], asked["answer"]):
         os.set_inheritable(descriptor, False)
+    helper = _Helper(asked)
     try:
-        ranks, endpoint = cores_of() if asked["ranks"] is None else asked["ranks"], f"ipc://{sockets}/socket"
-        fork, data = partial(_fork, directory, asked["answer"]), Path(asked["study"] or directory / "data")
-        children = {broker := fork(partial(_serve, data, endpoint, asked["study"] is not None))}
-        is_ready = partial(_is_serving, data, endpoint)
-        run_pool = partial(_run_pool, directory, sockets, is_ready, endpoint, ranks, asked)
-        if ranks:
-            children.add(pool := fork(run_pool))
-        has_answered = False
+        if asked["cluster"] is not None:
+            helper.plan_cluster()
+        return helper.run()
+    except PenstockError as error:
+        helper.tell({"error": error.message, "hint": error.hint})
+        return 1
+    finally:
+        helper.clean_up()
+
+
+class _Helper:
+    """The broker and the pool of one program. For `Executor.cluster`, the pool is the process that provides nodes."""
+
+    def __init__(self, asked: Mapping[str, Any]) -> None:
+        self._asked = asked
+        self._study = Path(asked["study"]).parent if asked["study"] else None
+        self._directory = self._sockets = self._secrets = Path(tempfile.mkdtemp(prefix="penstock-"))
+        if len(os.fsencode(tempfile.gettempdir())) > DIRECTORY_BYTES_MAX:
+            self._sockets = Path(tempfile.mkdtemp(prefix="penstock-", dir="/tmp"))
+        self._data, self._endpoint = Path(asked["study"] or self._directory / "data"), f"ipc://{self._sockets}/socket"
+        self._ranks = cores_of() if asked["ranks"] is None else asked["ranks"]
+        self._broker: int | None = None
+        self._cluster: tuple[Run, Nodes, Keys] | None = None
+
+    def tell(self, answer: Mapping[str, Any]) -> None:
+        os.write(self._asked["answer"], json.dumps(answer).encode() + b"\n")
+
+    def plan_cluster(self) -> None:
+        """Decide where the calls of `Executor.cluster` run. Raises InvalidArgument or ManagerFailed."""
+        from ..cluster.run import Keys, Run
+
+        assert self._study is not None
+        if (run := Run.planned(self._study / RUN / os.urandom(4).hex(), self._asked)) is None:
+            self._ranks = min(self._ranks, self._asked["cluster"].get("ranks", self._ranks))
+        else:
+            self._cluster, self._secrets = (run, run.nodes(), Keys()), run.directory
+
+    def run(self) -> int:
+        asked, study, opened = self._asked, self._study, self._secrets / OPENED
+        if study is not None:
+            shutil.rmtree(study / RUN, ignore_errors=True)  # A killed run has left its keys.
+            self._secrets.mkdir(0o700, parents=True, exist_ok=True)
+        fork = partial(_fork, self._directory)
+        children, pool, has_answered = {broker := fork(self._serve)}, None, False
+        self._broker = broker
+        if self._ranks:
+            children.add(pool := fork(self._run_pool))
+        patience_s = POOL_STOP_S if self._cluster is None else NODES_STOP_S
         while os.getppid() == asked["parent"]:
-            if not has_answered and ((directory / OPENED).exists() if ranks and asked["study"] else is_ready()):
-                room = Resources(cores_of(), memory_of(os.environ), gpus_of(os.environ)[1]).room(ranks or 1)
-                answer = {"endpoint": endpoint, "ranks": ranks, "directory": str(directory), "room": room}
-                os.write(asked["answer"], json.dumps(answer).encode() + b"\n")
+            if not has_answered and (opened.exists() if self._ranks and study else self._is_serving()):
+                room = Resources(cores_of(), memory_of(os.environ), gpus_of(os.environ)[1]).room(self._ranks or 1)
+                answer = {"endpoint": self._endpoint, "ranks": self._ranks, "directory": str(self._secrets)}
+                self.tell(answer | {"room": room, "nodes": self._cluster and self._cluster[1]})
                 has_answered = True
             number = system.wait_for_signal(_ENDS, LOOK_S if has_answered else START_LOOK_S)
             # `LocalBroker.interrupt` deletes the file first, unlike a batch system that sends the same signal.
-            if number == signal.SIGUSR1 and pool is not None and asked["study"] and not (directory / OPENED).exists():
-                _stop(pool, signal.SIGTERM, POOL_STOP_S)
-                _stop(pool, signal.SIGKILL, POOL_STOP_S)
-                children = {broker, pool := fork(run_pool)}  # The new pool first cancels all unfinished calls.
+            if number == signal.SIGUSR1 and pool is not None and study and not opened.exists():
+                _stop(pool, signal.SIGTERM, patience_s)
+                _stop(pool, signal.SIGKILL, patience_s)
+                children = {broker, pool := fork(self._run_pool)}  # The new pool first cancels all unfinished calls.
             elif number not in (None, signal.SIGCHLD, signal.SIGUSR1):
                 break
             if not children.isdisjoint(_exited()):
-                last = (directory / "log").read_text(errors="replace").splitlines()[-30:]
+                last = (self._directory / "log").read_text(errors="replace").splitlines()[-30:]
                 sys.stderr.write("\n".join(["penstock: the private broker or its pool has exited:", *last, ""]))
                 return 1
         if pool is not None and has_answered:
-            _stop(pool, signal.SIGTERM, POOL_STOP_S)  # Running calls can save their state and clean up.
+            _stop(pool, signal.SIGTERM, patience_s)  # Running calls can save their state and clean up.
         return 0
-    finally:
-        if broker is not None and asked["study"]:
-            _stop(broker, signal.SIGINT, STOP_S)  # It writes a checkpoint, so its next start need not replay the log.
+
+    def clean_up(self) -> None:
+        if self._broker is not None and self._study:
+            _stop(
+                self._broker, signal.SIGINT, STOP_S
+            )  # It writes a checkpoint, so its next start need not replay the log.
         _kill_descendants()
-        for own in {directory, sockets}:
+        if self._cluster is not None:
+            self._cancel_left_over()
+        for own in {self._directory, self._sockets, self._secrets}:
             shutil.rmtree(own, ignore_errors=True)
+
+    def _cancel_left_over(self) -> None:
+        if self._study is not None and any((self._study / ALLOCATIONS).glob("*")):
+            from ..cluster.left_over import cancel_left_over
+
+            cancel_left_over(self._study)
+
+    def _is_serving(self) -> bool:
+        """Return whether the broker accepts clients. A study may still have the endpoints of a broker that crashed."""
+        try:
+            return self._endpoint in (self._data / "endpoint").read_text()
+        except FileNotFoundError:
+            return False
+
+    def _serve(self, output: tuple[int, int]) -> None:
+        from ...broker import config, config_file
+        from ...broker.daemon.client_socket import Guests
+        from ...broker.daemon.loop import serve
+
+        os.close(self._asked["answer"])
+        # A batch system sends SIGTERM to all processes, but the calls still need the broker to save their state.
+        signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
+        storage, guests = config.Storage(max_message_bytes=RESULT_BYTES_MAX), None
+        if self._study is None:  # The data does not outlive the user's program, so there is no need to wait for fsync.
+            storage = config.Storage(max_message_bytes=RESULT_BYTES_MAX, durability="interval", interval_ms=1_000)
+        elif self._cluster is None:
+            guests = Guests(f"ipc://{self._sockets}/readers")
+        else:
+            run, _, keys = self._cluster
+            guests = Guests(
+                f"ipc://{self._sockets}/readers", keys.own, str(run.listen), keys.pools.public, keys.readers.public
+            )
+        settings = config_file.override(config.Config(storage=storage), str(self._data), (self._endpoint,))
+        serve(settings, None, is_private=True, guests=guests)
+
+    def _run_pool(self, output: tuple[int, int]) -> None:
+        from ...compute.pool.config import PoolConfig
+        from ...compute.pool.pool import run_pool
+
+        asked = self._asked
+        tempfile.tempdir = str(self._sockets)
+        # This cannot loop forever: the parent kills this process if the broker fails.
+        while not self._is_serving():
+            time.sleep(START_LOOK_S)
+        if self._study:
+            self._cancel_left_over()
+            _open_study(self._endpoint)
+            (self._secrets / OPENED).touch()
+        if self._cluster is not None:
+            from ..cluster.provider import provide
+
+            run, nodes, keys = self._cluster
+            run.write(keys, (self._data / "endpoint").read_text().split(":")[-1].strip())
+            provide(run, nodes, self._endpoint, asked["answer"])
+            return
+        os.close(asked["answer"])
+        sys.path[:] = asked["path"]
+        config = PoolConfig(
+            self._endpoint,
+            (),
+            "",
+            self._ranks,
+            state_dir=self._directory / "pools",
+            env={name: os.environ[name] for name in ("PENSTOCK_ENDPOINT",) if name in os.environ},
+            allow=(EVERYTHING,),
+            is_private=True,
+            grace_s=SAVE_S if self._study else 0,
+            cancel_grace_s=0.5,
+            jobs_per_process=asked["jobs_per_process"],
+        )
+        run_pool(config, output if asked["prints"] else None)
+        logging.shutdown()
 
 
 def _kill_descendants() -> None:
@@ -104,14 +224,6 @@ def _kill_descendants() -> None:
             os.kill(pid, signal.SIGKILL)
     for child in children:
         os.waitpid(child, 0)
-
-
-def _is_serving(data: Path, endpoint: str) -> bool:
-    """Return whether the broker accepts clients. A study may still have the endpoint file of a broker that crashed."""
-    try:
-        return endpoint in (data / "endpoint").read_text()
-    except FileNotFoundError:
-        return False
 
 
 def _stop(child: int, number: int, patience_s: float) -> None:
@@ -135,7 +247,7 @@ def _exited() -> list[int]:
     return found
 
 
-def _fork(directory: Path, answer: int, run: Callable[[tuple[int, int]], object]) -> int:
+def _fork(directory: Path, run: Callable[[tuple[int, int]], object]) -> int:
     """Fork a child that calls `run` with its output redirected to the log, and return the child's pid.
 
     `run` receives the descriptors of the original stdout and stderr.
@@ -145,7 +257,6 @@ def _fork(directory: Path, answer: int, run: Callable[[tuple[int, int]], object]
         return pid
     try:
         system.die_with_parent(parent)
-        os.close(answer)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, _ENDS)
         output = os.dup(1), os.dup(2)
         log = os.open(directory / "log", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
@@ -156,18 +267,6 @@ def _fork(directory: Path, answer: int, run: Callable[[tuple[int, int]], object]
         traceback.print_exc()
     finally:
         os._exit(1)
-
-
-def _serve(data: Path, endpoint: str, is_kept: bool, output: tuple[int, int]) -> None:
-    from ...broker import config, config_file
-    from ...broker.daemon.loop import serve
-
-    # A batch system sends SIGTERM to all processes, but the calls still need the broker to save their state.
-    signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
-    storage = config.Storage(max_message_bytes=RESULT_BYTES_MAX)
-    if not is_kept:  # The data does not outlive the user's program, so there is no need to wait for fsync.
-        storage = config.Storage(max_message_bytes=RESULT_BYTES_MAX, durability="interval", interval_ms=1_000)
-    serve(config_file.override(config.Config(storage=storage), str(data), (endpoint,)), None, is_private=True)
 
 
 def _open_study(endpoint: str) -> None:
@@ -183,44 +282,7 @@ def _open_study(endpoint: str) -> None:
         client.jobs(FUNCTIONS_QUEUE, status="unfinished").cancel()
 
 
-def _run_pool(
-    directory: Path,
-    sockets: Path,
-    is_ready: Callable[[], bool],
-    endpoint: str,
-    ranks: int,
-    asked: Mapping[str, Any],
-    output: tuple[int, int],
-) -> None:
-    from ...compute.pool.config import PoolConfig
-    from ...compute.pool.pool import run_pool
-
-    tempfile.tempdir = str(sockets)
-    sys.path[:] = asked["path"]
-    own = {name: os.environ[name] for name in ("PENSTOCK_ENDPOINT",) if name in os.environ}
-    config = PoolConfig(
-        endpoint,
-        (),
-        "",
-        ranks,
-        state_dir=directory / "pools",
-        env=own,
-        allow=(EVERYTHING,),
-        mpi=False,
-        is_private=True,
-        grace_s=SAVE_S if asked["study"] else 0,
-        cancel_grace_s=0.5,
-        jobs_per_process=asked["jobs_per_process"],
-    )
-    # This cannot loop forever: the parent kills this process if the broker fails.
-    while not is_ready():
-        time.sleep(START_LOOK_S)
-    if asked["study"]:
-        _open_study(endpoint)
-        (directory / OPENED).touch()
-    run_pool(config, output if asked["prints"] else None)
-    logging.shutdown()
-
-
 if __name__ == "__main__":
-    os._exit(main(json.loads(sys.argv[1])))
+    given = json.load(sys.stdin)
+    os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+    os._exit(main(given))

@@ -40,12 +40,23 @@ def opened(directory: str) -> Iterator[Client]:
         broker.close()
 
 
+@contextmanager
+def looked_at(directory: str) -> Iterator[Client]:
+    """Yield a client that can only read a study, and that does not disturb its program. Raises NotFound."""
+    from ...client import connect  # Imported late to keep startup fast.
+    from ...client.code.study import study_in
+    from .look_at_study import shown_study
+
+    with shown_study(study_in(directory, must_exist=True)) as broker, connect(broker.endpoint) as client:
+        yield client
+
+
 @click.group(cls=CommandGroup)
 def study() -> None:
     """Inspect and prune the results that a study keeps.
 
-    A study is the directory that you pass to Executor.local. These commands need no running broker, and cannot run
-    while a program is using the study.
+    A study is the directory that you pass to Executor.local. These commands need no running broker. To see its
+    jobs, use `penstock look`.
     """
 
 
@@ -61,7 +72,7 @@ def show(options: Options, directory: str) -> None:
     Example:
       penstock study show study
     """
-    with opened(directory) as client:
+    with looked_at(directory) as client:
         done, dead = (client.jobs(QUEUE, status=status) for status in ("done", "dead"))
         oldest = client.search_jobs(QUEUE, status="done", newest=False, limit=1).jobs
     since_ms = round((oldest[0].submitted_at or 0) * 1000) if oldest else None
@@ -88,7 +99,7 @@ def prune(options: Options, directory: str, older_than: float | None, is_all: bo
     """Delete old results of a study, and free their space.
 
     A call's age counts from when it was computed, not from when it was last reused. A deleted result is computed again
-    when it is needed. Your own files in the directory stay.
+    when it is needed. Your own files in the directory stay. No program may be using the study.
 
     \b
     Examples:
@@ -96,7 +107,7 @@ def prune(options: Options, directory: str, older_than: float | None, is_all: bo
       penstock study prune study --all
     """
     from ...broker.offline.compact import compact  # Imported late to keep startup fast.
-    from ...client.code.study import DATA, lock, study_in
+    from ...client.code.study import DATA, LOGS, lock, study_in
 
     if is_all == (older_than is not None):
         raise InvalidArgument("it is not clear which results to delete", "give either --older-than 30d or --all")
@@ -112,6 +123,9 @@ def prune(options: Options, directory: str, older_than: float | None, is_all: bo
     descriptor = lock(own)
     try:
         shutil.rmtree(own / DATA) if is_all else compact(own / DATA)
+        for path in (own / LOGS).glob("*.log"):
+            if until is None or path.stat().st_mtime < until:
+                path.unlink()
     finally:
         os.close(descriptor)
     freed = max(0, before - _size_of(directory))

@@ -28,7 +28,7 @@ from .calls import CallMaker, Prepared
 from .rows import LARGE_BYTES
 
 # With one of these options, each call needs a job of its own.
-OF_SINGLE_JOBS: Final = frozenset({"time_limit", "max_failures", "ttl"})
+OF_SINGLE_JOBS: Final = frozenset({"time_limit", "max_failures", "ttl", "ranks"})
 NUMBERS: Final = frozenset({type(None), bool, int, float})
 
 

@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from ...peers import values
 from ...peers.errors import InvalidArgument, PenstockError
-from ...peers.headers import CALL, STATE
+from ...peers.headers import AS_TASK, CALL, STATE, TARGET, without_suffix
 from ...peers.reuse import DISCARD, SAVED_VALUES
 from ..connection.connection import Connection
 from ..connection.operations import pool_offers
@@ -37,6 +37,7 @@ from ..jobs.inputs import CLASSES, Inputs
 from ..jobs.spec import JobSpec, PackedJob
 from ..large.parts import has_values
 from ..types.info import PoolOffer
+from .bundle import digest_of
 from .constants import constants_of
 from .modules import Sources
 from .program import Program, Wishes, may_take_code
@@ -163,6 +164,8 @@ class CallMaker:
                 header = self._add_state(header)
             if used:
                 header = self._listing(header, used)
+            if spec.headers.get(AS_TASK) and spec.uses_mpi:  # Only calls with equal targets share a batch.
+                header = {**header, TARGET: digest_of(values.pack([body["function"], self.state.digest]))}
             if (same := self._packed) is None or same[0] is not spec or same[1] != task or same[2] is not header:
                 same = self._packed = spec, task, header, spec.with_headers(header)._replace(task=task).pack(b"")
                 if options.is_study:
@@ -263,7 +266,7 @@ class CallMaker:
         Otherwise return None.
         """
         offers = self._connection.run(pool_offers(self._queue))
-        tasks = {task for offer in offers for queue, task in offer.runs if queue == self._queue}
+        tasks = {without_suffix(task) for offer in offers for queue, task in offer.runs if queue == self._queue}
         others = sorted(task.removeprefix(f"{CALL}.") for task in tasks if task.startswith(f"{CALL}."))
         return other_python(None, others) if others and VERSIONED_CALL not in tasks else None
 

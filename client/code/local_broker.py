@@ -1,29 +1,40 @@
-"""Starts the private broker and pool of `Executor.local` in a child process."""
+"""Starts the private broker and the pools of `Executor.local` or `Executor.cluster` in a child process."""
 
 from __future__ import annotations
 
 import atexit
 import json
+import logging
 import os
 import signal
 import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import ExitStack, suppress
 from hashlib import sha256
+from importlib.util import find_spec
 from pathlib import Path
+from tempfile import TemporaryFile
+from typing import Any
 
 from ...peers.errors import InvalidArgument, PenstockError
-from ...peers.job_needs import NEED_OPTIONS, pack_needs
+from ...peers.installation import install_hint
+from ...peers.job_needs import NEED_OPTIONS, Room, pack_needs
 from ...peers.units import size_text
 from ..jobs.spec import JobSpec
 from ..jobs.support import warn_once
+from .cluster import Nodes, is_in_a_call, needs_in
 from .study import DATA, has_earlier_results, lock
+
+log = logging.getLogger("penstock")
 
 PROGRAM = "penstock.cli.local.private_pool"
 OPENED = "opened"  # The file that shows that a study is ready for new calls.
 LOOK_S = 0.01
+RANKS_MAX = 64  # An MPI call may have this many ranks even on a machine with fewer cores.
+ErrorOf = Callable[[Any], PenstockError | None]
 
 
 class LocalBroker:
@@ -32,11 +43,18 @@ class LocalBroker:
     If `prints` is true, the worker processes write to this process's stdout and stderr. It is false if those streams
     were replaced, as in a notebook; the executor then prints the jobs' logs instead.
 
-    `study` is a directory that keeps the broker's data. `secrets` is a temporary directory for what must not be
-    kept. With 0 `ranks`, there is no pool.
+    `study` is a directory that keeps the broker's data. `secrets` is a temporary directory that all workers see, for
+    what must not be kept. With 0 `ranks`, there is no pool. `cluster` has the settings of `Executor.cluster`.
+    `nodes` describes the nodes that the pools run on. It is None if there is one pool on this machine.
     """
 
-    def __init__(self, ranks: int | None, jobs_per_process: int | None, study: Path | None = None) -> None:
+    def __init__(
+        self,
+        ranks: int | None,
+        jobs_per_process: int | None,
+        study: Path | None = None,
+        cluster: Mapping[str, Any] | None = None,
+    ) -> None:
         if os.name == "nt":
             raise InvalidArgument(
                 "Executor.local() needs Linux or macOS",
@@ -46,7 +64,7 @@ class LocalBroker:
         self.environment = dict(os.environ)
         self.study = study
         self._pid = os.getpid()
-        self._is_closing = False
+        self._is_closing = self._is_watched = False
         locks = [] if study is None else [lock(study)]
         self.has_earlier_results = study is not None and has_earlier_results(study)
         answer, answering = os.pipe()
@@ -54,12 +72,18 @@ class LocalBroker:
             "parent": self._pid, "answer": answering, "ranks": ranks, "jobs_per_process": jobs_per_process,
             "prints": self.prints, "path": [os.path.abspath(entry) for entry in sys.path if isinstance(entry, str)],
             "study": study and str(study / DATA), "locks": locks,
+            "cluster": None if is_in_a_call() else cluster,
         }  # fmt: skip
-        with open(answer, "rb") as pipe:
+        with ExitStack() as stack:
+            self._pipe = pipe = stack.enter_context(open(answer, "rb"))
+            # The settings are not an argument, because all users can read those, and `setup` may hold a secret.
+            asked = stack.enter_context(TemporaryFile("w+"))
+            json.dump(settings, asked)
+            asked.seek(0)
             try:
                 self._process = subprocess.Popen(
-                    [sys.executable, "-P", "-m", PROGRAM, json.dumps(settings)],
-                    stdin=subprocess.DEVNULL,
+                    [sys.executable, "-P", "-m", PROGRAM],
+                    stdin=asked,
                     pass_fds=[answering, *locks],
                     start_new_session=True,  # Ctrl-C reaches only this program, which then cancels its calls
                 )
@@ -69,34 +93,84 @@ class LocalBroker:
             atexit.register(self.close)
             try:
                 reply = json.loads(pipe.readline() or b"{}")
+                if "error" in reply:
+                    raise InvalidArgument(reply["error"], reply["hint"])
                 if "endpoint" not in reply:
                     raise PenstockError("the private broker has not started", "it has printed the reason to stderr")
             except BaseException:
                 self.close()
                 raise
+            asked.close()
+            stack.pop_all()
         self.endpoint: str = reply["endpoint"]
         self.ranks: int = reply["ranks"]
         self.secrets: str = reply["directory"]
         self._room: list[int] = reply["room"]
+        self.nodes: Nodes | None = None
+        if reply["nodes"] is not None:
+            self.prints = False
+            self._learn(reply["nodes"])
+        elif settings["cluster"] is not None:
+            log.warning("Executor.cluster runs %d workers on this machine, since it has no Slurm or PBS", self.ranks)
+
+    def _learn(self, nodes: Sequence[Any]) -> Nodes:
+        self.nodes = Nodes(Room(*nodes[0]), *nodes[1:])
+        self.ranks = self.nodes.most * (self.nodes.room.ranks or 1)
+        return self.nodes
 
     def fitted(self, spec: JobSpec) -> JobSpec:
-        """Lower the needs of some jobs to what this machine has, with a warning. They would wait forever otherwise."""
+        """Lower the needs of some jobs to what this machine has, with a warning. They would wait forever otherwise.
+
+        Raises InvalidArgument if the jobs cannot run here, or do not fit on the nodes of a cluster.
+        """
+        if spec.uses_mpi and find_spec("mpi4py") is None:
+            raise InvalidArgument(f"{spec} has ranks, but mpi4py is not installed", f"run `{install_hint('mpi')}`")
+        if self.nodes is not None:
+            if error := self.nodes.misfit(*needs_in(spec.header())):
+                raise error
+            return spec
         for name, need, most in zip(NEED_OPTIONS, pack_needs(spec.options) or (), self._room, strict=False):
-            if need > most:
+            if name == "ranks" and need > max(RANKS_MAX, most):
+                hint = f"give at most {max(RANKS_MAX, most)} here, or use Executor.cluster with Slurm or PBS"
+                raise InvalidArgument(f"a call with ranks={need} can never fit on this machine", hint)
+            if name == "ranks" and need > most:  # Fewer ranks could give another result.
+                warn_once(f"a call with ranks={need} shares the {most} workers of this machine, and may be slow")
+            elif need > most:
                 has, asked = size_text(most) if name == "memory" else most, f"{name}={spec.options[name]!r}"
                 warn_once(f"{spec} needs {asked}, but Executor.local can give it only {has}; the calls run anyway")
                 spec = spec._replace(options={**spec.options, name: most})
         return spec
 
-    def when_lost(self, call: Callable[[], object]) -> None:
-        """Arrange for `call` to run in another thread if the broker or the pool exits before `close`."""
+    def watch(self, lost: Callable[[], object], refuse: Callable[[ErrorOf], object]) -> None:
+        """Follow the helper process in another thread.
 
-        def watch() -> None:
+        `lost` is called if the broker or the pool exits before `close`. `refuse` is called if some calls cannot get
+        nodes, with a function that returns the error for a job's headers, or None.
+        """
+
+        def follow() -> None:
+            for line in () if self.nodes is None else self._pipe:
+                if (error_of := self._handle(json.loads(line))) is not None:
+                    with suppress(PenstockError):  # The program may end as soon as it has seen the error.
+                        refuse(error_of)
             self._process.wait()
+            self._pipe.close()
             if not self._is_closing:
-                call()
+                lost()
 
-        threading.Thread(target=watch, name="penstock local broker", daemon=True).start()
+        self._is_watched = True
+        threading.Thread(target=follow, name="penstock local broker", daemon=True).start()
+
+    def _handle(self, event: Mapping[str, Any]) -> ErrorOf | None:
+        """Handle news about the nodes of a cluster. An error applies to the calls that need at least `width` nodes."""
+        if "note" in event:
+            log.warning("%s", event["note"])
+            return None
+        nodes = self._learn(event["nodes"])
+        if "error" not in event:
+            return lambda header: nodes.misfit(*needs_in(header))
+        error = PenstockError(event["error"], event["hint"])
+        return lambda header: error if nodes.needed_for(needs_in(header)[0]) >= event["width"] else None
 
     def list_stamps(self, stamps: Iterable[object]) -> str:
         """Write the stamps of a study's declared files where its workers can read them, and return the path."""
@@ -125,4 +199,6 @@ class LocalBroker:
             self._is_closing = True
             self._process.terminate()
             self._process.wait()
+            if not self._is_watched:
+                self._pipe.close()
             atexit.unregister(self.close)

@@ -5,17 +5,24 @@ from __future__ import annotations
 import os
 import socket
 import time
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from ...peers.errors import AlreadyExists, InvalidArgument, NotFound
 from ...peers.system import system
+from .cluster import START_ONCE, copies_of_script
 
 OWN: Final = "penstock-study"  # Penstock's subdirectory of a study; the user may keep other files beside it
 DATA: Final = "data"  # the broker's data directory inside OWN
 LOCK: Final = "lock"
+LOGS: Final = "logs"  # the directory for what the batch jobs of `Executor.cluster` print
+RUN: Final = "run"  # the directory whose only subdirectory has the keys and settings of `Executor.cluster`
+READERS_KEY: Final = "readers.key"  # the file in that subdirectory with which `penstock look` connects
+ALLOCATIONS: Final = "allocations"  # a directory with a file for each batch job that may still have to be cancelled
 RECORDED: Final = "recorded"  # This file shows that the study has never had results of Penstock 0.4.0.
 EXIT_S: Final = 20.0  # how long the broker of a program that was killed may take to exit
+READER_S: Final = 0.2  # how long `user_of` may hold the lock
 LOOK_S: Final = 0.05
 
 
@@ -57,10 +64,12 @@ def lock(study: Path) -> int:
                 break
             except BlockingIOError:
                 pid, _, host = (study / LOCK).read_text().partition(" ")
-                if time.monotonic() > end_s or (host and (host != socket.gethostname() or _is_running(pid))):
+                is_used = host and (host != socket.gethostname() or _is_running(pid))
+                if time.monotonic() > (end_s - EXIT_S + READER_S if is_used else end_s):
+                    hint = "wait until that program has shut down its executor, or use another directory"
                     raise AlreadyExists(
                         f"the study in {study.parent} is in use by process {pid} on {host}",
-                        "wait until that program has shut down its executor, or use another directory",
+                        START_ONCE if copies_of_script() > 1 else hint,
                     ) from None
                 time.sleep(LOOK_S)
         os.ftruncate(descriptor, 0)
@@ -69,6 +78,19 @@ def lock(study: Path) -> int:
         os.close(descriptor)
         raise
     return descriptor
+
+
+def user_of(study: Path) -> tuple[str, str] | None:
+    """Return the pid and the host of the program that holds the lock of a study, or None if the lock is free."""
+    import fcntl  # Windows lacks this module.
+
+    with suppress(FileNotFoundError), open(study / LOCK) as file:
+        try:
+            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        except BlockingIOError:
+            pid, _, host = file.read().partition(" ")
+            return pid, host
+    return None
 
 
 def _is_running(pid: str) -> bool:

@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any, Final
 
 from ...peers.errors import InvalidArgument, PermissionDenied
-from ...peers.headers import BUNDLED, CALL, PICKLED, TARGET, TYPED, pool_option
+from ...peers.headers import BUNDLED, CALL, PICKLED, TARGET, TYPED, pool_option, without_suffix
 from ...peers.limits import ITEMS_MAX
 from ...peers.values import is_marked, unpack
 from ..connection.operations import search_jobs
@@ -53,7 +53,7 @@ class Decoders:
         """Find the tasks of these jobs. The broker is asked only about the jobs whose rows do not say enough."""
         for offset in () if self._own else offsets:
             name = (rows[offset].task or "") if offset in rows else BUNDLED
-            if name == BUNDLED or not (name in self._by_name or name in self._is_converted):
+            if without_suffix(name) == BUNDLED or not (name in self._by_name or name in self._is_converted):
                 info = (yield Request("job_info", {"queue": self._queue, "offset": offset})).body
                 module, _, short = str(info["headers"].get(TARGET, "")).partition(":")
                 name = full if (full := f"{module}.{short}") in self._by_name else short or info["task"] or ""

@@ -6,7 +6,7 @@ import re
 from typing import Any, Final, NamedTuple
 
 from ...peers.errors import InvalidArgument, NotFound, PermissionDenied
-from ...peers.headers import BUNDLED, FROM_PARENTS, TARGET, pool_option
+from ...peers.headers import BUNDLED, FROM_PARENTS, TARGET, pool_option, without_suffix
 from ...peers.job_status import PARENT_FAILED, JobStatus
 from ..connection.steps import Steps
 from ..session.request import Request
@@ -72,7 +72,7 @@ def first_error(parent: str, known: dict[str, FirstError]) -> Steps[FirstError]:
 
 def _stage_of(info: dict[str, Any]) -> str:
     """Return the name of a job's task. The function of an executor's call is the first one in its traceback."""
-    if info["task"] == BUNDLED:
+    if without_suffix(info["task"]) == BUNDLED:
         return str(info["headers"].get(TARGET, "")).partition(":")[2]
     if info["task"] and not pool_option(info["task"]):
         return str(info["task"])

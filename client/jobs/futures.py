@@ -15,6 +15,7 @@ from collections import deque
 from collections.abc import Callable, Collection, Container, Iterable, Iterator, Sequence
 from concurrent.futures import Future, InvalidStateError, wait
 from contextlib import suppress
+from functools import cache
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 from ...peers.errors import NoQuorum, PenstockError, SessionExpired, Timeout
@@ -110,7 +111,7 @@ class JobFuture(Handle, Future[Any]):
     def __init__(self, reader: FutureReader, receipt: Receipt | _Known, pickled: bool = False) -> None:
         super().__init__()
         self._pickled = pickled  # whether the caller has asked for a pickled result, so that it may be unpickled
-        self._has_bytecode = False
+        self._header: Any = None  # the headers of the job, unless this future has only joined it
         self._is_joined = False  # true if the job belongs to another call, so that this future must not cancel it
         self._twin: JobFuture | None = None  # the next future that waits for the same job
         self._unpack: Unpacker | None = None
@@ -430,7 +431,7 @@ class FutureReader:
         """Hand a future to the reader thread, and start that thread if needed. The caller holds the lock."""
         future._unpack = unpack
         future._has_inputs = job is None or FROM_PARENTS in (job.header or ())
-        future._has_bytecode = job is not None and job.header is not None and job.header.get(TASK) == VERSIONED_CALL
+        future._header = job and job.header
         self._sent.append(future)
         if begun is not None:
             future._is_of_map = True
@@ -656,15 +657,21 @@ class FutureReader:
 
     def _fail_for_other_python(self) -> None:
         """Cancel and fail the calls with bytecode if all pools have another version of Python."""
-        calls = {at: it for at, it in self._waiting.items() if any(each._has_bytecode for each in _with_twins(it))}
-        if calls and (error := self.why_never()) is not None:
-            free = [info.offset for info in self._run(statuses(self.queue, calls)) if info.status == JobStatus.QUEUED]
-            self._run(cancel_jobs(self.queue, spans_of(free)))
-            for offset in free:
-                with self._changed:
-                    del self._waiting[offset]
-                for future in _with_twins(calls[offset]):
-                    future.fail(error)
+        why_never = cache(self.why_never)
+        self.fail_unstarted(lambda it: why_never() if str((it or {}).get(TASK)).startswith(VERSIONED_CALL) else None)
+
+    def fail_unstarted(self, error_of: Callable[[Any], Exception | None]) -> None:
+        """Cancel and fail the queued calls for whose headers `error_of` returns an exception."""
+        with self._changed:
+            calls = [(it._receipt.offset, it) for it in self._pending()]
+        errors = {at: error for at, it in calls if at is not None and (error := error_of(it._header)) is not None}
+        infos = self._run(statuses(self.queue, errors)) if errors else ()
+        free = {info.offset for info in infos if info.status == JobStatus.QUEUED}
+        for offset, future in calls:  # The futures come first, because the reader thread would mark them as cancelled.
+            if offset in free:
+                future.fail(errors[offset])
+        if free:
+            self._run(cancel_jobs(self.queue, spans_of(sorted(free))))
 
     def _warn_if_not_taken(self) -> None:
         """Warn if no pool takes the calls, since a waiting program otherwise looks busy.

@@ -10,7 +10,17 @@ from typing import Any, Final, NamedTuple, Protocol, TypeGuard
 
 from ...peers import values
 from ...peers.errors import InvalidArgument, shown
-from ...peers.headers import FROM_PARENTS, NEEDS, SET_BY_CLIENTS, TASK, TIME_LIMIT
+from ...peers.headers import (
+    COMMAND,
+    FROM_PARENTS,
+    IN_BATCHES,
+    NEEDS,
+    ON_RANKS,
+    SET_BY_CLIENTS,
+    TASK,
+    TIME_LIMIT,
+    pool_option,
+)
 from ...peers.job_needs import NEED_OPTIONS, pack_needs
 from ..types.checks import is_frame, several
 from ..types.headers import Header, one_header, with_own
@@ -138,6 +148,17 @@ class JobSpec(NamedTuple):
                 return self.for_calls([((), rows[0])], is_written=False)[0], [*rows]
         return self.for_calls([((), row) for row in rows], signature is not None, is_written=False)
 
+    @property
+    def uses_mpi(self) -> bool:
+        return bool(self.options.get("ranks")) or "ranks" in self.features
+
+    @property
+    def _suffix(self) -> str:
+        """The end of the name of a built-in task, which says whether these jobs run on MPI ranks."""
+        if not self.uses_mpi or self.task == COMMAND:
+            return ""
+        return IN_BATCHES if getattr(self.source, "batch", False) else ON_RANKS
+
     def header(self) -> Header:
         """Return the headers of the jobs. Raises InvalidArgument."""
         options, task = self.options, self.task
@@ -148,7 +169,7 @@ class JobSpec(NamedTuple):
             )
         header = one_header(options.get("headers"), options.get("key")) or {}
         if task is not None:
-            header[TASK] = _task_header(task)
+            header[TASK] = _task_header(task + self._suffix if pool_option(str(task)) else task)
         header |= self.headers
         if (limit := options.get("time_limit")) is not None:
             header[TIME_LIMIT] = SET_BY_CLIENTS[TIME_LIMIT].pack(limit, "time_limit")

@@ -25,7 +25,7 @@ _TABLE: Final = (
         "the job runs even if a result is stored, because only submit and executors look for one",
     ),
     ("bundle", (), _LATER, "leave out bundle=True, or submit the job directly (in Django: transaction.on_commit)"),
-    ("ranks backend", (), (LOCAL,), "start a pool with `penstock up --tasks MODULE`, and use Executor() or submit"),
+    ("backend", (), (LOCAL,), "start a pool with `penstock up --tasks MODULE`, and use Executor() or submit"),
     (
         "concurrency rate hooks",
         (LOCAL,),

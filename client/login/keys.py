@@ -18,7 +18,7 @@ from typing import Any
 
 from ...peers import wire
 from ...peers.access import LOGIN, PASSWORD
-from ...peers.errors import InvalidArgument, Unauthenticated
+from ...peers.errors import Closed, InvalidArgument, Unauthenticated
 from ...peers.texts.decoding import read_text
 from ...peers.texts.endpoints import EXAMPLE, read_all
 from ...peers.texts.ssh_addresses import is_ssh, to_reach
@@ -35,6 +35,7 @@ from .discovery import address_in, nodes_at, read_published
 from .far_address import address_behind, address_of
 
 DEFAULT_ENDPOINT = EXAMPLE
+KEY_FILE = "run-key:"  # Between the processes of `Executor.cluster`, this prefix and a path stand for an endpoint.
 LOG_IN = "log in again: penstock login"
 RENEW_BEFORE_MS = 6 * 3_600_000  # renew a login this long before it expires, which is half of its lifetime
 RENEW_AGAIN_MS = 60_000
@@ -145,6 +146,11 @@ def resolve(
 
     Raises InvalidArgument, and the errors of `log_in`.
     """
+    given = os.environ.get("PENSTOCK_ENDPOINT", "") if endpoint is None else endpoint
+    if isinstance(given, list | tuple) and len(given) == 1:
+        given = given[0]
+    if isinstance(given, str) and given.startswith(KEY_FILE):
+        return _of_key_file(given.removeprefix(KEY_FILE))
     endpoints, address = _read(endpoint, "endpoint")
     if endpoint is None and (text := os.environ.get("PENSTOCK_ENDPOINT", "").strip()):
         endpoints, address = _read(text, "PENSTOCK_ENDPOINT")
@@ -180,6 +186,16 @@ def resolve(
     if not address.nodes.keys() <= before.nodes.keys():
         address = address._replace(members_index=-1)  # -1 marks the stored list of nodes as out of date
     return [*address.nodes], found.at(address)
+
+
+def _of_key_file(path: str) -> tuple[list[str], Credentials]:
+    """Return the way to the broker of `Executor.cluster`. The user's own tokens and logins stay free for the calls."""
+    try:
+        with open(path) as file:
+            token = Token.parse(file.read())
+    except OSError as error:
+        raise Closed(f"{path} cannot be read: {error.strerror}", "the program of this study has ended") from error
+    return [*token.address.nodes], Credentials.of(token, "the key of this run", "its program has ended")
 
 
 def default_endpoints(user: str | None = None) -> list[str]:

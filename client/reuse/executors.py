@@ -143,7 +143,7 @@ class Reuser:
             found = [*vars(sys.modules["__main__"]).values()]
         classes = [it for it in found if isinstance(it, type) and it.__module__ == "__main__"]
         for cls in classes:  # The loop also visits the classes that it appends.
-            classes += [it for it in type.__subclasses__(cls) if it.__module__ == "__main__"]
+            classes += filter(lambda it: it.__module__ == "__main__", type.__subclasses__(cls))
         return dict.fromkeys(classes)
 
     def _code_of_parents(self, inputs: Inputs) -> bytes:

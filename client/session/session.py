@@ -310,7 +310,7 @@ class Session:
             self.timeout_ms = int(limits["session_timeout_ms"])
             self.max_message, self.max_batch = int(limits["max_message"]), int(limits["max_batch"])
             self.max_value, self.max_body = int(limits.get("max_value", 0)), int(limits.get("max_body", 0))
-            self.files = body.get("files") if (self.endpoint or "").startswith("ipc://") else None
+            self.files = body.get("files") if (self.endpoint or "").startswith(("ipc://", "tcp://")) else None
             self.revision = int(body.get("revision", 1))
             self.nodes = {*filter(None, (body.get("primary"), *body.get("nodes", ())))}
             self._window.frame_max = self.max_message

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from ...peers.errors import InvalidArgument, NotFound, ProtocolError
@@ -23,6 +23,7 @@ class Attempt(NamedTuple):
     owner: str
     status: str
     run: Run
+    saved_us: int = 0  # How long the attempt had run when it last saved its work.
 
 
 class Part(NamedTuple):
@@ -73,7 +74,8 @@ def read_jobs(queue: str, spans: Sequence[Span], take: Callable[[Part], None]) -
             end = first + count
             while first < end:
                 body = yield from _ask("job_runs", {"queue": queue, "offset": first, "count": end - first})
-                for part in [_part_of(row, generation) for row in body["jobs"]]:
+                saved = {(offset, attempt): time_us for offset, attempt, time_us in body.get("saved", ())}
+                for part in [_part_of(row, generation, saved) for row in body["jobs"]]:
                     if part.status == JobStatus.UNKNOWN:
                         raise NotFound(f"job {queue}/{part.first} does not exist", f"see `penstock job list {queue}`")
                     take(part)
@@ -103,9 +105,12 @@ def _ask(op: str, args: dict[str, Any]) -> Steps[dict[str, Any]]:
         raise InvalidArgument("the broker keeps no records of runs", "upgrade it to version 0.4.0 or later") from error
 
 
-def _part_of(row: Sequence[Any], generation: int) -> Part:
+def _part_of(row: Sequence[Any], generation: int, saved: Mapping[tuple[int, int], int]) -> Part:
     first, count, status, submitted_ms, ended_ms, reason, again, progress, attempts = row
-    runs = [Attempt(attempt, owner, how, Run._make(run)) for attempt, owner, how, run in attempts]
+    runs = [
+        Attempt(attempt, owner, how, Run._make(run), saved.get((first, attempt), 0))
+        for attempt, owner, how, run in attempts
+    ]
     return Part(
         first, count, RETRIED if again else status, submitted_ms, ended_ms, reason, again, progress, runs, generation
     )

@@ -127,8 +127,10 @@ def _about_time(study: Summary) -> Iterator[str]:
     if study.periods and (without_s := _without_pool_s(study)) >= notable_s:
         yield f"For {age_text(without_s)}, none of the pools that ran these jobs was running."
     wasted_us, wasted = (sum(totals[status] for status in WASTED) for totals in (study.busy_us, study.attempts))
+    wasted_us, after = wasted_us - study.saved_us, ", after their last save" if study.saved_us else ""
     if wasted_us >= max(1e6 * NOTABLE_S, NOTABLE * study.busy_us.total()):
-        yield f"{age_text(wasted_us / 1e6)} of rank time went into {_counted(wasted, 'attempt')} that did not succeed."
+        attempts = _counted(wasted, "attempt")
+        yield f"{age_text(wasted_us / 1e6)} of rank time went into {attempts} that did not succeed{after}."
     if busy is None or not study.seconds.total:
         return
     median_s, tail_s = study.seconds.percentile(50), study.tail_s

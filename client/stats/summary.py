@@ -112,6 +112,7 @@ class Summary:
         self.examples: dict[str, tuple[int, str]] = {}  # The offset and message of one job with each kind of error.
         self.attempts: Counter[str] = Counter()  # The number of attempts with each status.
         self.busy_us: Counter[str] = Counter()  # The rank time of the attempts with each status.
+        self.saved_us = 0  # The rank time of WASTED attempts up to their last saves, which is not done again.
         # The CPU time and the duration of the jobs that ran alone, by the number of cores that they asked for.
         self.cpu_us: Counter[int] = Counter()
         self.cpu_took_us: Counter[int] = Counter()
@@ -172,6 +173,8 @@ class Summary:
             pool.first_us, pool.last_us = min(pool.first_us, run.began_us), max(pool.last_us, end_us)
             pool.ranks = max(pool.ranks, max(run.ranks) + 1)
             self.busy_us[attempt.status] += run.charged_us * len(run.ranks)
+            if attempt.saved_us and attempt.status in WASTED:
+                self.saved_us += int(min(1.0, attempt.saved_us / max(1, run.took_us)) * run.charged_us) * len(run.ranks)
         if run.cpu_us is not None and run.sharing == ALONE:
             self.cpu_us[run.cores] += run.cpu_us
             self.cpu_took_us[run.cores] += run.took_us

@@ -47,7 +47,7 @@ class Timeline:
 
     def add(self, part: Part) -> None:
         failed = part.generation > 0
-        for _, owner, status, run in part.attempts:
+        for _, owner, status, run, _ in part.attempts:
             is_again = status == JobStatus.DONE and failed
             failed |= status != JobStatus.DONE
             style = "retry" if is_again else status if status in STYLES else "cancelled"

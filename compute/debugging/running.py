@@ -7,6 +7,7 @@ import pickle
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from typing import Any, cast
 
 from ...client import Client, Job
@@ -16,7 +17,20 @@ from ...client.large.stubs import whole
 from ...peers import values, wire
 from ...peers.bundles import reference_in
 from ...peers.errors import InvalidArgument, NotFound, PermissionDenied
-from ...peers.headers import BUNDLED, CALL, COMMAND, FIRST_JOB, FUNCTION, PICKLED, REUSE, TARGET, TASK, pool_option
+from ...peers.headers import (
+    AS_TASK,
+    BUNDLED,
+    CALL,
+    COMMAND,
+    FIRST_JOB,
+    FUNCTION,
+    PICKLED,
+    REUSE,
+    TARGET,
+    TASK,
+    pool_option,
+    without_suffix,
+)
 from ...peers.log_lines import STDERR
 from ..process.lone_mpi import lone_mpi
 from ..rank.calling import Calling, arguments_of, checked_arguments
@@ -26,6 +40,7 @@ from ..tasks.current_job import Running
 from ..tasks.functions import AllowedModules, FinalError, with_parents
 from ..tasks.hooks import Hooks
 from ..tasks.job_metadata import JobMetadata
+from ..tasks.local_tasks import as_task
 from ..tasks.programs import programs
 from ..tasks.retry_later import OtherVersion
 from ..tasks.saved_values import JobOrigin
@@ -77,7 +92,9 @@ def prepared(
     `trusts` is asked before the code of another user runs. Raises NotFound, PermissionDenied or InvalidArgument.
     """
     info, body, headers = _fetch(job)
-    name = headers.get(TASK)
+    name = without_suffix(headers.get(TASK))
+    if name != headers.get(TASK):
+        log.warning("job %s ran on MPI ranks, and runs here on a single rank", job.id)
     if pool_option(name) and info["user"] != job._run(ask("whoami"))["user"]:
         user = info["user"] or "an unknown user"
         if not trusts(user):
@@ -112,7 +129,11 @@ def prepared(
                     return _call_task(Calling(origin, hooks, None), task, body, headers)
                 function, args, kwargs = _loaded(str(name), arguments_of(body))
                 args, kwargs = with_parents(args, kwargs, name != FUNCTION)
-                return (from_script_of_today(function, bundle) if is_current and bundle else function)(*args, **kwargs)
+                function = from_script_of_today(function, bundle) if is_current and bundle else function
+                if AS_TASK in headers:
+                    function = partial(function, _lone_comm()) if name != headers[TASK] else function
+                    function = as_task(function, headers[AS_TASK])
+                return function(*args, **kwargs)
 
         def call() -> Any:
             if task is not None:
@@ -187,13 +208,15 @@ def _loaded(name: str, arguments: Mapping[str, Any]) -> tuple[Any, Any, Any]:
     return programs.load(arguments["function"], arguments["arguments"], arguments["namespace"])
 
 
-def _call_task(calling: Calling, task: Task[..., Any], body: bytes, headers: Mapping[str, Any]) -> Any:
-    leading: tuple[Any, ...] = ()
-    if task.collective:
-        with lone_mpi.importing():
-            from mpi4py import MPI
+def _lone_comm() -> Any:
+    with lone_mpi.importing():
+        from mpi4py import MPI
 
-        leading = (MPI.COMM_WORLD if MPI.COMM_WORLD.Get_size() == 1 else MPI.COMM_SELF,)
+    return MPI.COMM_WORLD if MPI.COMM_WORLD.Get_size() == 1 else MPI.COMM_SELF
+
+
+def _call_task(calling: Calling, task: Task[..., Any], body: bytes, headers: Mapping[str, Any]) -> Any:
+    leading = (_lone_comm(),) if task.collective else ()
     try:
         if not task.batch:
             result = calling.call(task, body, headers, leading)

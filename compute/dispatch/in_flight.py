@@ -28,11 +28,12 @@ class Group(NamedTuple):
     time_limit_s: float | None = None
     needs: Needs = NOTHING
     process: ProcessKind = OWN_CODE
+    target: str = ""  # For MPI jobs that bring their code, a string that differs between their functions.
 
     @property
     def kind(self) -> str:
-        """Return the task name, combined with the resource needs if there are any."""
-        return self.task if self.needs == NOTHING else JobKind(self.task, self.needs).text or ""
+        """Return the task name, combined with the resource needs and the target if there are any."""
+        return (self.task if self.needs == NOTHING else JobKind(self.task, self.needs).text or "") + self.target
 
 
 class Call(NamedTuple):

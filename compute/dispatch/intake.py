@@ -15,7 +15,7 @@ from itertools import groupby
 from typing import Any
 
 from ...peers.errors import InvalidArgument
-from ...peers.headers import BUNDLED, COMMAND
+from ...peers.headers import BUNDLED, COMMAND, ON_RANKS
 from ...peers.job_needs import Needs
 from ..process.resources import Resources
 from ..protocol.job_errors import pack_error
@@ -55,7 +55,8 @@ class Intake:
 
     def lease_for(self, ranks: int) -> None:
         """Tell the job source to lease only jobs that fit in a pool with `ranks` ranks."""
-        self._jobs.source.take_only(self._resources.room(ranks), self._save_s)
+        room = self._resources.room(ranks)
+        self._jobs.source.take_only(room._replace(ranks=None) if self._resources.overbooks else room, self._save_s)
 
     def shape_of(self, group: Group) -> Shape:
         return self._shape_of(group.queue, group.task, group.needs, self._jobs.scheduler.ranks)
@@ -83,6 +84,8 @@ class Intake:
             if not spec.is_from_task:
                 spec = spec._replace(needs=Needs(*[a or b for a, b in zip(own, tasks[name]._needs, strict=True)]))
             group = Group(spec.queue, name, found, limit_s, spec.needs, self._process_for(spec, name))
+            if group.process.bundle and tasks[name].collective:
+                group = group._replace(target=group.process.bundle + spec.target)
             if spec.time_limit_s is None and not self._has_time(spec.queue, name, found):
                 continue
             too_long = spec.time_limit_s is not None and spec.time_limit_s > self._save_s - time.monotonic()
@@ -98,7 +101,10 @@ class Intake:
 
     def _process_for(self, spec: JobSpec, name: str) -> ProcessKind:
         tasks = self._tasks[spec.queue]
-        bundle = spec.bundle.digest if spec.bundle is not None and BUNDLED in tasks else ""
+        bundle = ""
+        if spec.bundle is not None and (BUNDLED in tasks or BUNDLED + ON_RANKS in tasks):
+            # MPI ranks do not notice that files have changed since an earlier program, so each program gets new ranks.
+            bundle = spec.bundle.digest + (spec.bundle.program if tasks[name].collective else "")
         has_more = spec.needs.cores > max(1, self._resources.cores // self._jobs.scheduler.ranks)
         is_python = name != COMMAND and not tasks[name].collective
         return ProcessKind(bundle, spec.needs.cores if has_more and is_python and _has_numba() else 0)

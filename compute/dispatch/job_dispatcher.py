@@ -94,6 +94,7 @@ class JobDispatcher:
         self._full_at = -1
         self._lease_s = 0.0  # While brief jobs are running, no further jobs are leased before this time.
         self.mpi = MpiCalls()
+        self.mpi_bundle: str | None = None  # The code of the latest MPI job, or None if no job has needed MPI.
         self._mpi_strategies = (MpiBatches(jobs, self.mpi), CollectiveJobs(jobs, self.mpi))
         self._strategies: tuple[DispatchStrategy, ...] = (
             *self._mpi_strategies,
@@ -146,7 +147,9 @@ class JobDispatcher:
         """Add leased jobs to the scheduler's waiting list."""
         kind, shape, limit_s = group.kind, self._intake.shape_of(group), group.time_limit_s
         self._jobs_at_once = shape.jobs
-        if not shape.is_wide:
+        if shape.is_collective:
+            self.mpi_bundle = group.process.bundle
+        elif not shape.is_wide:
             self._last_narrow = kind, limit_s
         # Jobs of an MPI batch task that are leased one at a time would each get their own call, leaving the other ranks
         # idle. So new jobs are merged with the waiting jobs of the task. Merging gives the waiting jobs a new batch
@@ -238,6 +241,17 @@ class JobDispatcher:
         chunks = self._scheduler.chunks_of(death.rank)
         return bool(chunks) and self._strategy_of(chunks[0].batch).died(death, chunks)
 
+    def reject_mpi_jobs(self, message: str) -> None:
+        """Fail the waiting MPI jobs, because MPI does not start. Other waiting jobs go back to the queue."""
+        self._requeue_unsent()
+        self.mpi.worlds = self.mpi_bundle = None
+        for span in self._scheduler.take_waiting():
+            if self._intake.shape_of(self._in_flight.group(span.batch)).is_collective:
+                error = pack_error("NotFound", message, None)
+                self._settlement.reject(self._in_flight.settle(*span), "MPI does not start", error)
+            else:
+                self._jobs.give_back([span])
+
     def resize(self, ranks: int) -> None:
         """Change the number of ranks. Jobs that need more ranks are returned to the queue."""
         self._full_at = -1
@@ -286,6 +300,12 @@ class JobDispatcher:
     def calls(self) -> list[dict[str, Any]]:
         """Describe the running task calls for the pool's state file. `_describe` lists the keys of each dictionary."""
         return self._describe(self._running_calls())
+
+    def note_running(self, text: str) -> None:
+        """Add a warning to the log of each running call's first job."""
+        for call in self._running_calls():
+            if (message := self._in_flight.message(call.batch, call.first)) is not None:
+                self._settlement.note(message, text)
 
     def mpi_calls(self, world: Processes) -> list[dict[str, Any]]:
         """Describe the task calls that run in an MPI world. `_describe` lists the keys of each dictionary."""

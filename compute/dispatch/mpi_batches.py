@@ -25,6 +25,7 @@ from functools import partial
 from typing import Any
 
 from ...client.types.job_errors import reason_of
+from ...peers.headers import CALL
 from ...peers.job_needs import Needs
 from ..process.job_meter import Used
 from ..protocol.frames import Fault, Frame, Jobs, Kind, pack, pack_jobs, unpack
@@ -97,8 +98,8 @@ class MpiBatches(MpiStrategy):
         members = [*team.ranks]
         call = _Batch(self, assignment, group.time_limit_s, team, set(members))
         self._calls.add(call)
-        # A rank without jobs passes the first job's metadata to the task's hooks.
-        empty = Jobs(jobs.task, [], jobs.metadata.cut(0, 1))
+        # A rank without jobs passes the first job's metadata to the task's hooks. A pickled call has the function too.
+        empty = Jobs(jobs.task, jobs.bodies[: jobs.task.startswith(CALL)], jobs.metadata.cut(0, 1))
         shares = [
             pack_jobs(jobs.cut(its.start - first, its.stop - first) if its else empty) for _, its in call.shares()
         ]

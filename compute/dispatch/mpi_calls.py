@@ -18,6 +18,7 @@ import time
 from abc import abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import cycle, islice
 
 from ...peers.runs import ALONE, SHARED, Run
 from ..process.job_meter import Used, wall_us
@@ -90,8 +91,9 @@ class MpiCalls:
 
     def __init__(self) -> None:
         self.worlds: Worlds | None = None
-        # The chunks that have their ranks but wait for a world, with the function that sends them there.
-        self._unsent: dict[Assignment, Callable[[Team], None]] = {}
+        self.why_killed: Callable[[], str] = str  # See `MemoryLimit.why_killed`.
+        # The chunks that have their ranks but wait for a world, with their processes, code and sender.
+        self._unsent: dict[Assignment, tuple[tuple[int, ...], str, Callable[[Team], None]]] = {}
         # The task calls, keyed by the number of their chunk of jobs, in the order in which they were sent.
         self._calls: dict[int, MpiCall] = {}
         self._by_world: dict[Processes, list[MpiCall]] = {}
@@ -112,21 +114,23 @@ class MpiCalls:
     @property
     def wanted(self) -> set[tuple[int, ...]]:
         """Return the sets of the pool's ranks that are waiting for a world."""
-        return {assignment.processes for assignment in self._unsent}
+        return {processes for processes, _, _ in self._unsent.values()}
 
     def on(self, world: Processes) -> Sequence[MpiCall]:
         """Return the calls that are running or queued in a world."""
         return self._by_world.get(world, ())
 
-    def request(self, assignment: Assignment, send: Callable[[Team], None]) -> None:
+    def request(self, assignment: Assignment, group: Group, send: Callable[[Team], None]) -> None:
         """Arrange for `send_ready` to call `send` once a world for this chunk is ready."""
-        self._unsent[assignment] = send
+        processes = islice(cycle(assignment.processes), max(group.needs.ranks, len(assignment.processes)))
+        self._unsent[assignment] = (*processes,), group.process.bundle, send
 
     def send_ready(self) -> None:
-        for assignment in [*self._unsent]:
+        for assignment, (processes, bundle, send) in [*self._unsent.items()]:
             assert self.worlds is not None
-            if (team := self.worlds.take(assignment.processes)) is not None:
-                self._unsent.pop(assignment)(team)
+            if (team := self.worlds.take(processes, bundle)) is not None:
+                del self._unsent[assignment]
+                send(team)
 
     def take_unsent(self) -> list[Assignment]:
         """Remove and return the chunks that are waiting for a world, the newest first."""
@@ -223,7 +227,7 @@ class MpiStrategy(DispatchStrategy):
             self._send(assignment, group, jobs, team)
             self._jobs.look_again(min(AHEAD_S, group.time_limit_s or math.inf))
 
-        self._calls.request(assignment, send)
+        self._calls.request(assignment, group, send)
 
     @abstractmethod
     def _send(self, assignment: Assignment, group: Group, jobs: Jobs, team: Team) -> None:
@@ -305,7 +309,9 @@ def _known_fault(call: MpiCall, stacks: Stacks) -> Fault:
     if call.fault is not None:
         known = unpack(call.fault.error)
         text = with_stacks(known["traceback"] + "The other ranks were still running, and were killed.\n", members)
-        error = pack_error(known["type"], known["message"], known["rank"], text, known["arguments"])
+        error = pack_error(
+            known["type"], known["message"], known["rank"], text, known["arguments"], known.get("pickle")
+        )
         return call.fault._replace(error=error)
     if call.is_cancelled:
         return Fault(call.assignment.first, job_cancelled(call.assignment.ranks[0]))

@@ -56,7 +56,7 @@ def shape_of(task_ranks: int | str | None, needs: Needs, ranks: int, resources: 
     if needs.gpus > gpus_each:  # A process must restart to see more GPUs, and a single MPI process cannot be restarted.
         return Shape(1, NEVER_FITS, True)
     processes = needs.ranks or (task_ranks if isinstance(task_ranks, int) else max(1, ranks // each))
-    return Shape(processes, each, True)
+    return Shape(min(processes, max(1, ranks // each)) if resources.overbooks else processes, each, True)
 
 
 class ProcessKind(NamedTuple):

@@ -47,8 +47,11 @@ class Worlds(Protocol):
     def is_available(self) -> bool:
         """Return False while new calls would have to wait for calls on other ranks to finish."""
 
-    def take(self, ranks: tuple[int, ...]) -> Team | None:
-        """Return the MPI processes for these ranks of the pool. If none are ready, start them and return None."""
+    def take(self, ranks: tuple[int, ...], bundle: str) -> Team | None:
+        """Return the MPI processes for these ranks of the pool. If none are ready, start them and return None.
+
+        `bundle` identifies their code, and is "" for the pool's own code. A repeated rank gets several processes.
+        """
 
 
 class Death(NamedTuple):

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from ...peers.errors import InvalidArgument
+from ...peers.headers import pool_option, without_suffix
 from ...peers.stderr_log import LEVELS
 from ...peers.system import system
 from ...peers.texts.moments import next_moment
@@ -27,7 +28,7 @@ from ..tasks.pool_code import PoolCode
 from ..tasks.task import Task, without_mpi
 from ..tasks.task_module import Tasks, default_task, only_task, tasks_by_queue
 from .hosts import check_hosts, count_of, own_address
-from .launcher import command_of
+from .launcher import command_of, has_mpi
 
 CANCEL_GRACE_S = 5.0
 ENDS_VARIABLES = ("PENSTOCK_ENDS", "SLURM_JOB_END_TIME")  # Slurm 23.02 and later sets SLURM_JOB_END_TIME.
@@ -51,7 +52,8 @@ class PoolConfig:
     - `ends` is a datetime, a string such as "2026-01-31T12:00:00", or a Unix timestamp in seconds.
     - `memory` and `memory_per_process` are numbers of bytes, or strings such as "64GiB".
     - `timeout_s` is how long the pool waits for its broker at startup.
-    - `is_private` marks the pool of `Executor.local`. It tells tasks about the end time, but keeps taking jobs.
+    - `is_private` marks a pool that ends with its program. It tells tasks about the end time, but keeps taking jobs.
+    - `cores` is the number of cores that a batch system has granted on each host.
     """
 
     endpoint: str | tuple[str, ...]
@@ -82,6 +84,7 @@ class PoolConfig:
     log_level: str | None = None
     timeout_s: float | None = None
     is_private: bool = False
+    cores: int | None = None
 
     @property
     def endpoints(self) -> tuple[str, ...]:
@@ -136,7 +139,8 @@ def resources_of(config: PoolConfig, environment: Mapping[str, str]) -> Resource
             raise InvalidArgument(message, f"check {variable}")
         gpus = (gpus or tuple(map(str, range(config.gpus))))[: config.gpus]
     hosts = count_of(config.hosts, environment)
-    return Resources(cores_of() * hosts, memory_bytes * hosts, gpus, variable, hosts)
+    overbooks = config.is_private and config.cores is None
+    return Resources((config.cores or cores_of()) * hosts, memory_bytes * hosts, gpus, variable, hosts, overbooks)
 
 
 def ending_of(config: PoolConfig, environment: Mapping[str, str], now_s: float, monotonic_s: float) -> Ending:
@@ -220,7 +224,7 @@ class PoolPlan:
 
         The reason is "" if the pool has since been scaled up and would now have enough ranks.
         """
-        return {name: _why_not(task, self.config) for name, task in self.left_out.items()}
+        return {name: _why_not(task, self.config) for name, task in self.left_out.items() if not pool_option(name)}
 
     @property
     def name(self) -> str:
@@ -243,7 +247,9 @@ class PoolPlan:
 
     @property
     def needs_mpi(self) -> bool:
-        return any(task.collective for task in self.all_tasks.values())
+        """Return whether the pool starts MPI at once. For built-in tasks, MPI starts with their first job."""
+        own = (task for task in self.all_tasks.values() if not pool_option(task.name))
+        return bool(self.config.hosts) or any(task.collective for task in own)
 
     def mpi_command(self) -> list[str]:
         """Return the command that starts MPI. Raises NotFound if MPI is not installed."""
@@ -251,7 +257,7 @@ class PoolPlan:
 
     def without_mpi(self) -> PoolPlan:
         """Return a copy of the plan without the tasks that need MPI. The copy may have no tasks at all."""
-        every = _without_mpi(self.tasks)
+        every = _without_mpi({queue: _without_twins(tasks) for queue, tasks in self.tasks.items()})
         some = {queue: {n: t for n, t in tasks.items() if not t.collective} for queue, tasks in every.items()}
         collective = {name: task for tasks in every.values() for name, task in tasks.items() if task.collective}
         return replace(
@@ -322,6 +328,8 @@ def plan_of_tasks(config: PoolConfig) -> PoolPlan:
     found = tasks_by_queue(config.tasks, tuple(config.weights), config.allow, config.allow_commands)
     if not config.mpi:
         found = _without_mpi(found)
+    if not (config.mpi and config.allow and has_mpi(config.launcher)):
+        found = {queue: _without_twins(tasks) for queue, tasks in found.items()}
     check_allowed(config.allow)
     if config.hosts:
         system.require_linux("a pool on several hosts")
@@ -345,6 +353,11 @@ def plan_of_tasks(config: PoolConfig) -> PoolPlan:
 
 def _without_mpi(by_queue: Mapping[str, Tasks]) -> dict[str, Tasks]:
     return {queue: {name: without_mpi(task) for name, task in tasks.items()} for queue, tasks in by_queue.items()}
+
+
+def _without_twins(tasks: Tasks) -> Tasks:
+    """Leave out the built-in tasks that run on MPI ranks."""
+    return {name: task for name, task in tasks.items() if without_suffix(name) == name}
 
 
 def _why_not(task: Task[..., Any], config: PoolConfig) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import socket
 import subprocess
@@ -48,7 +49,8 @@ def placement(hosts: str, folder: Path) -> dict[str, str]:
     places = [each.strip().partition(":") for each in hosts.split(",")]
     slots.write_text("".join(f"{name} slots={count or 1}\n" for name, _, count in places))
     mpich = {"HYDRA_RMK": "user", "HYDRA_HOST_FILE": str(file)}
-    return mpich | {"OMPI_MCA_ras": "^slurm", "OMPI_MCA_plm": "rsh", "OMPI_MCA_orte_default_hostfile": str(slots)}
+    over_ssh = {} if os.environ.get("HYDRA_LAUNCHER") == "slurm" else {"OMPI_MCA_ras": "^slurm", "OMPI_MCA_plm": "rsh"}
+    return mpich | over_ssh | {"OMPI_MCA_orte_default_hostfile": str(slots)}
 
 
 def placement_on(names: Sequence[str], folder: Path, command: Sequence[str]) -> dict[str, str]:

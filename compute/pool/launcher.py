@@ -22,6 +22,7 @@ from ..process import program_runner
 from ..process.resources import cores_of
 from ..process.startup import share_cores, without_threads_of_pbs
 from ..protocol.pool_settings import OWN_SAFE_PATH
+from .forked_workers import ForkedWorker, waiting
 
 DEFAULT = "{bin}/mpiexec -n {ranks}"
 # By default, Open MPI pins each rank to one core and refuses to start more ranks than there are cores. MPICH does
@@ -83,6 +84,14 @@ def command_of(template: str | None, ranks: int) -> list[str]:
     return [_program(words[0]), *words[1:]]
 
 
+def has_mpi(template: str | None) -> bool:
+    """Return whether mpi4py and the launcher are installed."""
+    try:
+        return bool(command_of(template, 1))
+    except NoMpi:
+        return False
+
+
 def refused(command: Sequence[str], why: str) -> NoMpi:
     """Return the error for a launcher that fails to start any ranks."""
     launcher = shlex.join(itertools.takewhile(lambda word: word != sys.executable, command))
@@ -101,7 +110,7 @@ def no_common_world(command: Sequence[str], ranks: int, library: str) -> NoMpi:
 class StartedWorker(NamedTuple):
     """A worker process, and the supervisor's end of the socket to it."""
 
-    process: subprocess.Popen[bytes]
+    process: subprocess.Popen[bytes] | ForkedWorker
     stream: socket.socket
 
 
@@ -111,6 +120,9 @@ def start_worker(env: dict[str, str], output: tuple[int, int], is_for_bundle: bo
     Like `start_mpi`, this starts a new session, so that only the supervisor receives Ctrl-C. Call both functions from
     the thread that runs the pool, because the kernel kills the processes when the calling thread exits.
     """
+    if waiting:
+        (forked := waiting.pop()).begin(env, output, is_for_bundle)
+        return StartedWorker(forked, forked.stream)
     ours, theirs = socket.socketpair()
     with theirs:
         command = [sys.executable, "-m", WORKER_PROGRAM, str(theirs.fileno()), str(os.getpid())]
@@ -127,7 +139,9 @@ def start_worker(env: dict[str, str], output: tuple[int, int], is_for_bundle: bo
     return StartedWorker(process, ours)
 
 
-def start_mpi(command: list[str], env: dict[str, str], output: int, remote: bool = False) -> subprocess.Popen[bytes]:
+def start_mpi(
+    command: list[str], env: dict[str, str], output: int, remote: bool = False, stdout: int | None = None
+) -> subprocess.Popen[bytes]:
     """Start the MPI launcher, which is killed when the pool exits.
 
     If `remote` is true, the processes that it uses to reach other hosts, such as ssh, are also killed.
@@ -147,7 +161,7 @@ def start_mpi(command: list[str], env: dict[str, str], output: int, remote: bool
         command,
         env=env,
         stdin=subprocess.DEVNULL,
-        stdout=output,
+        stdout=output if stdout is None else stdout,
         stderr=output,
         start_new_session=True,
         preexec_fn=before_exec,

@@ -53,11 +53,12 @@ class MpiRanks:
         dispatcher: JobDispatcher,
         died: Callable[[], None],
         trial_s: float = math.inf,
+        printed: tuple[int, int] | None = None,
     ) -> None:
         self._start = start
         self._command, self._size = start.command, start.size
         self._selector = selector
-        self.output = Output()
+        self.output = Output(printed)
         selector.register(self.output.read_end, EVENT_READ, self.output.copy)
         self._dispatcher = dispatcher
         self._calls = dispatcher.mpi
@@ -163,6 +164,7 @@ class MpiRanks:
         running, on_purpose = self._dispatcher.mpi_calls(self), self._kill_s < math.inf
         self.world = None
         cause = world.end()
+        cause = cause._replace(text=cause.text + ("" if on_purpose else self._calls.why_killed()))
         is_outside = cause.is_outside and self._count_loss() <= LOSSES_MAX
         blamed = self._calls.ranks_died(self, cause.rank, cause.text, cause.stacks, is_outside, on_purpose)
         quick = not blamed and (world.ready_s is None or time.monotonic() - world.ready_s < QUICK_S)

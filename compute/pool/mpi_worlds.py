@@ -26,7 +26,7 @@ from ..protocol.pool_settings import PoolSettings
 from .config import PoolPlan
 from .launcher import NoMpi
 from .mpi_ranks import MpiRanks
-from .parking import MEMORY_SHARE
+from .parking import MEMORY_SHARE, UNUSED_S
 from .world_start import WorldStart
 
 log = logging.getLogger("penstock")
@@ -45,6 +45,7 @@ class _World:
     places: tuple[Place, ...]  # Empty if the world has all ranks.
     ranks: tuple[int, ...]  # The ranks of the pool that it serves, or served last.
     used_s: float
+    bundle: str  # The code that it runs, or "" for the pool's own code.
     is_verified: bool = False
 
 
@@ -52,7 +53,8 @@ class MpiWorlds:
     """The MPI worlds of a pool. `variables` are added to the environment of their processes.
 
     `failed` is set to the ranks that keep dying at their start. `restarts` counts the deaths of all worlds. `state`
-    describes the processes for the pool's state file.
+    describes the processes for the pool's state file. `printed` has the descriptors for their stdout and stderr, if
+    these are not the pool's log.
     """
 
     def __init__(
@@ -63,7 +65,10 @@ class MpiWorlds:
         cancel_flags: CancelFlags,
         selector: BaseSelector,
         dispatcher: JobDispatcher,
+        printed: tuple[int, int] | None = None,
     ) -> None:
+        self._printed = printed
+        self._bundle = dispatcher.mpi_bundle or ""  # The code of the next world that has all ranks.
         self._plan, self._settings, self._variables, self._cancel_flags = plan, settings, variables, cancel_flags
         self._selector, self._dispatcher, self._calls = selector, dispatcher, dispatcher.mpi
         self._worlds: list[_World] = []
@@ -89,15 +94,24 @@ class MpiWorlds:
 
     @property
     def is_available(self) -> bool:
-        return bool(self._places) and not (self._settings.why_shared and not self._worlds[0].processes.ready)
+        return bool(self._places) and not (self._settings.why_shared and not self._shared_is_ready)
 
-    def take(self, ranks: tuple[int, ...]) -> Team | None:
+    @property
+    def _shared_is_ready(self) -> bool:
+        return bool(self._worlds) and self._worlds[0].processes.ready
+
+    def take(self, ranks: tuple[int, ...], bundle: str) -> Team | None:
         if self._settings.why_shared:
+            if not self._worlds or self._worlds[0].bundle != bundle:
+                if self._worlds and not self._calls.on(self._worlds[0].processes):
+                    self._bundle = bundle
+                    self._dismiss(self._worlds[0])
+                return None
             shared = self._worlds[0].processes
             if shared.knows_world_size and len(ranks) < len(self._places):
                 shared.is_spent = self._is_due = True
             return Team(shared, {rank: rank for rank in ranks}) if shared.ready else None
-        world = self._find(ranks) or self._add(ranks)
+        world = self._find(ranks, bundle) or self._add(ranks, bundle)
         world.ranks, world.used_s = ranks, time.monotonic()
         is_ready = world.is_verified and world.processes.ready
         return Team(world.processes, dict(enumerate(self._in_order(ranks)))) if is_ready else None
@@ -119,8 +133,9 @@ class MpiWorlds:
                 self._leaving.remove(world)
                 world.processes.close()
         may_overlap = not self._settings.why_shared and (self._sizes or not self._plan.config.launcher)
-        if not self._worlds and (may_overlap or not self._leaving):
-            self._add(tuple(range(self._plan.config.ranks)))
+        is_needed = self._plan.needs_mpi or self._settings.why_shared or not self._places
+        if not self._worlds and is_needed and (may_overlap or not self._leaving):
+            self._add(tuple(range(self._plan.config.ranks)), self._bundle)
         for world in [*self._worlds]:
             if reason := self._check(world):
                 self._share(f"the launcher cannot start a world of {len(world.ranks)} beside others ({reason})")
@@ -139,7 +154,8 @@ class MpiWorlds:
             count += len(each.ranks)
             if count > ranks and each.processes.world is not None:  # The first process for each rank is always kept.
                 room -= sum(map(system.resident_bytes, each.processes.world.pids))
-            if room < 0 or count > max(IDLE_MIN, IDLE_EACH * ranks):
+            is_old = (each.bundle or not self._plan.needs_mpi) and time.monotonic() - each.used_s > UNUSED_S
+            if (is_old and not self._settings.why_shared) or room < 0 or count > max(IDLE_MIN, IDLE_EACH * ranks):
                 self._dismiss(each)
 
     def interrupt(self) -> None:
@@ -161,6 +177,12 @@ class MpiWorlds:
             each.close()
         self.state = {}
 
+    def abandon(self) -> None:
+        """Kill all worlds, and put their calls back among the waiting jobs."""
+        self.close(at_once=True)
+        for each in (*self._worlds, *self._leaving):
+            self._calls.ranks_died(each.processes, None, "MPI does not start", {}, is_outside=True)
+
     def _in_order(self, ranks: tuple[int, ...]) -> list[int]:
         """Return ranks of the pool in the order of their world. Launchers number a smaller world host by host."""
         if len(self._host_order) < 2 or len(ranks) == len(self._places) or not self._places:
@@ -175,17 +197,18 @@ class MpiWorlds:
         wanted = self._calls.wanted
         return [each for each in self._worlds if each.ranks not in wanted and not self._calls.on(each.processes)]
 
-    def _find(self, ranks: tuple[int, ...]) -> _World | None:
+    def _find(self, ranks: tuple[int, ...], bundle: str) -> _World | None:
         """Return the world that these ranks already have, or an idle one that fits. A ready world is preferred."""
-        own = max((each for each in self._worlds if each.ranks == ranks), key=lambda each: each.used_s, default=None)
+        worlds = [each for each in self._worlds if each.bundle == bundle]
+        own = max((each for each in worlds if each.ranks == ranks), key=lambda each: each.used_s, default=None)
         if own is not None and (own.processes.ready or self._calls.on(own.processes)):
             return own
         places, wanted = self._places_of(ranks), self._calls.wanted
-        fitting = [each for each in self._worlds if each.places == places and not self._calls.on(each.processes)]
+        fitting = [each for each in worlds if each.places == places and not self._calls.on(each.processes)]
         ready = (each for each in fitting if each.processes.ready)
         return next(ready, own) or next((each for each in fitting if each.ranks not in wanted), None)
 
-    def _add(self, ranks: tuple[int, ...]) -> _World:
+    def _add(self, ranks: tuple[int, ...], bundle: str = "") -> _World:
         places = self._places_of(ranks)
         gpus = {gpu for place in places or self._places for gpu in place.gpus}
         for each in self._idle() if gpus else ():  # A process keeps the memory of its GPUs until it exits.
@@ -193,10 +216,12 @@ class MpiWorlds:
                 self._dismiss(each)
         self.end_surplus()
         self._settings = replace(self._settings, world=self._settings.world + 1)
-        start = WorldStart(self._plan, self._settings, self._variables, self._cancel_flags, places, self._places)
-        trial_s = self._trial_s if places and not self._sizes else math.inf
-        processes = MpiRanks(start, self._selector, self._dispatcher, self._count_death, trial_s)
-        self._worlds.append(_World(processes, places, ranks, time.monotonic()))
+        settings = replace(self._settings, is_for_bundle=bool(bundle))
+        start = WorldStart(self._plan, settings, self._variables, self._cancel_flags, places, self._places)
+        is_trial = places and not self._sizes and not self._plan.resources.overbooks
+        trial_s = self._trial_s if is_trial else math.inf
+        processes = MpiRanks(start, self._selector, self._dispatcher, self._count_death, trial_s, self._printed)
+        self._worlds.append(_World(processes, places, ranks, time.monotonic(), bundle))
         self._is_due = True
         return self._worlds[-1]
 
@@ -211,6 +236,7 @@ class MpiWorlds:
     def _check(self, world: _World) -> str:
         """Check a world. If it shows that the launcher cannot start smaller worlds, return the reason."""
         processes, is_trial = world.processes, bool(world.places) and len(world.ranks) not in self._sizes
+        is_trial &= not self._plan.resources.overbooks  # A shared world could not be larger than the pool.
         if is_trial and processes.world is not None and processes.world.foreign_library:
             return "it started another number of ranks"
         try:

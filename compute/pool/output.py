@@ -19,10 +19,15 @@ class Output:
     The processes write to `write_end`, and `read_end` becomes readable when they have printed something. Between `hold`
     and `show`, output is not printed and only the last lines are kept. `show` prints these lines, or an error message
     quotes them.
+
+    `printed` has the descriptors of a program's stdout and stderr, if the output should go there instead of to the
+    pool's log. `stdout` is the descriptor to which the processes write their standard output.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, printed: tuple[int, int] | None = None) -> None:
         self.read_end, self.write_end = os.pipe()
+        self.stdout = printed[0] if printed else self.write_end
+        self._stderr = printed[1] if printed else None
         os.set_blocking(self.read_end, False)
         self._tail: deque[str] = deque(maxlen=TAIL_LINES)
         self._unfinished_line = b""
@@ -77,5 +82,9 @@ class Output:
 
     def _write(self, lines: list[str]) -> None:
         with suppress(OSError):  # Jobs must keep running even if the terminal is closed or the disk is full.
+            if self._stderr is not None:
+                with open(self._stderr, "w", errors="replace", closefd=False) as stream:
+                    stream.writelines(f"{line}\n" for line in lines)
+                return
             sys.stderr.writelines(f"{line}\n" for line in lines)
             sys.stderr.flush()

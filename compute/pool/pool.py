@@ -74,11 +74,11 @@ def run_pool(config: PoolConfig, output: tuple[int, int] | None = None) -> int:
     """
     with ExitStack() as starting:
         starting.enter_context(announce_pool(config.endpoints))
-        return _run_pool(config, output, starting.close)
+        return run_and_tell(config, output, lambda supervisor: starting.close())
 
 
-def _run_pool(config: PoolConfig, output: tuple[int, int] | None, started: Callable[[], None]) -> int:
-    """Run a pool as `run_pool` describes, and call `started` when its start is over."""
+def run_and_tell(config: PoolConfig, output: tuple[int, int] | None, started: Callable[[Supervisor], object]) -> int:
+    """Run a pool as `run_pool` describes, and call `started` with its supervisor, again and again, after its start."""
     inherited = PoolCode.inherited()
     environment = dict(os.environ)
     is_mpi_optional = bool(os.environ.pop(MPI_IS_OPTIONAL, ""))
@@ -132,7 +132,7 @@ class _Run:
         ending: Ending,
         environment: Mapping[str, str],
         output: tuple[int, int] | None,
-        started: Callable[[], None],
+        started: Callable[[Supervisor], object],
     ) -> None:
         self._started = started
         self.reloader: Reloader | None = None
@@ -185,7 +185,7 @@ class _Run:
     def _supervise(self, plan: PoolPlan, client: Client, reporter: PoolReporter) -> Supervisor:
         def write(state: PoolState) -> None:
             if state.phase != "starting":
-                self._started()
+                self._started(supervisor)
             reporter.state = state
             self._state_file.write(state)
 
@@ -196,7 +196,10 @@ class _Run:
         reporter.runs, reporter.defaults = plan.runs, plan.defaults
         source = QueueSource(client, plan.accepted, plan.config.lease, plan.only_tasks, full_names(plan.tasks))
         source.is_spread = bool(plan.config.hosts)
-        supervisor = Supervisor(plan, source, first_state(plan), write, self._tracing, self._ending, self._output)
+        keeps_prints = self._output is not None and source.is_study
+        supervisor = Supervisor(
+            plan, source, first_state(plan), write, self._tracing, self._ending, self._output, keeps_prints
+        )
         supervisor.beat = self._state_file.beat
         supervisor.stop_on_signals()
         signal.signal(signal.SIGUSR1, scale)
@@ -216,7 +219,7 @@ def _rest_of(plan: PoolPlan, missing: NoMpi, is_mpi_optional: bool) -> PoolPlan:
     rest = plan.without_mpi()
     if not is_mpi_optional or not rest.tasks:
         raise missing
-    log.warning("%s", missing.note(name for name in plan.all_tasks if name not in rest.all_tasks))
+    log.warning("%s", missing.note(name for name in plan.all_tasks if name in rest.left_out))
     return rest
 
 

@@ -91,6 +91,10 @@ class QueueSource:
         return most if self.is_spread else min(INLINE_BYTES, most)
 
     @property
+    def is_study(self) -> bool:
+        return (files := files_of(self._client._connection)) is not None and files.is_durable
+
+    @property
     def outage(self) -> str:
         connection = self._client._connection
         return "" if connection.stands else connection.session.missing

@@ -8,7 +8,7 @@ does not stall the processes.
     Supervisor     this loop
     JobDispatcher  decides where jobs run, and reports their outcomes
     Workers        one worker process per rank, for plain and batch tasks
-    MpiWorlds      the MPI processes, for tasks with `ranks`; None if the pool has no such task
+    MpiWorlds      the MPI processes, for tasks with `ranks`; None until the pool needs them
     StateWriter    writes the state file, from which other processes read the pool's state
 """
 
@@ -36,13 +36,14 @@ from ..dispatch.leasing import QueueShares
 from ..dispatch.placement import OWN_CODE, ProcessKind
 from ..dispatch.settlement import Counters
 from ..process.lone_mpi import outside_launcher
+from ..process.memory_limit import MemoryLimit
 from ..process.threads import NUMBA_VARIABLE
 from ..protocol.cancel_flags import CancelFlags
 from ..protocol.pool_settings import END_S, VARIABLE, PoolSettings
 from ..protocol.running_slots import RunningSlots
 from ..tasks.ending import CLEANUP_S, NEVER, Ending
 from .config import ENDS_VARIABLES, PoolConfig, PoolPlan
-from .launcher import StartedWorker, environment, start_worker
+from .launcher import NoMpi, StartedWorker, environment, start_worker
 from .mpi_worlds import MpiWorlds
 from .outage_log import OutageLog
 from .output import Output
@@ -87,6 +88,7 @@ class Supervisor:
         tracing: Tracing | None = None,
         ending: Ending = NEVER,
         output: tuple[int, int] | None = None,
+        keeps_prints: bool = False,
     ) -> None:
         config = plan.config
         self._plan, self._ending, self._wanted = plan, ending.binding, config.ranks
@@ -103,7 +105,7 @@ class Supervisor:
         self._prefetcher = JobPrefetcher(source)
         self._printed = output or (self._output.write_end, self._output.write_end)
         settings = plan.settings(Path(self._folder.name), source.result_max, ending)
-        settings = replace(settings, logs_prints=not output, inline_max=source.inline_max)
+        settings = replace(settings, logs_prints=not output, inline_max=source.inline_max, keeps_prints=keeps_prints)
         settings.write_code(plan.code.pack())
         self._slots = RunningSlots.create(settings.slots_file, config.ranks)
         self._cancel_flags = CancelFlags.create(settings.cancel_file)
@@ -123,7 +125,10 @@ class Supervisor:
         )
         self._env = _variables(config, self._ending, tracing is not None) | {VARIABLE: settings.to_text()}
         self._workers = self._make_workers(settings)
-        self._worlds = self._make_worlds(settings) if plan.needs_mpi else None
+        self._memory = MemoryLimit()
+        self._workers.why_killed = self._dispatcher.mpi.why_killed = self._memory.why_killed
+        self._settings, self._of_program = settings, output
+        self._worlds = self._make_worlds() if plan.needs_mpi else None
         self.source_files = SourceFiles(plan.code, settings.imported_folder)
         # Called about once a second to show that the pool is alive. Its argument says whether the broker is reachable.
         self.beat: Callable[[bool], None] = lambda is_connected: None
@@ -152,6 +157,10 @@ class Supervisor:
         of_mpi = {} if self._worlds is None else self._worlds.state
         workers = [*self._workers.pids.values()]
         return {"workers": workers, "launcher": None, "ranks": [], "files": [], "hosts": [], **of_mpi}
+
+    @property
+    def is_ready(self) -> bool:
+        return self._phase == "ready"
 
     @property
     def is_stopped(self) -> bool:
@@ -247,8 +256,8 @@ class Supervisor:
         for rank in [*self._workers.pids] if len(self._workers.pids) > self.ranks else ():
             if rank >= self.ranks and self._scheduler.is_free(rank):
                 self._workers.remove(rank)
-        if self._worlds is not None:
-            self._worlds.check()
+        if self._worlds is not None or self._dispatcher.mpi_bundle is not None:
+            self._check_worlds()
         if self._phase == "starting":
             self._look_whether_ready()
         if self._prefetcher.error is not None:
@@ -257,7 +266,11 @@ class Supervisor:
             self._give_up(self._workers.error, self._output)
         elif self._worlds is not None and self._worlds.failed is not None:
             self._give_up(self._worlds.failed.error, self._worlds.failed.output)
-        if time.monotonic() >= self._check_s:
+        if (now_s := time.monotonic()) >= self._memory.look_s:
+            busy = [pid for rank, pid in self._workers.pids.items() if not self._scheduler.is_free(rank)]
+            if note := self._memory.look([*busy, *self.processes["ranks"]] if self._dispatcher.running else ()):
+                self._dispatcher.note_running(note)
+        if now_s >= self._check_s:
             self._check_s = time.monotonic() + CHECK_S
             self._outage_log.look(self._source.outage, time.monotonic())
             self.beat(not self._source.outage)
@@ -267,6 +280,20 @@ class Supervisor:
             if not self._plan.config.reload and (changed := self.source_files.changed()):
                 names = ", ".join(changed)
                 log.warning("%s changed, but jobs still run the old code: restart the pool to use the new code", names)
+
+    def _check_worlds(self) -> None:
+        """Check the MPI processes. If the pool has no MPI tasks of its own, start them for the first MPI call."""
+        self._worlds = worlds = self._worlds or self._make_worlds()
+        try:
+            worlds.check()
+            if worlds.failed is not None and not self._plan.needs_mpi:
+                raise NoMpi(f"{worlds.failed.error}. The processes printed:\n{worlds.failed.output.tail}")
+        except NoMpi as error:
+            if self._plan.needs_mpi:
+                raise
+            worlds.abandon()
+            self._worlds = None
+            self._dispatcher.reject_mpi_jobs(str(error))
 
     def _announce_stop(self) -> None:
         """Make `ending` true in all tasks if the pool has been told to stop."""
@@ -312,9 +339,10 @@ class Supervisor:
         """Return the environment variable that makes these GPUs visible, or no variable if `gpus` is empty."""
         return {self._plan.resources.gpu_variable: ",".join(gpus)} if gpus else {}
 
-    def _make_worlds(self, settings: PoolSettings) -> MpiWorlds:
+    def _make_worlds(self) -> MpiWorlds:
         variables = self._env | self._seen(self._plan.resources.gpus)  # Each rank selects its own GPUs from these.
-        return MpiWorlds(self._plan, settings, variables, self._cancel_flags, self._selector, self._dispatcher)
+        parts = self._cancel_flags, self._selector, self._dispatcher, self._of_program
+        return MpiWorlds(self._plan, self._settings, variables, *parts)
 
     def _add_workers(self) -> None:
         """Start the missing worker processes. A pool on several hosts runs only MPI tasks, and needs none."""
@@ -412,6 +440,7 @@ class Supervisor:
     def _wait_s(self) -> float:
         now_s = time.monotonic()
         waits_s = [CHECK_S, self._dispatcher.wait_s(), self._state.wait_s(), self._workers.wait_s()]
+        waits_s.append(self._memory.look_s - now_s)
         waits_s += [each_s - now_s for each_s in (self._ending.save_s, self._deadline_s) if each_s > now_s]
         if self._worlds is not None:
             waits_s.append(self._worlds.wait_s())

@@ -38,6 +38,7 @@ from ..protocol.frames import Frame, Kind
 from ..protocol.job_errors import how_it_ended, pack_error, with_stacks, worker_died
 from ..protocol.running_slots import CONCURRENT, RENEWED, Running, RunningSlots
 from ..tasks.ending import CLEANUP_S
+from .forked_workers import ForkedWorker
 from .launcher import StartedWorker
 from .parking import UNUSED_S, Parking
 
@@ -58,7 +59,7 @@ class _Kill:
 
 @dataclass(slots=True, eq=False)
 class _Worker:
-    process: subprocess.Popen[bytes]
+    process: subprocess.Popen[bytes] | ForkedWorker
     stream: FrameStream
     ended: ChildEnd
     gpus: tuple[str, ...]
@@ -112,6 +113,7 @@ class Workers:
         self._unwinding: dict[_Worker, float] = {}  # The interrupted processes, with the times at which to kill them.
         self._deaths = 0
         self.restarts = 0
+        self.why_killed: Callable[[], str] = str  # See `MemoryLimit.why_killed`.
         self.error = ""
 
     @property
@@ -347,7 +349,7 @@ class Workers:
         running = self._slots.read(rank) if kill is None else kill.running
         self._slots.clear(rank)
         stacks = take_stacks({rank: self._stack_file(pid)})
-        how = how_it_ended(status)
+        how = how_it_ended(status) + (self.why_killed() if status == -signal.SIGKILL and kill is None else "")
         error = worker_died(how, rank, stacks)
         if kill is not None and kill.kind:
             error = pack_error(kill.kind, kill.message, rank, with_stacks(f"{kill.kind}: {kill.message}\n", stacks))

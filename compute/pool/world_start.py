@@ -60,7 +60,7 @@ class WorldStart:
 
         def start(variables: Mapping[str, str]) -> subprocess.Popen[bytes]:
             env = environment({**self._variables, **variables}, None if config.hosts else config.ranks)
-            return start_mpi(self.command, env, output.write_end, bool(config.hosts))
+            return start_mpi(self.command, env, output.write_end, bool(config.hosts), output.stdout)
 
         connect: Connect = partial(LocalRanks, self._settings, selector, output)
         if config.hosts:
@@ -69,4 +69,5 @@ class WorldStart:
         return MpiWorld(start, self.size, connect, selector, handle)
 
     def close(self) -> None:
-        shutil.rmtree(self._folder, ignore_errors=True)
+        for folder in (self._folder, self._settings.bundles_folder):
+            shutil.rmtree(folder, ignore_errors=True)

@@ -38,6 +38,7 @@ class Resources(NamedTuple):
     gpus: tuple[str, ...] = ()
     gpu_variable: str = "CUDA_VISIBLE_DEVICES"
     hosts: int = 1
+    overbooks: bool = False  # If true, an MPI job may have more processes than the pool has ranks.
 
     def gpus_each(self, ranks: int) -> int:
         """Return how many GPUs each rank has to itself in a pool with this number of ranks."""
@@ -97,7 +98,7 @@ def _place_of(environment: Mapping[str, str]) -> tuple[int, int] | None:
 def memory_of(environment: Mapping[str, str], root: Path = ROOT) -> int:
     """Return how many bytes of memory this process may use. `root` is the directory that contains proc and sys."""
     found = [os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")]
-    for folder in _cgroups("memory", root):
+    for folder in cgroups_of("memory", root):
         for name in MEMORY_FILES:
             with suppress(OSError, ValueError):  # The file does not exist, or it contains "max".
                 found.append(int((folder / name).read_text()))
@@ -115,7 +116,7 @@ def cores_of(root: Path = ROOT) -> int:
     CPU quotas are taken into account, because a container that is limited to half a core may still see all cores.
     """
     found = [float(system.cores())]
-    for folder in _cgroups("cpu", root):
+    for folder in cgroups_of("cpu", root):
         with suppress(OSError, ValueError):  # In cgroups version 2, the file contains "50000 100000" or "max 100000".
             quota, period = (folder / "cpu.max").read_text().split()
             found.append(int(quota) / int(period))
@@ -126,7 +127,7 @@ def cores_of(root: Path = ROOT) -> int:
     return max(1, math.floor(min(found)))
 
 
-def _cgroups(controller: str, root: Path) -> Iterator[Path]:
+def cgroups_of(controller: str, root: Path) -> Iterator[Path]:
     """Yield the directories of this process's cgroups for a controller, and of their ancestors."""
     with suppress(OSError):
         for line in (root / "proc/self/cgroup").read_text().splitlines():

@@ -61,6 +61,8 @@ class PoolSettings:
     world: int = 0  # A number that tells the pool's MPI worlds apart.
     why_shared: str = ""  # If jobs have to share one MPI world, the reason.
     inline_max: int = sys.maxsize
+    is_for_bundle: bool = False  # True in an MPI world that runs the code of one bundle.
+    keeps_prints: bool = False  # True if a study keeps what its calls print, although the program sees it at once.
 
     def load_tasks(self) -> Tasks:
         """Import the tasks of the pool."""
@@ -98,7 +100,12 @@ class PoolSettings:
 
     def cache_of(self, digest: str) -> Path:
         """Return the directory that caches the files and large argument values of the code bundle with this digest."""
-        return Path(self.folder, "bundles", digest)
+        return self.bundles_folder / digest
+
+    @property
+    def bundles_folder(self) -> Path:
+        """Return the directory of all caches. Each MPI world has its own, which is deleted when the world exits."""
+        return Path(self.folder, f"bundles{self.world or ''}")
 
     def origin(self, tracing: Tracing | None = None) -> JobOrigin:
         endpoints, ending = tuple(self.daemon_endpoints), Ending(*self.ending)

@@ -1,4 +1,4 @@
-"""Prepares a worker process for jobs that bring their own code in a bundle. Each process serves only one bundle."""
+"""Prepares a worker process or an MPI rank for jobs that bring their code in a bundle. It serves only one bundle."""
 
 from __future__ import annotations
 
@@ -7,15 +7,21 @@ from typing import Any
 
 from ...peers.bundles import Reference
 from ...peers.errors import InvalidArgument, PermissionDenied
-from ...peers.headers import BUNDLED, TARGET
+from ...peers.headers import BUNDLED, TARGET, without_suffix
 from ...peers.log_lines import NOTE
+from ..process.process_state import ProcessState
 from ..process.read_files import ReadFiles
 from ..protocol.pool_settings import PoolSettings
 from ..tasks.bundles import bundled_task, enter, fetch_bundle
 from ..tasks.current_job import Running
+from ..tasks.forks import OnlyParent
 from ..tasks.frozen import FrozenModules
+from ..tasks.functions import bundle_to_enter
 from ..tasks.programs import Entered, programs
 from ..tasks.task import Task
+from .calling import Calling
+from .lifetime import adopt
+from .shown_logs import prepare_logging
 
 
 class BundledJobs:
@@ -44,9 +50,28 @@ class BundledJobs:
         """Return the task that runs these jobs, or None if `prepare` has to be called first."""
         return self._targets.get((task.name, str(target))) if self._digest == reference.digest else None
 
-    def keep(self, task: Task[..., Any], target: Any, prepared: Task[..., Any]) -> None:
-        """Cache the task that `prepare` returned. Call this after the hooks that its modules define have started."""
+    def keep(
+        self, task: Task[..., Any], target: Any, prepared: Task[..., Any], calling: Calling, state: ProcessState
+    ) -> Task[..., Any]:
+        """Start the hooks that the bundle's modules define. Then cache and return the task from `prepare`."""
+        if without_suffix(task.name) == BUNDLED:
+            prepare_logging(self._settings.log_level, has_tasks=True)
+        adopt(calling, self._settings)
+        state.keep()
+        state.is_private = programs.entered is not None and programs.entered.bundle.is_local
         self._targets[task.name, str(target)] = prepared
+        return prepared
+
+    def of_rank(self, task: Task[..., Any], running: Running, calling: Calling, state: ProcessState) -> Task[..., Any]:
+        """Return the task that runs a job on this MPI rank. Errors from loading the job's bundle propagate."""
+        target = running.headers.get(TARGET)
+        if (reference := bundle_to_enter(task.name, running.headers)) is None:
+            return task
+        if (prepared := self.prepared(task, reference, target)) is not None:
+            return prepared
+        with running, OnlyParent():
+            prepared = self.prepare(task, reference, running, state.keep)
+        return self.keep(task, target, prepared, calling, state)
 
     def prepare(
         self, task: Task[..., Any], reference: Reference, running: Running, keep_state: Callable[[], None]
@@ -55,7 +80,7 @@ class BundledJobs:
         if not self._digest:
             self._enter(reference, running, keep_state)
         assert self._digest == reference.digest, (self._digest, reference)
-        if task.name != BUNDLED:
+        if without_suffix(task.name) != BUNDLED:
             return task
         target = str(running.headers.get(TARGET))
         programs.meet()

@@ -216,7 +216,7 @@ def _recorded(recorded: RecordedCall, task: Task[..., Any], arguments: Sequence[
 
 def _recording(task: Task[..., Any], arguments: Sequence[Any]) -> AbstractContextManager[RecordedCall | None]:
     """Return a context manager that records the inputs of the running call, or gives None if nothing is recorded."""
-    recorded = recorded_call(running_call())
+    recorded = None if pool_option(task.name) else recorded_call(running_call())  # Built-in tasks record themselves.
     return _NOT_RECORDED if recorded is None else _recorded(recorded, task, arguments)
 
 

@@ -8,9 +8,11 @@ from __future__ import annotations
 
 import time
 from array import array
+from collections.abc import Callable
 from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any
 
+from ...peers.headers import BUNDLED, pool_option, without_suffix
 from ...peers.large_values import is_stub
 from ...peers.runs import ALONE, Run
 from ..process.job_meter import meter
@@ -18,7 +20,7 @@ from ..protocol.frames import Fault, Frame, Kind, pack_results, unpack
 from ..tasks.current_job import Running
 from ..tasks.job_metadata import BatchMetadata, JobMetadata
 from ..tasks.saved_values import JobOrigin
-from ..tasks.task_module import Tasks
+from ..tasks.task import Task
 from .calling import Calling
 from .mpi_waiting import wait
 from .progress_reporter import JobReporter
@@ -40,13 +42,13 @@ class CollectiveMember:
 
     def __init__(
         self,
-        tasks: Tasks,
+        task_of: Callable[[str, Running], Task[..., Any]],
         calling: Calling,
         tracing: Tracing | None,
         world: WorldMember,
         link: SupervisorLink,
     ) -> None:
-        self._tasks = tasks
+        self._task_of = task_of
         self._calling = calling
         self._tracing = tracing
         self._world = world
@@ -61,13 +63,16 @@ class CollectiveMember:
         self._link.running = frame.chunk, self._world.begin()
         results: list[bytes | None] = [None]
         faults: list[Fault] = []
-        (job,), task, calling = BatchMetadata(*metadata).each(), self._tasks[name], self._calling
+        (job,), calling = BatchMetadata(*metadata).each(), self._calling
         try:
-            reporter = JobReporter(self._link.reports, frame.batch, silent=comm.Get_rank() != 0)
+            # An executor shows what all ranks print, as mpiexec does.
+            is_silent = comm.Get_rank() != 0 and (not pool_option(name) or without_suffix(name) == BUNDLED)
+            reporter = JobReporter(self._link.reports, frame.batch, is_silent)
             part = nullcontext() if self._tracing is None else self._tracing.member(job.headers)
             running = Running(calling.origin, (job,), reporter, frame.first, comm=comm, task=name)
             body = _shared_body(carrier, calling.origin, job, bodies[0]) if is_stub(bodies[0]) else bodies[0]
-            with part, running, self._world.guarded(task, job):
+            task = self._task_of(name, Running(calling.origin, (job,), reporter, frame.first))
+            with part, running, self._world.guarded(task, job, running):
                 results = [calling.call(task, body, job.headers, (comm,)) or None]
         except BaseException as error:
             is_cancelled = self._link.reports.cancel_flags.holds(frame.batch, frame.first)

@@ -19,17 +19,18 @@ from dataclasses import astuple
 from itertools import accumulate, pairwise
 from typing import Any
 
+from ...peers.headers import CALL
 from ...peers.large_values import is_stub
 from ..process.job_meter import meter
 from ..process.lone_mpi import is_finalized
 from ..protocol.frames import Fault, Frame, Jobs, Kind, pack, unpack, unpack_jobs
 from ..protocol.job_errors import job_cancelled, with_remark
 from ..protocol.shares import share_of
+from ..tasks.batched_calls import batch_of_calls
 from ..tasks.current_job import Running
 from ..tasks.job_metadata import JobMetadata
 from ..tasks.task import Task
-from ..tasks.task_module import Tasks
-from .calling import Calling, batch_arguments, batch_outcomes
+from .calling import Calling, arguments_of, batch_arguments, batch_outcomes
 from .mpi_waiting import wait
 from .progress_reporter import JobReporter
 from .supervisor_link import SupervisorLink
@@ -45,8 +46,14 @@ EMPTY_SHARE = "this rank had no jobs, and an MPI batch task must accept an empty
 class BatchMember:
     """Runs this rank's share of MPI batches."""
 
-    def __init__(self, tasks: Tasks, calling: Calling, world: WorldMember, link: SupervisorLink) -> None:
-        self._tasks = tasks
+    def __init__(
+        self,
+        task_of: Callable[[str, Running], Task[..., Any]],
+        calling: Calling,
+        world: WorldMember,
+        link: SupervisorLink,
+    ) -> None:
+        self._task_of = task_of
         self._calling = calling
         self._world = world
         self._link = link
@@ -76,7 +83,11 @@ class BatchMember:
 
     def _call(self, comm: Any, frame: Frame, jobs: Jobs, places: range) -> list[bytes | Fault] | Fault:
         """Return the outcome of each job in this rank's share, or a single failure if the task raised."""
-        task, calling, every = self._tasks[jobs.task], self._calling, tuple(jobs.metadata.each())
+        calling, every = self._calling, tuple(jobs.metadata.each())
+        try:
+            task = self._task_for(jobs, every[0], _ShareReporter(self._link, frame.batch, places or [frame.first]))
+        except BaseException as error:
+            return calling.fault(frame.first, error, frame.rank, jobs.task, every[0] if frame.size == 1 else None)
 
         def fault(place: int, error: BaseException) -> Fault:
             return calling.fault(place, error, frame.rank, task.name, every[place - places.start])
@@ -89,9 +100,10 @@ class BatchMember:
             chosen = [place for place in places if place not in left_out]
             metadata = tuple(metadata[place - places.start] for place in chosen)
         job = None if metadata else Running(calling.origin, every, task=task.name).first_job()
-        with Running(calling.origin, metadata, _ShareReporter(self._link, frame.batch, chosen), task=task.name):
+        running = Running(calling.origin, metadata, _ShareReporter(self._link, frame.batch, chosen), task=task.name)
+        with running:
             try:
-                with self._world.guarded(task, every[0]):
+                with self._world.guarded(task, every[0], running):
                     answers = calling.call_batch(task, comm, arguments, job=job)
                 if is_finalized():
                     raise RuntimeError("a batch task must not finalize MPI, which gathers its results: drop batch=True")
@@ -106,6 +118,15 @@ class BatchMember:
             return outcomes
         called = iter(outcomes)
         return [left_out.get(place) or next(called) for place in places]
+
+    def _task_for(self, jobs: Jobs, job: JobMetadata, reporter: JobReporter) -> Task[..., Any]:
+        """Return the task that runs these jobs, after loading the code that they have brought."""
+        origin = self._calling.origin
+        task = self._task_of(jobs.task, first := Running(origin, (job,), reporter))
+        if not task.name.startswith(CALL):
+            return task
+        body = jobs.bodies[0]
+        return batch_of_calls(task.name, first, arguments_of(origin.whole(job, body) if is_stub(body) else body))
 
     def _decode(
         self,

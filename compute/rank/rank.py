@@ -10,6 +10,7 @@ rank has exited, but not every launcher would then stop the other ranks.
 from __future__ import annotations
 
 import os
+from dataclasses import replace
 from typing import Any
 
 from ...client.trace_choice import tracing_of_pool
@@ -23,7 +24,11 @@ from ..protocol.cancel_flags import CancelFlags
 from ..protocol.frames import Frame, Kind, pack
 from ..protocol.pool_settings import PoolSettings
 from ..protocol.watcher_link import LinkSettings
+from ..tasks.current_job import Running
 from ..tasks.ending import Killed, pool_stop
+from ..tasks.programs import programs
+from ..tasks.task import Task
+from .bundled_jobs import BundledJobs
 from .calling import Calling
 from .collective import CollectiveMember
 from .kill_notice import KillNotice
@@ -59,29 +64,34 @@ def main() -> None:
     unlink_names(MPI, launcher)
     log_what_jobs_print()
     prepare_logging(settings.log_level, has_tasks=True)
-    settings.use_code()
+    own = settings.use_code()
     # The supervisor must see this process exit before the launcher does, because the launcher then kills all other
     # ranks.
     with socket_that_closes_first() as stream:
         stream.connect(settings.ranks_socket)
-        _serve(MPI, settings, SupervisorLink(stream, cancel_flags, notice))
+        _serve(MPI, settings, BundledJobs(settings, own), SupervisorLink(stream, cancel_flags, notice))
 
 
-def _serve(mpi: Any, settings: PoolSettings, link: SupervisorLink) -> None:
+def _serve(mpi: Any, settings: PoolSettings, bundles: BundledJobs, link: SupervisorLink) -> None:
     """Import the tasks, and run the jobs that the supervisor sends until it closes the connection."""
     rank = mpi.COMM_WORLD.Get_rank()
     about = pack((mpi.COMM_WORLD.Get_size(), mpi.Get_library_version(), Place.own()))
     world = WorldMember(mpi, settings, link)
     with world.importing():
-        tasks = settings.load_tasks()
+        tasks = (replace(settings, module="") if settings.is_for_bundle else settings).load_tasks()
+    programs.is_pool = True
     tracing = tracing_of_pool()
     if tracing is not None:
         tracing.rank = rank
     calling = start_calling(settings, settings.origin(tracing))
     untraced = Calling(settings.origin(), calling.hooks, calling.failures)
-    collective = CollectiveMember(tasks, untraced, tracing, world, link)
-    batches = BatchMember(tasks, calling, world, link)
     state = ProcessState()
+
+    def task_of(name: str, running: Running) -> Task[..., Any]:
+        return bundles.of_rank(tasks[name], running, calling, state) if settings.is_for_bundle else tasks[name]
+
+    collective = CollectiveMember(task_of, untraced, tracing, world, link)
+    batches = BatchMember(task_of, calling, world, link)
     state.watch()
     meter.enable()
     link.send(Frame(Kind.READY, rank=rank, size=os.getpid(), payload=about))

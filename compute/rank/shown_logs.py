@@ -11,7 +11,7 @@ import sys
 from collections.abc import Iterator
 from typing import Any, Final
 
-from ...peers.headers import BUNDLED, TASK, pool_option
+from ...peers.headers import BUNDLED, TASK, pool_option, without_suffix
 from ...peers.stderr_log import enable_own_loggers, line_formatter
 from ..tasks.current_job import JobLogHandler, printing_call
 from ..tasks.programs import programs
@@ -73,7 +73,7 @@ def show_records(level: str | None) -> None:
 def _is_of_call() -> bool:
     running = printing_call()
     task = None if running is None else running.headers.get(TASK)
-    return isinstance(task, str) and task != BUNDLED and pool_option(task) is not None
+    return isinstance(task, str) and without_suffix(task) != BUNDLED and pool_option(task) is not None
 
 
 def _handlers_of(record: logging.LogRecord) -> Iterator[logging.Handler]:

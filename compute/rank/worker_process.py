@@ -56,7 +56,7 @@ from .bundled_jobs import BundledJobs
 from .calling import Calling
 from .kill_notice import AGAIN_S, KillNotice
 from .lender import Lender
-from .lifetime import adopt, exit_worker, start_calling
+from .lifetime import exit_worker, start_calling
 from .printed import log_what_jobs_print
 from .progress_reporter import JobReporter, ReportSender
 from .shown_logs import prepare_logging
@@ -194,13 +194,7 @@ class WorkerProcess(TaskCaller):
         try:
             with running, OnlyParent():
                 prepared = self._bundles.prepare(task, reference, running, self._state.keep)
-            if task.name == BUNDLED:
-                prepare_logging(self._settings.log_level, has_tasks=True)
-            adopt(self.calling, self._settings)
-            self._state.keep()
-            self._state.is_private = programs.entered is not None and programs.entered.bundle.is_local
-            self._bundles.keep(task, headers.get(TARGET), prepared)
-            return prepared
+            return self._bundles.keep(task, headers.get(TARGET), prepared, self.calling, self._state)
         except Killed:
             raise
         except BaseException as error:
@@ -260,7 +254,7 @@ def main(stream: int, parent: int, is_for_bundle: bool) -> None:
     settings = PoolSettings.from_environment()
     notice = KillNotice()
     prepare_process(settings.stack_file(os.getpid()), notice, parent)
-    if settings.logs_prints:
+    if settings.logs_prints or settings.keeps_prints:
         log_what_jobs_print()
     prepare_logging(settings.log_level, bool(settings.module))
     own = settings.use_code()

@@ -12,17 +12,18 @@ import os
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
-from functools import reduce
+from functools import partial, reduce
 from operator import or_
 from typing import Any
 
-from ...peers.headers import TIME_LIMIT, client_header
+from ...peers.headers import TIME_LIMIT, client_header, pool_option
 from ..process.printing import flush_output
 from ..process.program_end import ProgramEnd
 from ..protocol.frames import Frame, Kind
 from ..protocol.leftovers import Leftovers
 from ..protocol.pool_settings import PoolSettings
 from ..protocol.shares import CommUse
+from ..tasks.current_job import Running
 from ..tasks.job_metadata import JobMetadata
 from ..tasks.task import Task
 from .counted_calls import CountedCalls, replace_attribute
@@ -65,9 +66,18 @@ class WorldMember:
         """Return the context in which the tasks are imported."""
         return nullcontext() if self._guard is None else self._guard.importing()
 
+    def guarded(self, task: Task[..., Any], job: JobMetadata, running: Running) -> AbstractContextManager[None]:
+        """Return the context in which the task is called, and which ends as a program does.
+
+        A built-in task enters it only around the user's function, because the state that it loads has to last.
+        """
+        if not pool_option(task.name):
+            return self._guarded(task, job)
+        running.guard = partial(self._guarded, task, job)
+        return nullcontext()
+
     @contextmanager
-    def guarded(self, task: Task[..., Any], job: JobMetadata) -> Iterator[None]:
-        """Call the task in this block, which ends as a program does."""
+    def _guarded(self, task: Task[..., Any], job: JobMetadata) -> Iterator[None]:
         limit_ms = client_header(job.headers or {}, TIME_LIMIT)
         guard = nullcontext() if self._guard is None else self._guard.calling(self._carrier.Get_size())
         with guard, self._program.running(limit_ms / 1000 if limit_ms else task.time_limit_s or math.inf):

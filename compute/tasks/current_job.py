@@ -12,7 +12,7 @@ import math
 import time
 import traceback
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from contextvars import ContextVar
 from functools import partial
 from hashlib import sha256
@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from ...client.types.job_ids import array_id
 from ...peers.errors import InvalidArgument, JobCancelled
-from ...peers.headers import AFTER, BUNDLED, KEY, NEEDS, TASK, client_header, of_users, pool_option
+from ...peers.headers import AFTER, BUNDLED, KEY, NEEDS, TASK, client_header, of_users, pool_option, without_suffix
 from ...peers.job_needs import Needs
 from ...peers.job_status import UNFINISHED
 from ...peers.limits import REASON_KEPT_MAX
@@ -378,6 +378,8 @@ class Running:
     coroutine: asyncio.Task[Any] | None = None  # The asyncio task to cancel instead of raising an exception.
     call: int | None = None  # If the job is a block of calls, the number of the running call.
     record_so_far: Callable[[], bytes] | None = None  # Returns the inputs of a call that is being recorded.
+    # On an MPI rank, this returns the context in which a built-in task calls the user's function.
+    guard: Callable[[], AbstractContextManager[None]] = nullcontext
 
     def __init__(
         self,
@@ -432,6 +434,10 @@ class Running:
         return self._call[0]
 
     @property
+    def comm(self) -> Any:
+        return self._call[5]
+
+    @property
     def headers(self) -> Mapping[str, Any]:
         """All headers of the first job in this task call, including Penstock's own headers."""
         metadata = self._call[1]
@@ -452,7 +458,7 @@ class Running:
         self._unfinished[is_stderr] = rest[rest.rfind("\r", 0, -1) + 1 :][:LINE_MAX]
         if lines:
             task = self.headers.get(TASK)
-            prefix = STDERR if is_stderr and pool_option(task) and task != BUNDLED else ""
+            prefix = STDERR if is_stderr and pool_option(task) and without_suffix(task) != BUNDLED else ""
             self.log([prefix + line.rstrip("\r").rpartition("\r")[2] for line in lines])
 
     def jobs(self, count: int | None = None) -> list[CurrentJob]:

@@ -21,7 +21,19 @@ from ...client.types.job_errors import ARGUMENTS_MAX, SAVED_ERROR, WithoutInit, 
 from ...peers import values
 from ...peers.bundles import Reference, reference_in
 from ...peers.errors import InvalidArgument, PenstockError
-from ...peers.headers import AS_TASK, BUNDLED, CALL, FROM_PARENTS, FUNCTION, PICKLED, REUSE, STUDY
+from ...peers.headers import (
+    AS_TASK,
+    BUNDLED,
+    CALL,
+    FROM_PARENTS,
+    FUNCTION,
+    IN_BATCHES,
+    ON_RANKS,
+    PICKLED,
+    REUSE,
+    STUDY,
+    without_suffix,
+)
 from ...peers.large_values import InPieces
 from ..process.lone_mpi import lone_mpi
 from .blocks import NUMBERS, Call, Outcomes, run_block
@@ -120,12 +132,14 @@ def function_tasks(queue: str, allow: Sequence[str]) -> dict[str, Task[..., Any]
             if block:
                 return _call(_named_block, (found, args, kwargs or {}), {}, final)
             args, kwargs = with_parents(args, kwargs or {}, may_unpickle=False)
+            comm = running and running.comm
+            called = found if comm is None else _on_ranks(found)
             if (recorded := recorded_call(running)) is None:
-                return _call(found, args, kwargs or {}, final)
+                return _call(called, args, kwargs or {}, final)
             with closing(recorded):
                 recorded.begin(found, [*args, *(kwargs or {}).values()])
-                result = _call(found, args, kwargs or {}, final)
-                recorded.store(recorded.finish())
+                result = _call(called, args, kwargs or {}, final)
+                recorded.store(recorded.finish(comm))
                 return result
         finally:
             programs.compare_state()  # The call may have imported more modules.
@@ -139,12 +153,41 @@ def function_tasks(queue: str, allow: Sequence[str]) -> dict[str, Task[..., Any]
             VERSIONED_CALL: _call_of_bundle,
             BUNDLED: _no_bundle,
         }
-    return {name: Task(function, queue=queue, name=name) for name, function in functions.items()}
+    tasks = [Task(function, queue=queue, name=name) for name, function in functions.items()]
+    for name, function in functions.items():
+        tasks.append(Task(_without_comm(function), queue=queue, name=name + ON_RANKS, ranks="all"))
+        if name in (CALL, VERSIONED_CALL, BUNDLED):  # The ranks replace these tasks, once they have the code.
+            tasks.append(Task(_no_batch, queue=queue, name=name + IN_BATCHES, ranks="all", batch=True))
+    return {task.name: task for task in tasks}
+
+
+def _without_comm(function: Callable[..., Any]) -> Callable[..., Any]:
+    return lambda comm, /, **arguments: function(**arguments)
+
+
+def _on_ranks(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Return a function that calls `function` as mpiexec would, and keeps only the result of the first rank."""
+    running = running_call()
+    assert running is not None
+    is_first, leading = running.comm.Get_rank() == 0, (running.comm,) if AS_TASK in running.headers else ()
+
+    def call(*args: Any, **kwargs: Any) -> Any:
+        try:
+            with running.guard():
+                result = function(*leading, *args, **kwargs)
+        except SystemExit as leaving:
+            if leaving.code not in (0, None):
+                raise
+            return None
+        return result if is_first else None
+
+    return call
 
 
 def bundle_to_enter(task: str | None, headers: Mapping[str, Any] | None) -> Reference | None:
     """Return the code bundle that a pool with `--allow '*'` loads for a job, or None to run the pool's own code."""
-    reference = reference_in(headers) if task in (FUNCTION, PICKLED, CALL, VERSIONED_CALL, BUNDLED) else None
+    is_python = without_suffix(task) in (FUNCTION, PICKLED, CALL, VERSIONED_CALL, BUNDLED)
+    reference = reference_in(headers) if is_python else None
     return reference if reference is not None and reference.version else None
 
 
@@ -203,7 +246,7 @@ def _loaded_block(function: Any, arguments: Any, namespace: str, pickled_results
 
     if not pickled_results:
         return run_block, (items, same, load, _packed_result, bool), {}
-    return run_block, (items, same, load, lambda result: b"".join(_pickled_result(result)), _attach_pickle), {}
+    return run_block, (items, same, load, lambda result: b"".join(_pickled_result(result)), attach_pickle), {}
 
 
 def _is_unchanging(function: Any) -> bool:
@@ -238,17 +281,20 @@ def _call_loaded(load: Callable[[], tuple[Any, Any, Any]], final: bool, pickled_
                 raise FinalError from error  # a retry is pointless: every pool would load the same code
             raise
         programs.compare_state()
-        called = function
-        if running is not None and AS_TASK in running.headers:
+        called, comm = function, running and running.comm
+        if comm is not None:
+            called = _on_ranks(function)
+        elif running is not None and AS_TASK in running.headers:
             called = as_task(function, running.headers[AS_TASK])
         called = _with_pickled_result(called) if pickled_results else called
         if recorded is not None:
             recorded.begin(function, [*args, *kwargs.values()])
         result = _call(called, args, kwargs, final)
         if recorded is not None and pickled_results:
+            recorded.share(comm)
             return recorded.finish_pickled(result)
         if recorded is not None:
-            recorded.store(recorded.finish())
+            recorded.store(recorded.finish(comm))
         return result
     finally:
         if recorded is not None:
@@ -265,6 +311,10 @@ def _no_bundle(**arguments: Any) -> None:
     raise InvalidArgument("the job belongs to a task with bundle=True, but has no bundle", "submit it through its task")
 
 
+def _no_batch(comm: Any, jobs: list[Any]) -> None:
+    _no_bundle()
+
+
 @cache
 def _result_pickler() -> Callable[[object], list[Any]]:
     from ...client.code.pickling import dump_result  # cloudpickle is a slow import
@@ -279,13 +329,18 @@ def _with_pickled_result(function: Callable[..., Any]) -> Callable[..., bytes | 
         try:
             result = function(*args, **kwargs)
         except Exception as error:
-            _attach_pickle(error)
+            attach_pickle(error)
             raise
         mark_returned()
-        pieces = _pickled_result(result)
-        return pieces[0] if len(pieces) == 1 else InPieces.of_bytes(pieces)
+        return pickled_result(result)
 
     return call
+
+
+def pickled_result(result: Any) -> bytes | InPieces:
+    """Pickle the result of a call. Raises ResultError."""
+    pieces = _pickled_result(result)
+    return pieces[0] if len(pieces) == 1 else InPieces.of_bytes(pieces)
 
 
 def _pickled_result(result: Any) -> list[Any]:
@@ -294,13 +349,13 @@ def _pickled_result(result: Any) -> list[Any]:
         return _result_pickler()(result)
     except Exception as error:  # The future raises pickle's own error, as with `ProcessPoolExecutor`.
         error.add_note(DID_RUN)
-        _attach_pickle(error, to=(failure := unsendable(error)))
+        attach_pickle(error, to=(failure := unsendable(error)))
         raise failure from error
     except BaseException as error:
         raise unsendable(error) from error
 
 
-def _attach_pickle(error: BaseException, to: Exception | None = None) -> None:
+def attach_pickle(error: BaseException, to: Exception | None = None) -> None:
     """Send an exception as a pickle along with itself, or with `to`. If it cannot be pickled, only its text is sent."""
     if not isinstance(error, Exception) or isinstance(error, ResultError):
         return
@@ -369,7 +424,7 @@ def check_allowed(names: Sequence[str]) -> None:
 
 def refused_function(name: str | None) -> InvalidArgument | None:
     """Return the error for a function call that this pool does not allow, or None for any other job."""
-    if name == FUNCTION:
+    if (name := without_suffix(name)) == FUNCTION:
         return InvalidArgument(
             "the job calls a plain function, and this pool runs only its tasks",
             "start a pool with `penstock pool start --allow MODULE`",

@@ -24,7 +24,7 @@ def local_call(task: Any, called: Any) -> tuple[Any, Callable[..., Any]]:
 
     Annotations do not restrict these arguments, because any object can be pickled.
     """
-    rewrites = task.batch or task.typed or task._positional is not None
+    rewrites = task.batch or task.collective or task.typed or task._positional is not None
     bound = called if type(called) is partial else partial(task)
 
     def prepare(args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
@@ -40,7 +40,7 @@ def local_call(task: Any, called: Any) -> tuple[Any, Callable[..., Any]]:
 
 def _checked(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple[Sequence[Any], dict[str, Any]]:
     signature, parameters = task._signature, task._parameters
-    if task.batch:
+    if task.batch and not task.collective:
         first, rest = "" if args else next(iter(signature_of(task.function).parameters), ""), {**kwargs}
         given = args or (rest.pop(first, None),)
         if (args and signature is None) or _are_jobs(given[0], signature):

@@ -93,13 +93,16 @@ class RecordedCall:
 
     def finish(self, comm: Any = None) -> bytes:
         """Return the record to pass to `store`. All ranks of a collective job must call this with their `comm`."""
-        if comm is not None and not sys.modules["mpi4py.MPI"].Is_finalized():
-            records = comm.gather(self._record())
-            if records is None:
-                return b""
-            for other in filter(None, records[1:]):
-                self._recorder.resume(self._recording, other)
-        return _fitted(self._record())
+        return _fitted(self._record()) if self.share(comm) == 0 else b""
+
+    def share(self, comm: Any) -> int:
+        """Add what the other ranks of `comm` have used, and return this rank's number. `comm` may be None."""
+        if comm is None or sys.modules["mpi4py.MPI"].Is_finalized():
+            return 0
+        own = self._record()
+        for other in {*comm.allgather(own)} - {own, b""}:
+            self._recorder.resume(self._recording, other)
+        return int(comm.Get_rank())
 
     def store(self, record: bytes) -> None:
         """Save a record with each job of the call."""

@@ -450,9 +450,11 @@ class Task(Generic[P, R]):
     _job_name = property(job_name)
 
     def _with_limit(self, spec: JobSpec, name: str | None, headers: Mapping[str, Any], **more: Any) -> JobSpec:
-        """Put the time limit on jobs whose code travels with them, because the pool cannot read it from the task."""
+        """Put the time limit and the ranks on jobs whose code travels, because the pool does not have the task."""
         limit = self.time_limit_s if spec.options.get("time_limit") is None else spec.options["time_limit"]
-        return spec._replace(task=name, headers=headers, options={**more, **spec.options, "time_limit": limit})
+        own: dict[str, Any] = {"time_limit": limit}
+        own |= {"ranks": self.ranks} if isinstance(self.ranks, int) and not spec.options.get("ranks") else {}
+        return spec._replace(task=name, headers=headers, options={**more, **spec.options, **own})
 
     def _as_function(self, spec: JobSpec) -> JobSpec:
         """Adapt a spec to `Executor.local`, which retries a call only if the task has a retry option."""

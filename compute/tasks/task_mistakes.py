@@ -115,10 +115,9 @@ def _refuse_wrong_options(task: Any, job_options: Collection[str]) -> None:
 def _refuse_impossible_bundle(task: Any) -> None:
     if not isinstance(task.bundle, bool):
         raise _wrong(task, "bundle", task.bundle, "give True or False")
-    if task.bundle and (task.collective or task.concurrency > 1):
-        other = f"ranks={task.ranks!r}" if task.collective else f"concurrency={task.concurrency}"
+    if task.bundle and task.concurrency > 1:
         raise InvalidArgument(
-            f"task {task.name!r} has bundle=True and {other}",
+            f"task {task.name!r} has bundle=True and concurrency={task.concurrency}",
             "a pool has to import such a task at its start: leave out bundle, and start the pool with --tasks",
         )
 

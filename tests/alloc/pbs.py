@@ -23,12 +23,13 @@ if program == "qsub":
     if "-q nowhere" in script:
         sys.exit("qsub: Unknown queue")
     (name,) = re.findall(r"^#PBS -N (\S+)$", script, re.MULTILINE)
+    (folder / "nodefile").write_text("localhost\n")
     process = subprocess.Popen(
         ["bash", "-c", script],
         stdin=subprocess.DEVNULL,
         stdout=subprocess.DEVNULL,
         stderr=subprocess.DEVNULL,
-        env={"HOME": str(folder), "PATH": os.defpath},
+        env={"HOME": str(folder), "PATH": os.defpath, "PBS_NODEFILE": str(folder / "nodefile")},
         start_new_session=True,
     )
     (folder / f"{len(jobs)}.pbs").write_text(f"{process.pid} {name}")

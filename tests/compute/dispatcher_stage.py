@@ -143,7 +143,7 @@ class FakeWorld(FakeProcesses):
 
     is_available = is_ready = True
 
-    def take(self, ranks):
+    def take(self, ranks, bundle):
         return Team(self, {rank: rank for rank in ranks}) if self.is_ready else None
 
 

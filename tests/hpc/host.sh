@@ -1,12 +1,14 @@
-# Process 1 of a host, in namespaces of its own. Arguments: its name, its address, the folder that all hosts share, and
-# others that they have to see. The services start when stdin is closed: before that, there is no network.
+# Process 1 of a host, in namespaces of its own. Arguments: its name, its address, the folder that all hosts share, 1 if
+# a user without rights works there, and the directories that the host has to see.
+# The services start when stdin is closed: before that, there is no network.
 set -eu
-name=$1 address=$2 shared=$3
+umask 022
+name=$1 address=$2 shared=$3 has_guest=$4
 hostname "$name"
 
 # Local disks. What has to be seen and lies below /tmp is bound into the new /tmp first.
 mount -t tmpfs "$name" "$shared/local"
-shift 2
+shift 4
 for folder in "$@"; do
     case $folder in /tmp/*)
         mkdir -p "$shared/local/${folder#/tmp/}"
@@ -14,6 +16,25 @@ for folder in "$@"; do
     esac
 done
 mount --rbind "$shared/local" /tmp
+# A user without rights must reach these directories too. So a closed directory above one is replaced by an open one,
+# which holds only them.
+for folder in "$@"; do
+    above=$(dirname "$folder")
+    while [ "$has_guest" = 1 ] && [ "$above" != / ]; do
+        if [ -z "$(find "$above" -maxdepth 0 -perm -o+x)" ]; then
+            opened=$(mktemp -d)
+            mount -t tmpfs -o mode=755 "$name" "$opened"
+            for each in "$@"; do
+                case $each in "$above"/*)
+                    mkdir -p "$opened/${each#"$above"/}"
+                    mount --rbind "$each" "$opened/${each#"$above"/}"
+                esac
+            done
+            mount --rbind "$opened" "$above"
+        fi
+        above=$(dirname "$above")
+    done
+done
 mount -t tmpfs "$name" /run
 mount -t tmpfs "$name" /dev/shm
 mount --bind "$shared/hosts" /etc/hosts

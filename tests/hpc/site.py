@@ -33,6 +33,7 @@ PACKAGES = {
 }
 SLURM_CONF = str(HERE / "slurm.conf")
 RUN_S = 60.0
+USER_ID = 4711  # of the account "guest", which has no rights
 
 
 def why_not() -> str:
@@ -47,10 +48,19 @@ def why_not() -> str:
 
 
 class Site:
-    """A context manager. `home`: the home directory, the same one on all hosts."""
+    """A context manager. `home`: the home directory, the same one on all hosts.
 
-    def __init__(self) -> None:
+    With `is_guest`, commands run as a user without rights. `settings` are added to the configuration of Slurm.
+    """
+
+    def __init__(self, is_guest: bool = False, settings: str = "") -> None:
         self._shared = Path(tempfile.mkdtemp(prefix="hpc"))
+        self._shared.chmod(0o755)
+        self._is_guest, self._conf = is_guest, SLURM_CONF
+        if settings:
+            self._conf = str(self._shared / "slurm.conf")
+            Path(self._conf).write_text(f"{Path(SLURM_CONF).read_text()}{settings}\n")
+            shutil.copy(HERE / "gres.conf", self._shared)
         self.home = self._shared / "home"
         self._hosts: dict[str, subprocess.Popen[bytes]] = {}
         self._pids: dict[str, str] = {}  # of the first process of each host
@@ -128,11 +138,13 @@ class Site:
         """The command that runs a line on a host, as if somebody had logged in there."""
         inside = ["nsenter", "--target", self._pids[host], "--mount", "--uts", "--ipc", "--net", "--pid"]
         path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
-        variables = [f"HOME={self.home}", f"PATH={path}", f"SLURM_CONF={SLURM_CONF}"]
+        variables = [f"HOME={self.home}", f"PATH={path}", f"SLURM_CONF={self._conf}"]
+        user = [f"--reuid={USER_ID}", f"--regid={USER_ID}", "--clear-groups"] if self._is_guest else []
         # No signal goes from here to a process there, but it can notice the end of nsenter, which is its parent.
         return [
             *inside,
             "setpriv",
+            *user,
             "--pdeathsig",
             "KILL",
             "env",
@@ -155,6 +167,9 @@ class Site:
         lines = [
             ":".join([*words[:5], str(self.home) if words[0] == "root" else words[5], *words[6:]]) for words in users
         ]
+        lines.append(f"guest:x:{USER_ID}:{USER_ID}::{self.home}:/bin/sh")
+        if self._is_guest:
+            os.chown(self.home, USER_ID, USER_ID)
         (self._shared / "passwd").write_text("\n".join([*lines, ""]))
         munge_key = self._shared / "munge.key"
         munge_key.touch(mode=0o600)
@@ -168,11 +183,20 @@ class Site:
 
     def _start(self, name: str) -> None:
         seen = [str(folder) for folder in (HERE.parents[1], Path(sys.prefix), self._shared)]
+        seen += [sys.base_prefix, str(Path(sys.executable).resolve().parents[1])]
         kinds = ["--net", "--uts", "--ipc", "--mount-proc", "--pid", "--fork", "--kill-child"]
         words = ["setpriv", "--pdeathsig", "KILL", "unshare", *kinds]
-        words += ["sh", str(HERE / "host.sh"), name, ADDRESSES[name], str(self._shared), *seen]
+        words += [
+            "sh",
+            str(HERE / "host.sh"),
+            name,
+            ADDRESSES[name],
+            str(self._shared),
+            str(int(self._is_guest)),
+            *seen,
+        ]
         with (self._shared / f"{name}.log").open("wb") as log:
-            env = os.environ | {"SLURM_CONF": SLURM_CONF}
+            env = os.environ | {"SLURM_CONF": self._conf}
             self._hosts[name] = process = subprocess.Popen(
                 words, env=env, stdin=subprocess.PIPE, stdout=log, stderr=log
             )

@@ -1,0 +1,52 @@
+"""Tells whether the Slurm or PBS job in which a broker ran has ended, and has thereby ended the broker too."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import time
+
+ASK_S = 20.0
+ENDING_S = 45.0  # How long to wait for a job whose processes are being killed. Slurm's default for that is 30 s.
+# The states of a Slurm job that has no processes. A job that is pending again has been requeued.
+_WITHOUT_PROCESSES = re.compile(
+    "BOOT_FAIL|CANCELLED|COMPLETED|DEADLINE|FAILED|NODE_FAIL|OUT_OF_MEMORY|PENDING|PREEMPTED|TIMEOUT|Invalid job id"
+)
+
+
+def own_job() -> str:
+    """Return the batch job that this process ends with, as "slurm ID RESTARTS CLUSTER" or "pbs ID", or else ""."""
+    get = os.environ.get
+    if get("SLURM_JOB_ID") and get("SLURMD_NODENAME"):  # The shell of `salloc` lacks the second variable.
+        return f"slurm {get('SLURM_JOB_ID')} {get('SLURM_RESTART_COUNT', '0')} {get('SLURM_CLUSTER_NAME', '?')}"
+    return f"pbs {get('PBS_JOBID')}" if get("PBS_JOBID") else ""
+
+
+def has_ended(job: str) -> bool:
+    """Return whether the batch system confirms the end of a job that `own_job` has described."""
+    match job.split(), own_job().split():
+        case ["slurm", id, restarts, cluster], ["slurm", own_id, own_restarts, own] if (id, cluster) == (own_id, own):
+            return restarts != own_restarts
+        case ["slurm", id, _, cluster], _ if id.isdecimal():
+            # Another cluster may share the disk, and use the same ids.
+            if not re.search(rf"(?m)^ClusterName *= *{re.escape(cluster)} *$", _printed("scontrol", "show", "config")):
+                return False
+            end_s = time.monotonic() + ENDING_S
+            ask = "squeue", "-h", "-t", "all", "-j", id, "-o", "%T"
+            while "COMPLETING" in (state := _printed(*ask)) and time.monotonic() < end_s:
+                time.sleep(1.0)
+            return _WITHOUT_PROCESSES.search(state) is not None
+        case ["pbs", id], _ if id[0].isdecimal():
+            return re.search("Unknown Job Id|Job has finished", _printed("qstat", "-f", id), re.IGNORECASE) is not None
+    return False
+
+
+def _printed(*command: str) -> str:
+    """Return all output of a command, or "" if the command is missing or does not answer."""
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("SQUEUE_")}
+    try:
+        done = subprocess.run(command, capture_output=True, text=True, errors="replace", timeout=ASK_S, env=environment)
+    except (OSError, subprocess.TimeoutExpired):
+        return ""
+    return done.stdout + done.stderr

@@ -1,0 +1,193 @@
+"""Starts the pools of one batch job: one on each node, or one on several nodes while MPI calls need that."""
+
+from __future__ import annotations
+
+import os
+import re
+import secrets
+import signal
+import subprocess
+import sys
+import time
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from ...alloc.for_programs import Pool, arranged, fitting
+from ...alloc.manager import Node
+from ...client import Client
+from ...client.code.cluster import Nodes
+from ...client.jobs.functions import FUNCTIONS_QUEUE
+from ...compute.process.lone_mpi import OF_A_RANK
+from ...peers.errors import PenstockError
+from ...peers.job_needs import Room
+from .node_pool import GRACE_S, REACH_S, UNREACHABLE, run_node_pool
+from .run import NAME, RETIRE, STOP, TABLE, Run, exports_of, last_lines, write_private
+
+LOOK_S: Final = 0.2
+# The variables of the step that the program itself may run in. They would misplace the pools and their MPI ranks.
+_OF_A_STEP: Final = re.compile(
+    r"SLURM_(STEP|CPU_BIND|PROCID|LOCALID|GTIDS|SRUN_|TRES_PER_TASK|DISTRIBUTION|NTASKS|NPROCS)"
+)
+
+_THROUGH_SRUN: Final = {"HYDRA_LAUNCHER": "slurm"}  # Many clusters allow no ssh between their nodes.
+
+
+@dataclass(eq=False)
+class _Child:
+    id: str
+    nodes: tuple[int, ...]
+    process: subprocess.Popen[bytes]
+    log_start: int
+    is_leaving: bool = False
+
+
+class Lead:
+    """The pools of the batch job `tag`, which has the nodes `own`. Call `turn` several times a second."""
+
+    def __init__(self, run: Run, client: Client, tag: str, own: list[Node]) -> None:
+        self._run, self._client, self._tag, self._own = run, client, tag, own
+        self._table, self._log = client.table(TABLE), run.log_of(tag)
+        self._children: list[_Child] = []
+        self._usable = [*range(len(own))]
+        self._error = ""  # why the latest node was given up
+        self._environment = {
+            name: value for name, value in os.environ.items() if not (_OF_A_STEP.match(name) or OF_A_RANK.match(name))
+        }
+        self._environment["SLURM_EXPORT_ENV"] = "ALL"
+        cpus = min(each.cpus for each in own)
+        self._nodes = Nodes(Room(run.settings.ranks or cpus, cpus), len(own))
+
+    @property
+    def is_over(self) -> bool:
+        return not self._children and not self._usable
+
+    def turn(self) -> None:
+        for child in [each for each in self._children if each.process.poll() is not None]:
+            self._children.remove(child)
+            self._exited(child)
+        kinds = fitting(self._client.demand(FUNCTIONS_QUEUE), self._nodes)
+        if self._error and any(kind.ready and width > len(self._usable) for kind, width in kinds):
+            self._report(self._error, len(self._usable) + 1)
+        busy = self._busy_nodes() if any(width > 1 for _, width in kinds) else set()
+        pools = {Pool(it.nodes, not busy.isdisjoint(it.nodes), it.is_leaving): it for it in self._children}
+        start, retire = arranged(self._usable, [*pools], kinds)
+        for pool in retire:
+            self._order(pools[pool], RETIRE)
+        for nodes in start:
+            self._start(nodes)
+
+    def stop(self, patience_s: float) -> None:
+        """Let the running calls save their state, and wait at most `patience_s` for the pools to exit."""
+        with suppress(PenstockError):
+            for child in self._children:
+                self._order(child, STOP)
+        self.wait(patience_s)
+        for child in self._children:
+            child.process.terminate()
+
+    def wait(self, patience_s: float) -> None:
+        end_s = time.monotonic() + patience_s
+        while any(each.process.poll() is None for each in self._children) and time.monotonic() < end_s:
+            time.sleep(0.01)
+
+    def _busy_nodes(self) -> set[int]:
+        pools = (each for each in self._client.pools() if each.name == f"{NAME}/{self._tag}" and each.in_hand)
+        hosts = {host.partition(".")[0] for each in pools for host in each.hosts or [each.host]}
+        return {number for number, node in enumerate(self._own) if node.name.partition(".")[0] in hosts}
+
+    def _order(self, child: _Child, order: str) -> None:
+        child.is_leaving = True
+        self._table.put(f"orders/{child.id}", order)
+
+    def _start(self, numbers: tuple[int, ...]) -> None:
+        run, id, nodes = self._run, secrets.token_hex(4), [self._own[number] for number in numbers]
+        cpus = nodes[0].cpus if len(nodes) == 1 else self._nodes.room.cores
+        hosts = ",".join(f"{each.name}:{self._nodes.room.ranks}" for each in nodes) if len(nodes) > 1 else ""
+        command = [
+            sys.executable,
+            "-P",
+            "-m",
+            run_node_pool.__module__,
+            str(run.directory),
+            self._tag,
+            id,
+            str(cpus),
+            hosts,
+        ]
+        if not hosts and run.settings.manager == "pbs":  # pbsdsh passes on neither variables nor the directory.
+            write_private(exports := run.directory / f"environment-{id}", exports_of(self._environment))
+            command = [
+                "/bin/bash",
+                "-c",
+                '. "$0" && cd "$1" && shift && exec "$@"',
+                str(exports),
+                os.getcwd(),
+                *command,
+            ]
+        with self._log.open("ab") as log:
+            start = log.tell()
+            process = subprocess.Popen(
+                command if hosts else ["env", *nodes[0].launcher, *command],  # With `env`, a missing srun is logged.
+                env=self._environment | (_THROUGH_SRUN if hosts and run.settings.manager == "slurm" else {}),
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+            )
+        self._children.append(_Child(id, numbers, process, start))
+
+    def _exited(self, child: _Child) -> None:
+        """Decide whether the nodes of a pool get new pools. They do, unless its time is up or it cannot start."""
+        if child.is_leaving:
+            return
+        names = ", ".join(self._own[number].name for number in child.nodes)
+        printed = last_lines(self._log, child.log_start)
+        if self._table.get(f"ready/{child.id}") is None:
+            text = f"the pool on {names} has not started. {self._log} ends with:\n{printed}"
+            if len(child.nodes) > 1:
+                self._report(text, 2)
+                time.sleep(1.0)  # The program needs a moment to cancel these calls.
+                return
+            self._error = text
+            self._usable.remove(child.nodes[0])
+            self._report(text, 0 if self._usable else 1)
+        elif child.process.returncode or self._run.job:
+            self._report(f"the pool on {names} has died, and is replaced. {self._log} ends with:\n{printed}", 0)
+        else:
+            self._usable = [number for number in self._usable if number not in child.nodes]
+
+    def _report(self, text: str, width: int) -> None:
+        """Fail the waiting calls that need at least `width` nodes. With 0, only warn the program."""
+        if self._run.job or width != 1:  # Otherwise the allocation exits, and the provider reads its log.
+            self._table.put(f"errors/{self._tag}-{width}", [text, width])
+
+
+def main(run: Run, tag: str) -> int:
+    """Lead the pools of an allocation. Return the exit code of its batch script."""
+    own = run.own_nodes()
+    if len(own) == 1:
+        run_node_pool(run, tag, tag, own[0].cpus)
+    stops: list[int] = []
+    signal.signal(signal.SIGTERM, lambda number, frame: stops.append(number))
+    try:
+        client = run.connect(f"lead of {NAME}/{tag}", REACH_S)
+    except PenstockError as error:
+        raise PenstockError(error.message, UNREACHABLE if error.retryable else error.hint) from error
+    client._connection.is_impatient = True
+    lead = Lead(run, client, tag, own)
+    try:
+        while not (stops or lead.is_over):
+            lead.turn()
+            time.sleep(LOOK_S)
+    finally:
+        lead.wait(GRACE_S * 2 if stops else 0)  # The batch system has told the pools too.
+    return int(bool(lead._error))
+
+
+if __name__ == "__main__":
+    try:
+        os._exit(main(Run.load(Path(sys.argv[1])), sys.argv[2]))
+    except PenstockError as failure:
+        sys.stderr.write(f"penstock: {failure}\n")
+        os._exit(1)

@@ -1,0 +1,47 @@
+"""Remembers the batch jobs of a study in its directory, so that the next run can cancel what a killed run has left."""
+
+from __future__ import annotations
+
+import logging
+import shutil
+from collections.abc import Sequence
+from pathlib import Path
+
+from ...alloc.allocation import ENDED
+from ...alloc.manager import IDS_MAX, Manager, ManagerFailed, run_program
+from ...alloc.managers import MANAGERS
+from ...alloc.script import job_name
+from ...client.code.study import ALLOCATIONS
+
+log = logging.getLogger("penstock")
+
+
+def remember(study: Path, manager: Manager, tag: str) -> None:
+    """Note a batch job. Call this before submitting it."""
+    (study / ALLOCATIONS).mkdir(exist_ok=True)
+    (study / ALLOCATIONS / f"{tag}.{manager.NAME}").write_text(_identity(study))
+
+
+def cancel_left_over(study: Path) -> None:
+    """Cancel all batch jobs of a study. If the batch system does not answer, log that, and let the next run try."""
+    for name, manager in MANAGERS.items():
+        files = [*(study / ALLOCATIONS).glob(f"*.{name}")]
+        # A copy of a study must not cancel the jobs of the original.
+        own = {job_name(file.stem): "" for file in files if file.read_text() == _identity(study)}
+        try:
+            if own and shutil.which(manager.CANCEL):
+                cancel(manager, [it.job for it in manager.listing(run_program, own).values() if it.state != ENDED])
+        except ManagerFailed as error:
+            log.warning("the batch jobs %s may still exist: %s", ", ".join(own), error.message)
+            continue
+        for file in files if not own or shutil.which(manager.CANCEL) else ():
+            file.unlink()
+
+
+def cancel(manager: Manager, jobs: Sequence[str]) -> None:
+    for first in range(0, len(jobs), IDS_MAX):
+        run_program([manager.CANCEL, *jobs[first : first + IDS_MAX]])
+
+
+def _identity(study: Path) -> str:
+    return str(study.stat().st_ino)

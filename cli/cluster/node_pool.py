@@ -1,0 +1,120 @@
+"""Runs one pool of `Executor.cluster`. It follows the orders of its lead, and exits when the program has gone."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import signal
+import sys
+import tempfile
+import threading
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, NoReturn
+
+from ...client.jobs.functions import EVERYTHING
+from ...compute.pool.config import PoolConfig, resources_of
+from ...compute.pool.forked_workers import fork_workers
+from ...compute.pool.pool import run_and_tell
+from ...compute.pool.supervisor import Supervisor
+from ...compute.process import program_runner
+from ...peers.errors import PenstockError
+from ...peers.system import system
+from .run import NAME, RETIRE, STOP, TABLE, Run
+
+LOOK_S: Final = 0.25
+REACH_S: Final = 20.0  # How long a new pool tries to reach the program.
+SILENCE_S: Final = 25.0  # A pool exits if it has not reached the program for this long.
+GRACE_S, SAVE_S = 10.0, 2.0  # The time for calls to save their state, in an allocation and in the program's own job.
+PATH_BYTES_MAX: Final = 30  # A longer temporary directory leaves no room for the names of sockets.
+UNREACHABLE: Final = (
+    "a firewall may keep the nodes from reaching the program: pass a port that they may use as "
+    'address="HOST:PORT", or run the script with sbatch'
+)
+
+
+def run_node_pool(run: Run, tag: str, id: str, cpus: int, hosts: str = "") -> NoReturn:
+    """Run a pool on this node, or on `hosts`, which have `cpus` each. Exit with 0 unless the pool has failed."""
+    sys.path[:] = run.path
+    usual = tempfile.gettempdir()
+    directory = tempfile.tempdir = tempfile.mkdtemp(
+        prefix="penstock-", dir=usual if len(usual) <= PATH_BYTES_MAX else "/tmp"
+    )
+    settings, status = run.settings, 1
+    config = PoolConfig(
+        run.endpoint,
+        (),
+        "",
+        (settings.ranks or cpus) * (hosts.count(",") + 1),
+        state_dir=Path(directory, "pools"),
+        name=f"{NAME}/{tag}",
+        env={name: os.environ[name] for name in ("PENSTOCK_ENDPOINT",) if name in os.environ},
+        allow=(EVERYTHING,),
+        grace_s=SAVE_S if run.job else GRACE_S,
+        cancel_grace_s=0.5,
+        save_s=settings.save_ms / 1000,
+        hosts=hosts,
+        jobs_per_process=run.jobs_per_process,
+        is_private=bool(run.job),
+        cores=cpus,
+    )
+    fork_workers(0 if hosts else config.ranks)
+    if system.HAS_PRCTL:
+        program_runner.adopt_orphans()
+    try:
+        watch = _Watch(run, id, config, directory)
+        threading.Thread(target=watch.follow, name="penstock orders", daemon=True).start()
+        status = run_and_tell(config, None, watch.started)
+    except PenstockError as error:
+        sys.stderr.write(f"penstock: the pool on {os.uname().nodename} cannot start: {error}\n")
+    _exit(directory, status)
+
+
+class _Watch:
+    """The second connection of a pool. Raises PenstockError if the program cannot be reached."""
+
+    def __init__(self, run: Run, id: str, config: PoolConfig, directory: str) -> None:
+        try:
+            self._client = run.connect(f"orders of {config.name}", REACH_S)
+        except PenstockError as error:
+            raise PenstockError(error.message, UNREACHABLE if error.retryable else error.hint) from error
+        self._client._connection.retry_for(round(1000 * SILENCE_S))
+        self._client._connection.is_impatient = True
+        self._id, self._config, self._directory = id, config, directory
+        self._supervisor: Supervisor | None = None
+        self._is_ready = threading.Event()
+
+    def started(self, supervisor: Supervisor) -> None:
+        if supervisor.is_ready:
+            self._supervisor = supervisor
+            self._is_ready.set()
+
+    def follow(self) -> None:
+        table, config, has_told = self._client.table(TABLE), self._config, False
+        try:
+            while True:
+                time.sleep(LOOK_S) if has_told else self._is_ready.wait(LOOK_S)
+                if self._supervisor is not None and not has_told:
+                    room = None if config.hosts else resources_of(config, os.environ).room(config.ranks)
+                    has_told = bool(table.put(f"ready/{self._id}", room and [*room[:4]]))
+                order = (row := table.get(f"orders/{self._id}")) and row.value
+                if order == STOP:
+                    os.kill(os.getpid(), signal.SIGTERM)
+                elif order == RETIRE and self._supervisor is not None:
+                    self._supervisor.retire()
+        except PenstockError as error:
+            with suppress(OSError):
+                sys.stderr.write(f"penstock: this pool exits, because its program has gone: {error.message}\n")
+        _exit(self._directory, 0)
+
+
+def _exit(directory: str, status: int) -> NoReturn:
+    if system.HAS_PRCTL:
+        program_runner.kill_descendants({})
+    shutil.rmtree(directory, ignore_errors=True)
+    os._exit(status)
+
+
+if __name__ == "__main__":
+    run_node_pool(Run.load(Path(sys.argv[1])), sys.argv[2], sys.argv[3], int(sys.argv[4]), sys.argv[5])

@@ -1,0 +1,277 @@
+"""Gets nodes for the calls of `Executor.cluster`, and tells the program what it is waiting for and what has failed."""
+
+from __future__ import annotations
+
+import json
+import os
+import secrets
+import shlex
+import signal
+import sys
+import time
+from collections import Counter
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import replace
+from typing import Any, Final
+
+from ...alloc.allocation import (
+    CANCELLED,
+    FAILED,
+    FAILED_START,
+    IDLE,
+    NODE_LOST,
+    PREEMPTED,
+    REFUSED,
+    STARTING,
+    WAITING,
+    WORKING,
+    Allocation,
+    Listed,
+    followed,
+)
+from ...alloc.decisions import SPARE_MS
+from ...alloc.for_programs import fitting, released, wanted
+from ...alloc.learned import PAUSE_MS, Learned, Seen, with_running
+from ...alloc.manager import ManagerFailed, ManagerTimedOut, run_program
+from ...alloc.script import job_name
+from ...client import Client, connect
+from ...client.code.cluster import Nodes
+from ...client.jobs.functions import FUNCTIONS_QUEUE
+from ...client.types.demand import KindDemand
+from ...client.types.info import PoolInfo
+from ...peers.job_needs import Room
+from . import lead
+from .left_over import cancel, cancel_left_over, remember
+from .node_pool import SAVE_S
+from .run import ENVIRONMENT, NAME, TABLE, Run, last_lines
+
+FIRST_LOOK_S, LOOK_S = 0.02, 0.2  # The pause between turns while there is no allocation, and afterwards.
+LIST_MIN_MS, LIST_MAX_MS = 1_000, 30_000  # The batch system is asked less often the longer nothing has changed.
+QUIET_MS: Final = 3_000  # A shorter wait for nodes is not mentioned.
+AGAIN_MS: Final = 60_000  # The least time between two notes about waiting.
+FAILURES_MAX: Final = 5  # So many allocations may fail in a row if one of their size has worked before.
+STOP_S: Final = SAVE_S + 2.0
+
+
+def provide(run: Run, nodes: Nodes, endpoint: str, events: int) -> None:
+    """Serve the calls of the broker at `endpoint` until SIGTERM. The program reads news from the pipe `events`."""
+    stops: list[int] = []
+    signal.signal(signal.SIGTERM, lambda number, frame: stops.append(number))
+    with connect(endpoint, name="penstock nodes") as client:
+        news = News(client, nodes, events)
+        source = _own_job(run, client) if run.job else Allocations(run, client, news)
+        try:
+            while not stops:
+                source.turn()
+                news.turn()
+                time.sleep(FIRST_LOOK_S if isinstance(source, Allocations) and not source.alive else LOOK_S)
+        finally:
+            source.stop(STOP_S)
+
+
+def _own_job(run: Run, client: Client) -> lead.Lead:
+    with suppress(ManagerFailed):  # Without the end, calls are only not told to save their state before it.
+        if "SLURM_JOB_END_TIME" not in os.environ and (end := run.manager.own_end(run_program, run.job)):
+            os.environ.setdefault("PENSTOCK_ENDS", end)
+    return lead.Lead(run, client, f"job-{run.job}", run.own_nodes())
+
+
+class News:
+    """Tells the program about its nodes. `nodes` gains what the first pool reports about its node."""
+
+    def __init__(self, client: Client, nodes: Nodes, events: int) -> None:
+        self.nodes = nodes
+        self._client, self._events = client, events
+        self._table = client.create_table(TABLE, exist_ok=True)
+        self._has_room, self._refused_s = False, 0.0
+        for row in [*self._table.scan()]:
+            self._table.delete(row.key)
+
+    def note(self, text: str) -> None:
+        self._send(note=text)
+
+    def error(self, text: str, hint: str, width: int) -> None:
+        """Fail the waiting calls that need at least `width` nodes."""
+        self._send(error=text, hint=hint, width=width)
+
+    def turn(self) -> None:
+        for row in [*self._table.scan("errors/")]:
+            self._table.delete(row.key)
+            text, width = row.value
+            self.error(text, "", width) if width else self.note(text)
+        if not self._has_room and (room := next((it.value for it in self._table.scan("ready/") if it.value), None)):
+            known = self.nodes.room
+            self._has_room, self.nodes = True, self.nodes._replace(room=Room(*room)._replace(time_ms=known.time_ms))
+            self._send()
+        ready = [kind for kind in self._client.demand(FUNCTIONS_QUEUE) if kind.ready]
+        if len(fitting(ready, self.nodes)) < len(ready) and time.monotonic() > self._refused_s + 1:
+            self._refused_s = time.monotonic()
+            self._send()  # The program fails the calls that do not fit.
+
+    def has_started(self, tag: str) -> bool:
+        return self._table.get(f"ready/{tag}") is not None
+
+    def _send(self, **event: Any) -> None:
+        with suppress(BrokenPipeError):  # The program has been killed, so this process is about to be stopped.
+            os.write(self._events, json.dumps({**event, "nodes": self.nodes}).encode() + b"\n")
+
+
+class Allocations:
+    """The allocations of a program on a login node. Call `turn` several times a second."""
+
+    def __init__(self, run: Run, client: Client, news: News) -> None:
+        self.alive: list[Allocation] = []
+        self._run, self._client, self._news, self._manager = run, client, news, run.manager
+        self._learned = Learned()
+        self._since_ms: dict[object, int] = {}  # for each condition that holds, the time since when
+        self._changed_ms = self._listed_ms = self._noted_ms = 0
+        self._state: object = None
+        self._next_ms: dict[int, int] = {}  # for each size of allocations, the earliest time for the next submission
+        self._failures, self._proven = Counter[int](), set[int]()
+        self._note = self._unlisted = ""
+
+    def turn(self) -> None:
+        now_ms, nodes, demand = time.time_ns() // 1_000_000, self._news.nodes, self._client.demand(FUNCTIONS_QUEUE)
+        pools: dict[str, list[PoolInfo]] = {}
+        for pool in self._client.pools() if self.alive else ():
+            pools.setdefault(pool.name.removeprefix(f"{NAME}/"), []).append(pool)
+        seen = Seen(now_ms, self._listing(pools, now_ms), pools, demand)
+        self._follow(seen)
+        self._learned = with_running(self._learned, seen)
+        ranks, cores, gpus, memory_bytes, _ = nodes.room
+        settings = replace(self._run.settings, ranks=ranks, cpus=cores, gpus=gpus or 0, memory_bytes=memory_bytes)
+        submit, in_the_way, spare = wanted(settings, nodes, self._learned, self.alive, seen)
+        idle = [tag for tag, some in pools.items() if all(it.phase == "ready" and not it.in_hand for it in some)]
+        is_waiting = any(kind.ready for kind, _ in fitting(demand, nodes))
+        work = {tag: sum(it.done + it.failed for it in pools[tag]) for tag in idle}
+        ages = self._ages([*work.items(), *spare, *["calls"] * is_waiting], now_ms)
+        idle_ms = {tag: ages[tag, done] for tag, done in work.items()}
+        unused = released(settings, nodes, self.alive, idle_ms, ages.get("calls", 0), demand)
+        self._cancel([*in_the_way, *(each for each in spare if ages[each] >= SPARE_MS), *unused])
+        for size in submit if not self._unlisted else ():
+            if now_ms >= self._next_ms.get(size, 0):
+                self._submit(size, now_ms)
+        if ages.get("calls", 0) >= QUIET_MS:
+            self._explain(demand, now_ms)
+
+    def stop(self, patience_s: float) -> None:
+        """Cancel all allocations, and give their calls `patience_s` to save their state."""
+        cancel_left_over(self._run.study)
+        end_s = time.monotonic() + patience_s
+        while self.alive and time.monotonic() < end_s and self._client.pools():
+            time.sleep(FIRST_LOOK_S)
+
+    def _ages(self, conditions: Sequence[object], now_ms: int) -> dict[object, int]:
+        self._since_ms = {each: self._since_ms.get(each, now_ms) for each in conditions}
+        return {each: now_ms - since_ms for each, since_ms in self._since_ms.items()}
+
+    def _listing(self, pools: dict[str, list[PoolInfo]], now_ms: int) -> dict[str, Listed] | None:
+        """Ask the batch system about the allocations if that is due, and otherwise return None."""
+        if (state := [(it.tag, it.state, it.reason, it.tag in pools) for it in self.alive]) != self._state:
+            self._state, self._changed_ms = state, now_ms
+        pause_ms = min(LIST_MAX_MS, max(LIST_MIN_MS, (now_ms - self._changed_ms) // 4))
+        if not self.alive or now_ms < self._listed_ms + pause_ms:
+            return None
+        self._listed_ms = now_ms
+        try:
+            found = self._manager.listing(run_program, {job_name(each.tag): each.job for each in self.alive})
+        except ManagerFailed as error:
+            if self._unlisted != error.message:
+                self._news.note(f"no more nodes are requested until this works again: {error.message}")
+            self._unlisted = error.message
+            return None
+        self._unlisted = ""
+        return {each.tag: found[job_name(each.tag)] for each in self.alive if job_name(each.tag) in found}
+
+    def _follow(self, seen: Seen) -> None:
+        before, self.alive = self.alive, []
+        for was in before:
+            self.alive.append(now := followed(was, seen.listing, seen.pools.get(was.tag, ()), seen.now_ms))
+            if now.was_ready and not was.was_ready:
+                self._proven.add(now.nodes)
+                self._failures[now.nodes] = 0
+        for was, now in zip(before, [*self.alive], strict=True):
+            if now.reason and not was.reason:
+                self._ended(now, seen.now_ms)
+                self._cancel([now] * now.is_alive)
+        self.alive = [each for each in self.alive if each.is_alive]
+
+    def _ended(self, allocation: Allocation, now_ms: int) -> None:
+        """Tell the program why an allocation has ended, unless that was to be expected."""
+        reason, log = allocation.reason, self._run.log_of(allocation.tag)
+        job = f"the {self._manager.NAME} job {allocation.job}"
+        printed = f"{log} ends with:\n{text}" if (text := last_lines(log)) else ""
+        if reason == REFUSED:
+            self._failed(allocation.nodes, f"{job} can never start: {allocation.note}", "", now_ms)
+        elif allocation.was_ready or self._news.has_started(allocation.tag):
+            if reason in (FAILED, FAILED_START, NODE_LOST, PREEMPTED, CANCELLED):
+                why = f"{job} has ended ({reason.replace('_', ' ')}), and its unfinished calls start again"
+                self._news.note(f"{why}. {printed}" if reason != CANCELLED or "memory" in printed else why)
+        elif reason == CANCELLED:
+            self._proven.add(allocation.nodes)  # Somebody has cancelled it, so the next one may well work.
+            self._failed(allocation.nodes, f"{job} was cancelled before its pool had started", "", now_ms - PAUSE_MS)
+        else:
+            hint = "" if printed else f"nothing was written to {log}: do the nodes see this directory?"
+            self._failed(allocation.nodes, f"no pool has started in {job}. {printed or allocation.note}", hint, now_ms)
+
+    def _failed(self, size: int, text: str, hint: str, now_ms: int, is_submission: bool = False) -> None:
+        """Give up the waiting calls that need an allocation of this size, unless there is still hope for them."""
+        self._failures[size] += 1
+        others = [it for it in self.alive if it.nodes >= size and not it.reason and (it.started_ms or is_submission)]
+        if others or (size in self._proven and self._failures[size] < FAILURES_MAX):
+            self._next_ms[size] = now_ms + (PAUSE_MS << min(self._failures[size] - 1, 4))
+            if self._failures[size] == 1 or not others:
+                self._news.note(text)
+            return
+        self._failures[size], self._next_ms[size] = 0, time.time_ns() // 1_000_000 + QUIET_MS
+        self._news.error(text.strip(), hint, 1 if size == self._run.settings.nodes else size)
+
+    def _submit(self, size: int, now_ms: int) -> None:
+        run, manager, tag = self._run, self._manager, secrets.token_hex(3)
+        settings = replace(run.settings, nodes=size)
+        command = shlex.join([sys.executable, "-P", "-m", lead.__name__, str(run.directory), tag])
+        lines = ["#!/bin/bash", *manager.header(settings, job_name(tag), str(run.log_of(tag))), "set -e"]
+        lines += [f". {shlex.quote(str(run.directory / ENVIRONMENT))}", f"cd {shlex.quote(settings.folder)}"]
+        lines += [*settings.setup.splitlines(), f"export PENSTOCK_ENDS={manager.ends(settings)}", f"exec {command}", ""]
+        made = Allocation(tag, size, settings.time_ms, now_ms, since_ms=now_ms)
+        remember(run.study, manager, tag)
+        try:
+            made = replace(made, state=WAITING, job=manager.submit("\n".join(lines), run_program))
+        except ManagerTimedOut as error:  # The next listing shows whether the job exists.
+            self._news.note(error.message)
+        except ManagerFailed as error:
+            self._failed(size, error.message, error.hint, now_ms, is_submission=True)
+            return
+        self.alive.append(made)
+        self._listed_ms = now_ms
+
+    def _cancel(self, allocations: Sequence[Allocation]) -> None:
+        try:
+            cancel(self._manager, [each.job for each in allocations if each.job])
+        except ManagerFailed as error:  # They are cancelled again at the end.
+            self._news.note(error.message)
+        self.alive = [replace(it, reason=it.reason or IDLE) if it in allocations else it for it in self.alive]
+
+    def _explain(self, demand: Sequence[KindDemand], now_ms: int) -> None:
+        """Say what the calls are waiting for, if no running allocation can take them."""
+        width = max(width for kind, width in fitting(demand, self._news.nodes) if kind.ready)
+        able = [each for each in self.alive if each.nodes >= width and not each.reason]
+        if any(each.state == WORKING for each in able):
+            return
+        what = "a node" if width == 1 else f"{width} nodes"
+        if starting := next((each for each in able if each.state == STARTING), None):
+            if now_ms - starting.started_ms < 5 * QUIET_MS:
+                return
+            text = f"waiting for the pool of job {starting.job} to start; its log is {self._run.log_of(starting.tag)}"
+        elif able and able[0].note:
+            text = f"waiting for {what}: the {self._manager.NAME} job {able[0].job} is pending: {able[0].note}"
+        elif able and now_ms - able[0].made_ms >= QUIET_MS:
+            text = f"waiting for {what}: the {self._manager.NAME} job {able[0].job} is pending"
+        elif not able and any(not each.reason for each in self.alive):
+            text = f"waiting for {what}: other calls still use the allocations that max_nodes allows"
+        else:
+            return
+        if text != self._note and now_ms - self._noted_ms >= AGAIN_MS:
+            self._note, self._noted_ms = text, now_ms
+            self._news.note(text)

@@ -1,0 +1,172 @@
+"""The directory in a study that holds the keys and settings of the running program. Only its user can read it."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shlex
+import socket
+import subprocess
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+from ...alloc.allocator import Allocator
+from ...alloc.demand import STARTED_MS
+from ...alloc.manager import Manager, Node, passed_on, run_program
+from ...alloc.managers import MANAGERS, check_options, found_manager
+from ...client import Client, connect
+from ...client.code.cluster import Nodes
+from ...client.code.study import LOGS, READERS_KEY
+from ...client.login.keys import KEY_FILE
+from ...compute.process.resources import gpus_of, memory_of
+from ...peers.errors import InvalidArgument
+from ...peers.job_needs import Room
+from ...peers.texts.endpoints import ANY_PORT, Endpoint, parse, to_listen
+from ...peers.transport.curve import new_keys
+from ...peers.users.addresses import Address, Token
+
+# The table through which the processes of a run talk. A pool writes `ready/ID` with its room, a lead writes `orders/ID`
+# with RETIRE or STOP for that pool, and `errors/ID` has a reason why some calls cannot run.
+TABLE: Final = "nodes"
+RETIRE, STOP = "retire", "stop"
+NAME: Final = "nodes"  # The pools of an allocation are called NAME/TAG.
+_SETTINGS, _KEY, ENVIRONMENT = "settings.json", "pools.key", "environment"
+# These variables describe a machine or a shell, or cannot be set in bash.
+_NOT_EXPORTED: Final = re.compile(
+    r"(BASH\w*|SHELLOPTS|E?UID|PPID|(OLD)?PWD|SHLVL|_|HOST|HOSTNAME|TMPDIR|XDG_RUNTIME_DIR|\w+_VISIBLE_DEVICES)$|.*\W"
+)
+
+
+@dataclass(frozen=True)
+class Run:
+    """The settings of one run. `job` is the id of the batch job that the program is in, or "" on a login node."""
+
+    directory: Path
+    settings: Allocator
+    job: str
+    path: list[str]  # the program's `sys.path`
+    jobs_per_process: int | None
+    address: str
+
+    @classmethod
+    def planned(cls, directory: Path, asked: Mapping[str, Any]) -> Run | None:
+        """Check what a program has asked for, and return None if there is no batch system. Raises InvalidArgument."""
+        fields = {**asked["cluster"], "queues": (), "folder": os.getcwd()}
+        address, given = fields.pop("address"), fields.pop("manager")
+        around = [name for name, each in MANAGERS.items() if os.environ.get(each.JOB) and given in (None, name)]
+        with suppress(InvalidArgument):
+            given = around[0] if around else given or found_manager()
+        # Inside a batch job, and without a batch system, only the settings that apply everywhere can be wrong.
+        settings = Allocator(**fields, manager=given if given and not around else "")
+        if given is None:
+            return None
+        check_options(MANAGERS[given], settings.options)
+        job = os.environ.get(MANAGERS[given].JOB, "")
+        gpus = len(gpus_of(os.environ)[1]) if job else settings.gpus
+        fields |= {"cpus": 1} if job else {}
+        settings = Allocator(**fields | {"ranks": settings.ranks or gpus or None}, manager=given)
+        run = cls(directory, settings, job, asked["path"], asked["jobs_per_process"], address)
+        _ = run.listen
+        return run
+
+    @classmethod
+    def load(cls, directory: Path) -> Run:
+        fields = json.loads((directory / _SETTINGS).read_text())
+        return cls(directory, Allocator.from_row(fields.pop("settings")), **fields)
+
+    @property
+    def manager(self) -> Manager:
+        return MANAGERS[self.settings.manager]
+
+    @property
+    def study(self) -> Path:
+        return self.directory.parent.parent
+
+    @property
+    def endpoint(self) -> str:
+        """The string with which the processes on the nodes connect to the program's broker."""
+        return f"{KEY_FILE}{self.directory / _KEY}"
+
+    @property
+    def listen(self) -> Endpoint:
+        """The endpoint on which the broker listens for the nodes. Raises InvalidArgument."""
+        place = self.address if re.search(r":\d+$", self.address) else f"{self.address or '0.0.0.0'}:{ANY_PORT}"
+        return parse(to_listen(f"tcp://{place}", "address"))
+
+    def log_of(self, tag: str) -> Path:
+        return self.study / LOGS / f"{tag}.log"
+
+    def connect(self, name: str, retry_for: float) -> Client:
+        return connect(self.endpoint, name=name, retry_for=retry_for)
+
+    def own_nodes(self) -> list[Node]:
+        """Return the nodes of the batch job that this process is in. Raises ManagerFailed."""
+        nodes = self.manager.own_nodes(run_program, os.environ)
+        return nodes if self.job or not self.settings.cpus else [it._replace(cpus=self.settings.cpus) for it in nodes]
+
+    def nodes(self) -> Nodes:
+        """Return what is known about the nodes before any pool has started. Raises ManagerFailed."""
+        settings = self.settings
+        if not self.job:
+            ranks, time_ms = settings.node_ranks, settings.time_ms - settings.save_ms - STARTED_MS
+            gpus = settings.gpus // ranks * ranks if ranks else settings.gpus
+            return Nodes(Room(ranks, settings.cpus, gpus, settings.memory_bytes, time_ms), settings.max_nodes)
+        own = self.own_nodes()
+        cpus = min(each.cpus for each in own)
+        ranks, is_here = settings.ranks or cpus, "SLURMD_NODENAME" in os.environ or settings.manager == "pbs"
+        gpus = len(gpus_of(os.environ)[1]) // ranks * ranks
+        return Nodes(Room(ranks, cpus, *((gpus, memory_of(os.environ)) if is_here else ())), len(own), True)
+
+    def write(self, keys: Keys, port: str) -> None:
+        """Write the files that the nodes need, once the broker listens at `port`."""
+        hosts = [self.listen.host] if self.listen.host not in ("0.0.0.0", "::") else _own_addresses()
+        address = Address("", {str(Endpoint(host, port)): keys.own.public for host in hosts})
+        fields = {name: value for name, value in vars(self).items() if name != "directory"}
+        # The calls get the program's own PENSTOCK variables, as they do with `Executor.local`.
+        own = {name: value for name, value in os.environ.items() if name.startswith("PENSTOCK_")}
+        for name, text in (
+            (_KEY, str(Token(address, keys.pools.secret))),
+            (READERS_KEY, str(Token(address, keys.readers.secret))),
+            (_SETTINGS, json.dumps(fields | {"settings": self.settings.to_row()})),
+            (ENVIRONMENT, exports_of(passed_on(os.environ) | own)),
+        ):
+            write_private(self.directory / name, text)
+        self.log_of("").parent.mkdir(exist_ok=True)
+
+
+class Keys:
+    """The key pairs of the broker, of the pools, and of `penstock look` on other hosts."""
+
+    def __init__(self) -> None:
+        self.own, self.pools, self.readers = new_keys(), new_keys(), new_keys()
+
+
+def exports_of(environment: Mapping[str, str]) -> str:
+    """Return the shell commands that set these variables on another machine."""
+    names = (name for name in environment if not _NOT_EXPORTED.match(name) and not name[:1].isdigit())
+    return "".join(f"export {name}={shlex.quote(environment[name])}\n" for name in names)
+
+
+def write_private(path: Path, text: str) -> None:
+    with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
+        file.write(os.fsencode(text))
+
+
+def last_lines(path: Path, start: int = 0) -> str:
+    """Return the end of a log from the position `start` on, or "" if there is none."""
+    with suppress(OSError), path.open("rb") as file:
+        file.seek(max(start, file.seek(0, os.SEEK_END) - 2_000))
+        return "\n".join(file.read().decode(errors="replace").strip().splitlines()[-12:])
+    return ""
+
+
+def _own_addresses() -> list[str]:
+    """Return this machine's name and its IPv4 addresses. On a cluster with several networks, only some may work."""
+    printed = ""
+    with suppress(OSError):
+        printed = subprocess.run(["hostname", "-I"], capture_output=True, text=True, check=False).stdout
+    return [socket.gethostname(), *re.findall(r"(?<!\S)\d+\.\d+\.\d+\.\d+(?!\S)", printed)]

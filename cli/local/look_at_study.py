@@ -1,0 +1,103 @@
+"""Gives read-only access to a study, whether its program is running or not. The program is never kept waiting."""
+
+from __future__ import annotations
+
+import shutil
+import socket
+import threading
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import zmq
+
+from ...broker.offline.backup import back_up
+from ...client import connect
+from ...client.code.study import DATA, READERS_KEY, RUN, user_of
+from ...client.connection.credentials import mechanism_of
+from ...client.login.keys import KEY_FILE
+from ...peers.errors import AlreadyExists, PenstockError
+from ...peers.transport.curve import pair_of
+from ...peers.users.addresses import Token
+from ..common import output
+from .look import Shown, shown
+from .node_folder import ENDPOINT_FILE
+
+REACH_S = 5.0
+
+
+@contextmanager
+def shown_study(study: Path) -> Iterator[Shown]:
+    """Yield a read-only endpoint for Penstock's directory of a study. Its `moment` is None if the program is running.
+
+    Raises AlreadyExists or StartError if a program on another host has the study, and cannot be reached.
+    """
+    with ExitStack() as stack:
+        directory = Path(stack.enter_context(TemporaryDirectory(prefix="penstock-look-")))
+        if endpoint := _on_this_host(study) or _relayed(study, directory, stack):
+            yield Shown(endpoint, None)
+            return
+        if (user := user_of(study)) is not None and user[1] != socket.gethostname():
+            raise AlreadyExists(
+                f"the study in {study.parent} is in use by process {user[0]} on {user[1]}",
+                f"run this command on {user[1]}; a study of Executor.cluster can be seen from any node",
+            )
+        if shutil.disk_usage(directory).free < 2 * sum(path.stat().st_size for path in (study / DATA).glob("data.*")):
+            output.note(f"{directory.parent} has no room for a copy, so no script can open the study in the meantime")
+            yield stack.enter_context(shown(study / DATA))
+            return
+        back_up(study / DATA, directory / DATA)  # Reading the original would keep the next run from starting.
+        yield stack.enter_context(shown(directory / DATA, files_in=study / DATA))
+
+
+def _on_this_host(study: Path) -> str:
+    """Return the endpoint for readers if the study's broker is running on this host, and otherwise ""."""
+    with suppress(OSError):
+        endpoints = (study / DATA / ENDPOINT_FILE).read_text().splitlines()
+        return next((each for each in endpoints if each.endswith("/readers") and mechanism_of(each)), "")
+    return ""
+
+
+def _relayed(study: Path, directory: Path, stack: ExitStack) -> str:
+    """Return a local endpoint that leads to the broker of `Executor.cluster` on another host, or "" if none answers."""
+    for path in study.glob(f"{RUN}/*/{READERS_KEY}"):
+        with suppress(OSError, PenstockError):
+            token = Token.parse(path.read_text())
+            if not any(map(mechanism_of, token.address.nodes)):
+                continue
+            with connect(f"{KEY_FILE}{path}", retry_for=REACH_S, name="penstock look") as client:
+                target = str(client._connection.session.endpoint)
+            context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
+            (near := context.socket(zmq.ROUTER)).set(zmq.SNDHWM, 0)
+            near.bind(endpoint := f"ipc://{directory}/relay")
+            threading.Thread(target=_relay, args=(near, target, token), daemon=True).start()
+            stack.callback(context.term)
+            return endpoint
+    return ""
+
+
+def _relay(near: zmq.Socket[bytes], target: str, token: Token) -> None:
+    """Give each local client an encrypted connection of its own, until the context is terminated."""
+    keys, poller = pair_of(token.secret), zmq.Poller()
+    far: dict[bytes, zmq.Socket[bytes]] = {}
+    poller.register(near, zmq.POLLIN)
+    try:
+        while True:
+            ready = dict(poller.poll())
+            for route, each in far.items():
+                if each in ready:
+                    near.send_multipart([route, *each.recv_multipart()])
+            if near in ready:
+                route, *frames = near.recv_multipart()
+                if route not in far:
+                    far[route] = each = near.context.socket(zmq.DEALER)
+                    each.curve_publickey, each.curve_secretkey = keys.public.encode(), keys.secret.encode()
+                    each.curve_serverkey = token.address.nodes[target].encode()
+                    each.connect(target)
+                    poller.register(each, zmq.POLLIN)
+                with suppress(zmq.Again):  # The program has ended, so the client's request times out.
+                    far[route].send_multipart(frames, zmq.NOBLOCK)
+    except zmq.ContextTerminated:
+        for each in (near, *far.values()):
+            each.close(0)

@@ -1,0 +1,136 @@
+"""The program's side of `Executor.cluster`: its settings, and the test of whether a call can fit on its nodes."""
+
+from __future__ import annotations
+
+import os
+import shlex
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from operator import index
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from ...peers.errors import InvalidArgument, shown
+from ...peers.headers import NEEDS, TIME_LIMIT
+from ...peers.job_needs import NEED_OPTIONS, Needs, Room, ranks_for, rounded_ms
+from ...peers.units import duration_ms, duration_text, size_text
+from ..jobs.support import warn_once
+
+# The counts among the settings, with their names in an allocator and their least values.
+_COUNTS: Final = {
+    "nodes": ("nodes", 1), "cpus": ("cpus", 1), "node_ranks": ("ranks", 1), "node_gpus": ("gpus", 0),
+    "min_nodes": ("min_nodes", 0), "max_nodes": ("max_nodes", 1), "waiting": ("waiting", 1),
+}  # fmt: skip
+NOT_OF_CLUSTER: Final = {
+    "max_workers": "give node_ranks for the workers of a node, and max_nodes for the nodes",
+    "layout": "leave it out: a call with more ranks than a node has gets several nodes",
+    **dict.fromkeys(("tasks", "folder"), "leave it out: the calls bring their code, and run in your working directory"),
+    **dict.fromkeys(("scope", "pool"), "that needs a shared broker: see `penstock alloc add`"),
+    **{
+        name: f'pass it on to sbatch or qsub, as in options=["--{name}=NAME"]'
+        for name in ("partition", "account", "qos", "constraint", "reservation")
+    },
+}
+START_ONCE: Final = (
+    "start the script only once, with a plain `python script.py` in the batch script: Executor.cluster then uses all "
+    "nodes, and executor.options(ranks=N) starts MPI"
+)
+_COPIES: Final = ("OMPI_COMM_WORLD_SIZE", "PMI_SIZE", "SLURM_STEP_NUM_TASKS")
+
+
+class Nodes(NamedTuple):
+    """The nodes that an executor can get: at most `most` of them, each with `room`. None in `room` means unknown."""
+
+    room: Room
+    most: int
+    is_in_job: bool = False
+
+    def needed_for(self, needs: Needs) -> int:
+        """Return the number of nodes that one call occupies, or 1 while the size of a node is unknown."""
+        if self.room.ranks is None:
+            return 1
+        return -(-max(1, needs.ranks) // max(1, self.room.ranks // ranks_for(needs, self.room.ranks, self.room)))
+
+    def misfit(self, needs: Needs, limit_ms: int) -> InvalidArgument | None:
+        """Return the error for a call that can never run on these nodes, or None."""
+        room, is_in_job = self.room, self.is_in_job
+        # A pool gives GPUs only to ranks that have them to themselves.
+        gpus = room.gpus // room.ranks if needs.ranks and room.gpus and room.ranks else room.gpus
+        amounts = (
+            (needs.cores, room.cores, "cores", "cpus"),
+            (needs.gpus, gpus, "gpus", "node_gpus, with at most one of node_ranks for each"),
+            (needs.memory_bytes, room.memory_bytes, "memory", "node_memory"),
+        )
+        for need, has, name, setting in amounts:
+            if has is not None and need > has:
+                asked, given = (size_text(it) if name == "memory" else it for it in (need, has))
+                hint = "request more for the batch job" if is_in_job else f"raise {setting}"
+                return InvalidArgument(f"a call needs {name}={asked}, and a node can give it {given}", hint)
+        if (nodes := self.needed_for(needs)) > self.most:
+            has_only = f"this batch job has {self.most}" if is_in_job else f"max_nodes is {self.most}"
+            return InvalidArgument(
+                f"a call with ranks={needs.ranks} needs {nodes} nodes of {room.ranks} ranks, and {has_only}",
+                "request more nodes or CPUs for the batch job" if is_in_job else "raise max_nodes or cpus",
+            )
+        if limit_ms and room.time_ms is not None and rounded_ms(limit_ms) > room.time_ms:
+            limit, left = duration_text(limit_ms), duration_text(room.time_ms)
+            message = (
+                f"a call has a time_limit of {limit}, and an allocation has {left} left after its start and `save`"
+            )
+            return InvalidArgument(message, "raise the time of Executor.cluster")
+        return None
+
+
+def needs_in(header: Mapping[str, Any] | None) -> tuple[Needs, int]:
+    """Return the needs of a job with these headers, and its time limit in milliseconds or 0."""
+    return Needs(*(header or {}).get(NEEDS, ())), (header or {}).get(TIME_LIMIT, 0)
+
+
+def allocator_fields(given: Mapping[str, Any]) -> dict[str, Any]:
+    """Convert the settings of `Executor.cluster` to the fields of an allocator. Raises InvalidArgument."""
+    fields = {f"{name}_ms": duration_ms(given[name], name) for name in ("time", "idle", "save")}
+    for name, (field, least) in _COUNTS.items():
+        if (value := given[name]) is not None:
+            if isinstance(value, bool) or not hasattr(value, "__index__") or value < least:
+                raise InvalidArgument(f"{name} is {shown(value)}", f"give an integer of at least {least}")
+            fields[field] = index(value)
+    if given["node_memory"] is not None:
+        fields["memory_bytes"] = NEED_OPTIONS["memory"].pack(given["node_memory"], "node_memory")
+    if given["manager"] not in (None, "slurm", "pbs"):
+        raise InvalidArgument(f"manager is {shown(given['manager'])}", 'give "slurm" or "pbs", or leave it out')
+    setup = "\n".join(_strings(given["setup"], "setup", '"module load python"'))
+    options = _strings(given["options"], "options", '["--partition=main"]')
+    try:
+        options = shlex.split(options[0]) if isinstance(given["options"], str) else options
+    except ValueError as error:
+        raise InvalidArgument(f"options is {shown(given['options'])}", "a quotation mark is missing") from error
+    if not isinstance(given["address"], str):
+        raise InvalidArgument(f"address is {shown(given['address'])}", 'give "HOST" or "HOST:PORT"')
+    return {**fields, "manager": given["manager"], "setup": setup, "options": options, "address": given["address"]}
+
+
+def _strings(value: Any, name: str, example: str) -> list[str]:
+    strings = [value] if isinstance(value, str) else value
+    if not isinstance(strings, Sequence) or not all(isinstance(each, str) for each in strings):
+        raise InvalidArgument(f"{name} is {shown(value)}", f"give a string or a list of strings, such as {example}")
+    return [*strings]
+
+
+def is_in_a_call() -> bool:
+    """Return whether this process belongs to a pool, which has already divided the nodes among its calls."""
+    return "PENSTOCK_POOL" in os.environ
+
+
+def copies_of_script() -> int:
+    """Return how many copies of this script srun or mpirun has started."""
+    counts = (os.environ.get(name, "") for name in _COPIES)
+    return 1 if is_in_a_call() else next((int(count) for count in counts if count.isdecimal()), 1)
+
+
+def warn_of_unused_nodes() -> None:
+    """Warn if this process has a batch job of several nodes to itself."""
+    count = int(text) if (text := os.environ.get("SLURM_JOB_NUM_NODES", "")).isdecimal() else 1
+    with suppress(KeyError, OSError):
+        count = len({*Path(os.environ["PBS_NODEFILE"]).read_text().split()})
+    if count > 1 and copies_of_script() == 1 and not is_in_a_call():
+        warn_once(f"Executor.local uses only one of this batch job's {count} nodes: Executor.cluster uses all of them")

@@ -1,0 +1,98 @@
+"""Ends the executors that have a private broker: after a loss, when they are dropped, or when a study is taken over."""
+
+from __future__ import annotations
+
+import logging
+import os
+import threading
+import weakref
+from collections.abc import Callable, Mapping
+from functools import partial
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from ...peers.errors import AlreadyExists, Closed, PenstockError
+from ..connection.connection import Connection
+from ..connection.forks import after_fork_in_child
+from ..jobs.futures import FutureReader
+from ..jobs.loading import process_lost
+from .local_broker import LocalBroker
+
+log = logging.getLogger("penstock")
+
+
+class Parts(NamedTuple):
+    """What is needed to close an executor, even if it has been dropped. `close_client` closes `connection`."""
+
+    readers: Mapping[str, FutureReader]
+    connection: Connection
+    close_client: Callable[[], None]
+    broker: LocalBroker
+
+
+_studies: dict[LocalBroker, tuple[Path, weakref.ref[Any], Parts]] = {}
+after_fork_in_child(_studies.clear)
+
+
+def watch(executor: Any, parts: Parts) -> None:
+    """Fail an executor's calls if its processes cannot run them, and stop the processes once it has been dropped."""
+    broker = parts.broker
+    broker.watch(partial(_give_up, parts), partial(_refuse, parts))
+    weakref.finalize(executor, _close_later, parts, os.getpid()).atexit = False
+    if broker.study is not None:
+        _studies[broker] = broker.study.resolve(), weakref.ref(executor), parts
+
+
+def take_over(study: Path) -> None:
+    """Shut down an earlier executor of this process that has the study. Raises AlreadyExists."""
+    for path, reference, parts in [*_studies.values()]:
+        if path != study.resolve():
+            continue
+        earlier = reference()
+        if earlier is not None and earlier._is_entered and not earlier._closed:
+            raise AlreadyExists(
+                f"the study in {study.parent} is in use by an executor of this program, inside its `with` block",
+                "use that executor, or another directory",
+            )
+        if any(reader.pending() for reader in [*parts.readers.values()]):
+            log.warning(
+                "waiting for the calls of an earlier executor in %s; its kill_workers() stops them", path.parent
+            )
+        if earlier is not None:
+            earlier._refusal = f"a later Executor.local() has taken over the study in {path.parent}; use that executor"
+            earlier.shutdown()
+        else:
+            _close(parts)
+
+
+def close_broker(broker: LocalBroker) -> None:
+    broker.close()
+    _studies.pop(broker, None)
+
+
+def _give_up(parts: Parts) -> None:
+    """Fail all calls of an executor, because its broker or its pool has exited."""
+    for reader in parts.readers.values():
+        cause = Closed("the private broker or its pool has exited")
+        reader.lost = process_lost(cause.message)
+        reader.lost.__cause__ = cause
+    parts.connection.end()
+
+
+def _refuse(parts: Parts, error_of: Callable[[Any], PenstockError | None]) -> None:
+    for reader in [*parts.readers.values()]:
+        reader.fail_unstarted(error_of)
+
+
+def _close(parts: Parts) -> None:
+    for reader in parts.readers.values():
+        reader.join()
+        reader.loader.detach()
+    parts.close_client()
+    close_broker(parts.broker)
+
+
+def _close_later(parts: Parts, pid: int) -> None:
+    """Stop the processes of an executor that was dropped without `shutdown`, once its calls have finished."""
+    if os.getpid() == pid:
+        threading.Thread(target=_close, args=(parts,), name="end of an executor", daemon=True).start()

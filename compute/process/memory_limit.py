@@ -1,0 +1,92 @@
+"""Explains a death by the memory limit of a Slurm job, which Slurm itself tells only the job's output file.
+
+Slurm enforces the limit in one of two ways. With a control group, the kernel kills the largest process and counts that.
+With `OverMemoryKill`, Slurm adds up the memory of all processes now and then, and kills the whole pool. The pool then
+kills the largest job itself, because afterwards nobody could tell which job was to blame.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+import re
+import signal
+import subprocess
+import time
+from collections.abc import Collection
+from contextlib import suppress
+from functools import cached_property
+from typing import Final
+
+from ...peers.system import system
+from ...peers.units import size_text
+from .resources import ROOT, SLURM_MEMORY, cgroups_of, memory_of
+
+LOOK_S, REST = 0.1, 50  # The memory is measured every LOOK_S, but in at most one part of the time in REST.
+NEAR: Final = 0.85  # Above this part of the limit, the running jobs get a note, in case the whole pool is killed.
+NOTE_S: Final = 60.0
+
+
+class MemoryLimit:
+    """The limit of this pool's Slurm job on this node. `look_s` is when `look` is due, and infinite without a limit."""
+
+    def __init__(self) -> None:
+        self._bytes = memory_of(os.environ)
+        is_limited = any(os.environ.get(name, "0") != "0" for name, _ in SLURM_MEMORY)
+        self.look_s = 0.0 if is_limited and "SLURM_JOB_ID" in os.environ else math.inf
+        self._kills, self._has_killed, self._note_s = _kernel_kills(), False, 0.0
+
+    def look(self, roots: Collection[int]) -> str:
+        """Measure the pool's memory, and return a note for the running jobs, or "".
+
+        If Slurm is about to kill the pool, first kill the largest process tree among `roots`.
+        """
+        began_s, pids = time.monotonic(), [*system.with_descendants([os.getpid()])]
+        used, note = sum(map(system.resident_bytes, pids)), ""
+        if used > self._bytes / 2 and "overmemorykill" in self._enforcement:
+            size = (
+                system.proportional_bytes if re.search("usepss|noshare", self._enforcement) else system.resident_bytes
+            )
+            trees = {root: [*system.with_descendants([root])] for root in roots} if used > self._bytes else {}
+            if trees and sum(map(size, pids)) > self._bytes:
+                self._has_killed = True
+                for pid in max(trees.values(), key=lambda tree: sum(map(size, tree))):
+                    with suppress(ProcessLookupError):
+                        os.kill(pid, signal.SIGKILL)
+        elif used > NEAR * self._bytes and began_s >= self._note_s:
+            self._note_s = began_s + NOTE_S
+            if (used := sum(map(system.proportional_bytes, pids))) > NEAR * self._bytes:
+                note = f"the jobs on this node use {size_text(used)} of memory, and {self._limit_text}"
+        self.look_s = time.monotonic() + min(1.0, max(LOOK_S, REST * (time.monotonic() - began_s)))
+        return note
+
+    def why_killed(self) -> str:
+        """Return the end of a sentence about a process that has just died, or "" if the limit has not killed it."""
+        has_killed, self._has_killed = self._has_killed, False
+        if not has_killed:
+            if (kills := _kernel_kills()) <= self._kills:
+                return ""
+            self._kills = min(kills, self._kills + 1)
+        return f", because the jobs on this node have run out of memory: {self._limit_text}"
+
+    @property
+    def _limit_text(self) -> str:
+        who = "the Slurm job's" if "SLURM_JOB_ID" in os.environ else "the pool's"
+        return f"{who} memory limit is {size_text(self._bytes)}; raise it, or give the jobs the option memory"
+
+    @cached_property
+    def _enforcement(self) -> str:
+        """Slurm's setting JobAcctGatherParams in lower case, or "" if it cannot be read."""
+        with suppress(OSError, subprocess.SubprocessError):
+            shown = subprocess.run(["scontrol", "show", "config"], capture_output=True, text=True, timeout=5).stdout
+            return "".join(re.findall(r"(?m)^jobacctgatherparams.*", shown.lower()))
+        return ""
+
+
+def _kernel_kills() -> int:
+    """Return how many processes of this process's control group the kernel has killed for lack of memory."""
+    for folder in cgroups_of("memory", ROOT):
+        for name in ("memory.events", "memory.oom_control"):  # These are the files of version 2 and version 1.
+            with suppress(OSError):
+                return sum(map(int, re.findall(r"(?m)^oom_kill (\d+)", (folder / name).read_text())))
+    return 0

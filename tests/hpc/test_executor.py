@@ -1,0 +1,265 @@
+"""`Executor.cluster` on a real Slurm, as a user without rights."""
+
+import os
+import textwrap
+from collections import Counter
+
+import pytest
+from hpc.site import Site, why_not
+from kit.waiting import wait_until
+
+pytestmark = pytest.mark.slow
+
+# Call N notes each of its starts in the directory `runs`, and waits for the file `gate/N`. It looks through C, or else
+# the study would record that file as an input.
+STORY = """
+import ctypes, os, socket, sys, time
+import penstock
+
+def simulate(number):
+    os.symlink("started", f"runs/{time.time_ns()} {number} {socket.gethostname()}")
+    job = penstock.current_job()
+    while ctypes.CDLL(None).access(b"gate/%d" % number, 0):
+        if job.ending:
+            job.save("halfway")
+            raise penstock.Interrupted
+        time.sleep(0.05)
+    return number**2
+
+def solve(squares):
+    from mpi4py import MPI
+    hosts = MPI.COMM_WORLD.allgather(socket.gethostname())
+    return MPI.COMM_WORLD.allreduce(sum(squares[MPI.COMM_WORLD.rank :: 4])), sorted(set(hosts))
+
+with penstock.Executor.cluster("study", time="10m", cpus=2, max_nodes=2, idle="1h") as executor:
+    squares = []
+    for square in executor.map(simulate, range(int(sys.argv[1]))):
+        print("confirmed", len(squares), flush=True)
+        squares.append(square)
+    print(*executor.options(ranks=4).submit(solve, squares).result())
+    print(executor.submit(abs, -len(squares)).result(), "calls")
+"""
+
+
+@pytest.fixture
+def guest(request):
+    if reason := why_not():
+        pytest.skip(reason)
+    with Site(is_guest=True, settings=getattr(request, "param", "")) as site:
+        yield site
+
+
+def write(site, name, text):
+    site.ok("head", f"cat > {name}", textwrap.dedent(text))
+
+
+def open_gate(site, number):
+    site.ok("head", f"mkdir -p runs gate && cd gate && touch $(seq 0 {number - 1})")
+
+
+def read(site, name):
+    return (site.home / name).read_text() if (site.home / name).exists() else ""
+
+
+def jobs(site, state="all"):
+    return site.ok("head", "squeue -h -o %i" + f" -t {state}" * (state != "all")).split()
+
+
+def runs(site):
+    return [name.split()[1:] for name in sorted(os.listdir(site.home / "runs"))]
+
+
+def until_all_is_free(site):
+    wait_until(lambda: not jobs(site), "Slurm to have no jobs")
+    line = "pgrep -af '[p]enstock|[h]ydra'"
+    wait_until(lambda: not any(site.run(host, line).stdout for host in ("head", "n1", "n2")), "all processes to exit")
+
+
+def test_one_script_runs_on_a_laptop_in_a_batch_job_and_from_the_login_node(guest):
+    write(guest, "run.py", STORY)
+    open_gate(guest, 4)
+    laptop = guest.run("head", "PATH=${PATH%%:*} python run.py 4")
+    assert laptop.stdout.endswith("14 ['head']\n4 calls\n"), laptop.stderr
+    assert "on this machine, since it has no Slurm or PBS" in laptop.stderr
+
+    with guest.running("head", "sbatch --wait -N2 -c2 -o job.out --wrap 'python run.py 8'") as log:
+        wait_until(lambda: len(runs(guest)) == 8, "four calls to run at once")
+        assert Counter(host for _, host in runs(guest)[4:]) == {"n1": 2, "n2": 2}, (runs(guest), read(guest, "job.out"))
+        assert guest.ok("head", "penstock look study job list functions --status running").count("\n") == 3
+        assert "cannot change a study" in guest.run("head", "penstock look study job cancel functions/7").stderr
+        open_gate(guest, 8)
+        until_all_is_free(guest)
+    assert read(guest, "job.out").endswith("140 ['n1', 'n2']\n8 calls\n"), read(guest, "job.out") + log.read_text()
+
+    open_gate(guest, 10)
+    with guest.running("head", "python run.py 16") as log:
+        wait_until(lambda: "confirmed 9" in log.read_text() and len(runs(guest)) == 14, "two nodes to be busy")
+        guest.ok("head", f"scancel {jobs(guest)[0]}")
+        wait_until(lambda: len(runs(guest)) == 16, "a new allocation to take over")
+        secrets = [read(guest, key).strip() for key in guest.home.glob("study/penstock-study/run/*/*.key")]
+        public = guest.ok("head", f"scontrol write batch_script {jobs(guest)[-1]} -") + guest.ok("n1", "ps axww")
+        assert [each in public for each in secrets] == [False, False]
+        guest.ok("head", "kill -9 $(pgrep -f '^python run.py')")
+        until_all_is_free(guest)
+    assert "its unfinished calls start again" in log.read_text()
+
+    open_gate(guest, 16)
+    assert guest.ok("head", "python run.py 16").endswith("1240 ['n1', 'n2']\n16 calls")
+    until_all_is_free(guest)
+    counts = Counter(int(number) for number, _ in runs(guest))
+    assert [counts[number] for number in range(10)] == [1] * 10
+    write(
+        guest,
+        "local.py",
+        STORY.replace('cluster("study", time="10m", cpus=2, max_nodes=2, idle="1h")', 'local("study")'),
+    )
+    assert "simulate: 16 reused, 0 to run" in guest.run("head", "python local.py 16").stderr
+
+
+def python(site, text, host="head"):
+    write(site, "script.py", text)
+    done = site.run(host, "python script.py")
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done
+
+
+def test_a_call_continues_from_its_checkpoint_after_the_end_of_an_allocation(guest):
+    done = python(
+        guest,
+        """
+        import os, time, penstock
+
+        def count():
+            job = penstock.current_job()
+            if job.saved:
+                return job.saved, os.environ["SLURM_JOB_ID"]
+            while not job.ending:
+                time.sleep(0.05)
+            job.save(os.environ["SLURM_JOB_ID"])
+            raise penstock.Interrupted
+
+        # The first allocation believes that it has 15 s until its calls must save.
+        setup = "if mkdir first; then squeue() { echo $(($(date +%s) + 75)); }; fi"
+        with penstock.Executor.cluster("study", cpus=1, max_nodes=1, setup=setup) as executor:
+            print(*executor.submit(count).result())
+        """,
+    )
+    assert done.stdout == "1 2\n"
+    assert "did not succeed" not in guest.run("head", "penstock look study job stats functions/0").stdout
+    until_all_is_free(guest)
+
+
+def test_the_script_gets_the_real_reason_why_it_has_no_nodes(guest):
+    done = python(
+        guest,
+        """
+        import penstock, pytest
+
+        def fails(reason, directory="study", stage={}, **settings):
+            with penstock.Executor.cluster(directory, **settings) as executor:
+                with pytest.raises(penstock.PenstockError, match=reason):
+                    executor.options(**stage).submit(abs, -1).result()
+                if stage:
+                    assert executor.options(reuse=False).submit(abs, -2).result() == 2
+
+        fails("invalid partition specified", options="--partition=nowhere")
+        fails("can never start: the partition does not allow so much time", time="3h", cpus=1)
+        fails("(?s)no pool has started.*no such module", setup="echo no such module; exit 3")
+        fails("do the nodes see this directory", "/tmp/study")
+        fails("ranks=9 needs 3 nodes of 4 ranks, and max_nodes is 2", stage={"ranks": 9}, max_nodes=2)
+        with penstock.Executor.cluster("study", cpus=2, max_nodes=2, time="10m") as executor:
+            for options in ({"ranks": 5}, {"cores": 3}, {"gpus": 1}, {"time_limit": "1h"}):
+                with pytest.raises(penstock.InvalidArgument, match=[*options][0]):
+                    executor.options(**options).submit(abs, -1)
+        """,
+    )
+    assert "Traceback" not in done.stderr
+    copies = guest.run("head", """srun -N2 python -c 'import penstock; penstock.Executor.cluster("study")'""")
+    assert copies.stderr.count("start the script only once") == 2
+    alone = guest.run("head", """salloc -Q -N2 python -c 'import penstock; penstock.Executor.local().shutdown()'""")
+    assert "only one of this batch job's 2 nodes" in alone.stderr
+    until_all_is_free(guest)
+
+
+@pytest.mark.long
+def test_the_script_says_if_the_nodes_cannot_reach_it(guest):
+    python(
+        guest,
+        """
+        import penstock, pytest
+
+        with penstock.Executor.cluster("study", address="127.0.0.1") as executor:
+            with pytest.raises(penstock.PenstockError, match="a firewall may keep the nodes from reaching"):
+                executor.submit(abs, -1).result()
+        """,
+    )
+
+
+WAITING = """
+import sys, time, penstock
+with penstock.Executor.cluster("study", cpus=4, max_nodes=3) as executor:
+    list(executor.map(time.sleep, [500 + number for number in range(12)]))
+"""
+
+
+def test_no_allocation_outlives_ctrl_c_and_strangers_cannot_connect(guest):
+    write(guest, "run.py", WAITING)
+    blocker = guest.ok("head", "sbatch --parsable -N2 --exclusive --wrap 'sleep 500'")
+    with guest.running("head", "env --default-signal=INT python run.py") as log:
+        wait_until(lambda: "waiting for a node: the slurm job 2 is pending" in log.read_text(), "a note")
+        guest.ok("head", f"scancel {blocker}")
+        wait_until(lambda: guest.ok("head", "penstock look study pool list").count("\n") == 1, "two pools")
+        port = read(guest, "study/penstock-study/data/endpoint").rpartition(":")[2].strip()
+        strangers = f"""
+            import glob, penstock, pytest
+            from penstock.peers.transport.curve import new_keys
+            from penstock.peers.users.addresses import Token
+
+            token = Token.parse(open(*glob.glob("study/*/run/*/pools.key")).read())
+            other_broker = token.address._replace(nodes={{"tcp://head:{port}": new_keys().public}})
+            with pytest.raises(penstock.Unauthenticated, match="encrypted connections only"):
+                penstock.connect("tcp://head:{port}")
+            for wrong in (token._replace(secret=new_keys().secret), token._replace(address=other_broker)):
+                with pytest.raises(penstock.Unauthenticated):
+                    penstock.connect(token=str(wrong))
+        """
+        python(guest, strangers, "n1")
+        assert len(jobs(guest, "pending")) == 1
+        guest.ok("head", "kill -INT $(pgrep -f '^python run.py')")
+        until_all_is_free(guest)
+    assert not [*guest.home.glob("study/penstock-study/run/*")]
+
+
+def test_pools_exit_when_all_processes_of_their_script_are_killed_and_the_next_run_cancels_the_rest(guest):
+    write(guest, "run.py", WAITING)
+    with guest.running("head", "python run.py"):
+        wait_until(lambda: len(jobs(guest)) == 3, "three allocations")
+        wait_until(lambda: guest.ok("head", "penstock look study pool list").count("\n") == 1, "two pools")
+        guest.ok("head", f"scontrol hold {jobs(guest, 'pending')[0]}")
+        guest.ok("head", "kill -9 $(pgrep -f '[p]rivate_pool') $(pgrep -f '^python run.py')")
+        wait_until(lambda: jobs(guest) == ["3"], "the running pools to exit within a minute", 60)
+    python(guest, "import penstock; penstock.Executor.local('study').shutdown()")
+    until_all_is_free(guest)
+
+
+LIMITS = "JobAcctGatherType=jobacct_gather/linux\nJobAcctGatherFrequency=task=5\nJobAcctGatherParams=OverMemoryKill"
+
+
+@pytest.mark.parametrize("guest", [LIMITS], indirect=True, ids=["OverMemoryKill"])
+def test_a_call_that_exceeds_the_memory_of_its_allocation_says_so(guest):
+    done = python(
+        guest,
+        """
+        import time, penstock
+
+        def grow(mebibytes):
+            data = b"x" * (mebibytes << 20)
+            time.sleep(100 * (mebibytes > 1))
+            return len(data)
+
+        with penstock.Executor.cluster("study", cpus=1, node_memory="300MiB", max_nodes=1) as executor:
+            print(executor.submit(grow, 500).exception())
+            assert executor.submit(grow, 1).result() == 1 << 20
+        """,
+    )
+    assert "run out of memory: the Slurm job's memory limit is 300 MiB" in done.stdout.replace("0MiB", "0 MiB")

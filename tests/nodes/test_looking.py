@@ -1,0 +1,78 @@
+"""`penstock look` shows a study, whether its script is running or not, and never disturbs the script."""
+
+import subprocess
+import sys
+import urllib.request
+
+import pytest
+from kit.desk import PENSTOCK
+from kit.waiting import wait_until
+
+pytestmark = pytest.mark.slow
+
+SCRIPT = """
+import os, time, penstock
+
+def invert(number):
+    print("inverting", number)
+    return 1 / number
+
+def wait():
+    os.mkdir("waiting")
+    while not os.path.exists("gate"):
+        time.sleep(0.02)
+    return "waited"
+
+with penstock.Executor.local("study", max_workers=1) as executor:
+    [executor.submit(invert, number).exception() for number in (0, 1)]
+    print(executor.submit(wait).result())
+"""
+
+
+def look_at_everything(desk, last):
+    def look(*words, code=0):
+        return desk.penstock("look", "study", *words, code=code)
+
+    assert [line.split("\t")[1] for line in look("job", "list", "functions").stdout.splitlines()] == [
+        last,
+        "done",
+        "dead",
+    ]
+    assert "ZeroDivisionError" in look("job", "show", "functions/0").stdout
+    assert "inverting 1" in look("job", "log", "functions/1").stdout
+    assert "ZeroDivisionError" in look("job", "stats", "functions/0-2").stdout
+    look("job", "timeline", "functions/0-2", "--out", f"{last}.html")
+    assert "functions" in look("top", "--once").stdout
+    words = [*PENSTOCK, "look", "study", "job", "debug", "functions/0"]
+    debugged = subprocess.run(words, cwd=desk.directory, input="p number + 41\n", capture_output=True, text=True)
+    assert "(Pdb) 41" in debugged.stdout, debugged.stderr
+    assert desk.run(*PENSTOCK, "study", "show", "study").stdout
+    refused = subprocess.run([*words[:-3], "job", "cancel", "functions/2"], cwd=desk.directory, capture_output=True)
+    assert b"change" in refused.stderr
+
+
+def test_the_commands_work_during_and_after_the_script_and_do_not_keep_it_from_running(desk):
+    path = desk.write("study.py", SCRIPT)
+    with subprocess.Popen([sys.executable, path], cwd=desk.directory, stdout=subprocess.PIPE, text=True) as script:
+        try:
+            wait_until(lambda: "running" in looked(desk), "the last call to run")
+            look_at_everything(desk, "running")
+        finally:
+            desk.write("gate", "")
+        assert script.communicate()[0].split("\n") == ["inverting 0", "inverting 1", "waited", ""]
+    look_at_everything(desk, "done")
+
+    log = desk.directory / "web.log"
+    with log.open("w") as file:
+        words = [*PENSTOCK, "look", "study", "web", "--listen", "127.0.0.1:0"]
+        desk.pools.append(subprocess.Popen(words, cwd=desk.directory, stdout=file, stderr=file))
+    url = wait_until(lambda: [word for word in log.read_text().split() if word.startswith("http")], "the console")[0]
+    with urllib.request.build_opener(urllib.request.HTTPCookieProcessor()).open(url) as page:
+        assert b"functions" in page.read()
+    desk.python("import penstock\nassert penstock.Executor.local('study').submit(abs, -1).result() == 1")
+
+
+def looked(desk):
+    words = [*PENSTOCK, "look", "study", "job", "status", "functions/2"]
+    is_there = (desk.directory / "waiting").exists()
+    return subprocess.run(words, cwd=desk.directory, capture_output=True, text=True).stdout if is_there else ""

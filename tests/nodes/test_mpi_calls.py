@@ -1,0 +1,155 @@
+"""Executors and bundles run code on MPI ranks. The control is the same function under mpiexec."""
+
+import sys
+from pathlib import Path
+
+import pytest
+
+pytestmark = pytest.mark.slow
+
+SOLVER = """
+import sys
+import numpy as np
+from mpi4py import MPI
+
+SCALE = 1
+
+def solve(values):
+    comm = MPI.COMM_WORLD
+    sys.stdout.write(f"rank {comm.rank} of {comm.size}\\n")
+    total = comm.allreduce(SCALE * float(np.sum(values[comm.rank :: comm.size])) * (comm.rank + 1))
+    return (total, sys.argv[1:]) if comm.rank == 0 else (it for it in "this cannot be pickled")
+"""
+PREPARE = "import numpy as np, solver\nsolver.SCALE = 3\nvalues = np.arange(300_000.0)\n"
+
+
+@pytest.mark.parametrize("ranks", [2, 3])
+def test_a_function_gives_the_result_and_the_output_that_it_gives_under_mpiexec(desk, ranks):
+    desk.write("solver.py", SOLVER)
+    desk.write(
+        "plain.py", PREPARE + "result = solver.solve(values)\nif type(result) is tuple: print(f'{result}\\n', end='')"
+    )
+    control = desk.run(Path(sys.executable).with_name("mpiexec"), "-n", str(ranks), sys.executable, "plain.py", "x")
+    calls = f"""
+import penstock
+with penstock.Executor.local(max_workers=2) as executor:
+    first = executor.options(ranks={ranks}).submit(solver.solve, executor.submit(np.copy, values)).result()
+    second = executor.options(ranks={ranks}).submit(solver.solve, values).result()
+    assert executor.submit(abs, -1).result() == 1
+print(first)
+print(second)
+"""
+    done = desk.run(sys.executable, desk.write("study.py", PREPARE + calls), "x")
+    assert sorted(done.stdout.splitlines()) == sorted(control.stdout.splitlines() * 2)
+    assert ("shares the 2 workers" in done.stderr) == (ranks == 3)
+
+
+def test_errors_of_any_rank_reach_the_future_and_the_executor_goes_on(desk):
+    desk.python("""
+        import os, sys, penstock, pytest
+        from concurrent.futures.process import BrokenProcessPool
+
+        class Diverged(Exception): ...
+
+        def solve(how):
+            from mpi4py import MPI
+            if MPI.COMM_WORLD.rank == 1 and how == "raise":
+                raise Diverged(7)
+            if how == "crash":
+                os._exit(3)
+            if how == "exit":
+                sys.exit(0)
+            return MPI.COMM_WORLD.allreduce(1)
+
+        with penstock.Executor.local(max_workers=2) as executor:
+            wide = executor.options(ranks=2)
+            with pytest.raises(Diverged, match="7"):
+                wide.submit(solve, "raise").result()
+            with pytest.raises(BrokenProcessPool):
+                wide.options(max_failures=1).submit(solve, "crash").result()
+            assert [*wide.map(solve, ["exit", "", ""], chunksize=3)] == [None, 2, 2]
+            with pytest.raises(penstock.InvalidArgument, match="can never fit on this machine"):
+                executor.options(ranks=5000).submit(solve, "")
+    """)
+
+
+TASKS = """
+from pathlib import Path
+from penstock import task
+
+@task(queue=QUEUE, name="add", ranks=2, bundle=BUNDLE)
+def add(comm, x, y=10):
+    Path("runs").open("a").write("add ")
+    return comm.allreduce(FACTOR * x + y + (int(Path("data").read_text()) if comm.rank == 1 else 0))
+
+@task(queue=QUEUE, name="squares", ranks=2, batch=True, bundle=BUNDLE)
+def squares(comm, jobs):
+    Path("runs").open("a").write("square " * len(jobs))
+    comm.barrier()
+    return [ValueError("odd") if job["x"] == 13 else [FACTOR * job["x"] ** 2, comm.rank] for job in jobs]
+
+@task(queue=QUEUE, name="cubes", ranks=2, batch=True, bundle=BUNDLE)
+def cubes(comm, jobs):
+    return [job["x"] ** 3 for job in jobs]
+"""
+
+
+def test_a_study_runs_mpi_tasks_and_reuses_them_until_their_code_or_the_file_of_any_rank_changes(desk):
+    def run(factor, data):
+        desk.write("tasks.py", TASKS.replace("FACTOR", str(factor)).replace("BUNDLE", "False"))
+        desk.write("data", str(data))
+        desk.write("runs", "")
+        desk.python(f"""
+            import functools, penstock, pytest
+            from tasks import add, cubes, squares
+
+            with penstock.Executor.local("study", max_workers=2) as executor:
+                assert executor.submit(functools.partial(add, 1), y=5).result() == 2 * ({factor} + 5) + {data}
+                futures = [executor.submit(each, x=x) for each in (squares, cubes) for x in range(40)]
+                with pytest.raises(ValueError, match="odd"):
+                    futures.pop(13).result()
+                found = [each.result() for each in futures]
+                assert [it for it in found if type(it) is int] == [x**3 for x in range(40)]
+                squared = [it for it in found if type(it) is list]
+                assert [it for it, _ in squared] == [{factor} * x**2 for x in range(40) if x != 13]
+                assert {{rank for _, rank in squared}} == {{0, 1}}
+        """)
+        runs = (desk.directory / "runs").read_text().split()
+        return runs.count("add"), runs.count("square")
+
+    assert [run(1, 100), run(1, 100), run(1, 2000), run(30, 2000)] == [(2, 40), (0, 1), (2, 1), (2, 40)]
+
+
+def test_mpi_tasks_and_functions_bring_their_code_to_a_shared_pool(desk):
+    (desk.directory / "elsewhere").mkdir()
+    desk.pool("--allow=*", "--ranks=2", cwd="elsewhere")
+    desk.write("data", "100")
+    for factor in (1, 30):
+        desk.write("tasks.py", TASKS.replace("FACTOR", str(factor)).replace("BUNDLE", "True"))
+        desk.write("plain.py", f"def size():\n    from mpi4py import MPI\n    return {factor} * MPI.COMM_WORLD.size")
+        desk.python(f"""
+            import penstock, plain
+            from tasks import add, cubes, squares
+
+            with penstock.connect() as client, penstock.Executor(queue=QUEUE) as executor:
+                assert add.submit(client, 1).result(100) == 2 * ({factor} + 10) + 100
+                arrays = [each.submit_many(client, [{{"x": x}} for x in range(9)]) for each in (squares, cubes)]
+                assert [it for it, _ in arrays[0].results(100)] == [{factor} * x**2 for x in range(9)]
+                assert arrays[1].results(100) == [x**3 for x in range(9)]
+                assert executor.options(ranks=2).submit(plain.size).result(100) == 2 * {factor}
+        """)
+
+
+def test_a_call_fails_with_the_reason_if_mpi_does_not_start_and_other_calls_go_on(desk):
+    desk.write("broken/mpi4py/__init__.py", "raise ImportError('libmpi.so is missing')")
+    desk.python(
+        """
+        import penstock, pytest
+
+        with penstock.Executor.local(max_workers=1) as executor:
+            with pytest.raises(Exception, match="libmpi.so is missing"):
+                executor.options(ranks=1).submit(abs, -1).result(100)
+            assert executor.submit(abs, -2).result(100) == 2
+        """,
+        PYTHONPATH=str(desk.directory / "broken"),
+    )
