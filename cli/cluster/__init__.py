@@ -1,4 +1,4 @@
-"""The processes behind `Executor.cluster`. See docs/internals/decisions/0059-cluster-executor.md.
+"""The processes behind `Executor.cluster`.
 
 | module | runs | purpose |
 |---|---|---|

@@ -76,8 +76,7 @@ class Reuser:
             return
         assert spec.reuse is not None
         age_ms, _, version = spec.reuse
-        if self._calls.is_local and os.getcwd() != (directory := self._maker._program._directory):
-            warn_once(f"calls still run in {directory}, although this program has left it: pass absolute paths")
+        self._warn_of_chdir()
         stamps = {path: stamp_of(path) for path in matching_files(self._files, self._directory)}
 
         def link(args: Any, kwargs: Any) -> tuple[Any, Any, Inputs | None]:
@@ -131,6 +130,10 @@ class Reuser:
             yield Planned(id, partial(make, args, kwargs, inputs), is_fixed, "", earlier_id)
             if not is_fixed:
                 fingerprint.forget_arguments()
+
+    def _warn_of_chdir(self) -> None:
+        if self._calls.is_local and os.getcwd() != (directory := self._maker._program._directory):
+            warn_once(f"calls still run in {directory}, although this program has left it: pass absolute paths")
 
     def classes_of(self, function: Any) -> dict[Any, None]:
         """Return the classes that a function with a `version` can reach, and that its reused result may have."""

@@ -37,11 +37,14 @@ from penstock.alloc.allocation import (
 )
 from penstock.alloc.allocator import ENDING, PAUSED, REMOVED, Allocator
 from penstock.alloc.decisions import SPARE_MS, Decision, decide
+from penstock.alloc.for_programs import Pool, arranged, fitting, released, wanted
 from penstock.alloc.learned import FREE_MS, IGNORE_MS, PAUSE_MAX_MS, PAUSE_MS, AllocatorRecords, Learned, Seen
 from penstock.alloc.reasons import reasons
 from penstock.alloc.records import pools_of
+from penstock.client.code.cluster import Nodes
 from penstock.client.types.demand import KindDemand
 from penstock.client.types.info import PoolInfo
+from penstock.peers.job_needs import Room
 
 HOUR_MS = 3_600_000
 NOW_MS = 10 * HOUR_MS
@@ -369,3 +372,62 @@ def test_a_record_follows_the_manager_and_the_pools(
     now = followed(was, listing, pools, NOW_MS + after_ms)
     assert (now.state, now.reason) == (state, reason)
     assert followed(now, listing, pools, NOW_MS + after_ms) is now or listing == {}
+
+
+# -- before the first job has finished, and the allocations of Executor.cluster -----------------------------------------
+
+NODES = Nodes(Room(4, 4, 0), 3)
+PROGRAM = replace(SETTINGS, max_nodes=3)
+
+
+def test_the_agent_asks_for_more_nodes_by_the_time_limit_or_by_the_age_of_running_jobs():
+    busy = {"allocations": [allocation()], "pools": {"t": [pool(busy=4)]}}
+    assert len(turn(demand(96, leased=4, time_s=1800.0), **busy).submit) == 9
+    first = turn(demand(96, leased=4), **busy)
+    assert not first.submit
+    assert len(turn(demand(96, leased=4), **busy, learned=first.learned, now_ms=NOW_MS + 60_000).submit) == 4
+    quick = demand(96, leased=4, settled=50, seconds_each=1.0, time_s=1800.0)
+    assert not turn(quick, **busy, learned=first.learned, now_ms=NOW_MS + 60_000).submit
+
+
+def wish(*kinds, alive=()):
+    return wanted(PROGRAM, NODES, Learned(), alive, Seen(NOW_MS, None, {}, kinds))
+
+
+def test_a_program_gets_the_nodes_that_its_calls_fill_and_wide_calls_come_first():
+    assert wish(demand(5)).submit == [1, 1]
+    assert wish(demand(500)).submit == [1, 1, 1]
+    assert wish(demand(500, seconds_each=0.01)).submit == [1]
+    assert wish(demand(500), demand(1, ranks=5)).submit == [2, 1]
+    assert wish(demand(1, ranks=3, cores=3)).submit == [3]
+    assert wish(demand(1, ranks=13)).submit == []
+    assert wish(demand(1, ranks=8), alive=[replace(allocation(), nodes=2)]).submit == []
+    running, pending = allocation("a"), allocation("b", WAITING)
+    assert wish(demand(500), demand(1, ranks=8), alive=[running, pending]) == ([], [pending], [])
+    assert wish(alive=[running, pending]).spare == [pending]
+
+
+def test_an_idle_allocation_is_given_back_when_it_is_in_the_way_or_its_time_is_over():
+    def is_released(idle_ms, *kinds, min_nodes=0):
+        return bool(
+            released(replace(PROGRAM, min_nodes=min_nodes), NODES, [allocation()], {"t": idle_ms}, idle_ms, kinds)
+        )
+
+    assert [is_released(10_000), is_released(HOUR_MS), is_released(HOUR_MS, min_nodes=1)] == [False, True, False]
+    assert [is_released(0, demand(1, ranks=8)), is_released(0, demand(1)), is_released(9_000, demand(1))] == [1, 0, 1]
+
+
+def test_an_allocation_joins_only_the_nodes_that_a_wide_call_needs_and_splits_them_again():
+    def plan(pools, *kinds):
+        return arranged([0, 1, 2], pools, fitting(kinds, NODES))
+
+    busy, *idle = singles = [Pool((0,), is_busy=True), Pool((1,)), Pool((2,))]
+    wide, joined = demand(1, ranks=8), Pool((1, 2))
+    assert plan([]) == ([(0,), (1,), (2,)], [])
+    assert plan(singles, wide, demand(9)) == ([], idle[::-1])
+    assert plan([busy, Pool((1,), is_leaving=True)], wide, demand(9)) == ([], []), "the free node waits for the other"
+    assert plan([busy], wide, demand(9)) == ([(1, 2)], [])
+    assert plan([busy, joined], demand(0, ranks=8, leased=1), demand(9)) == ([], [])
+    assert plan([busy, joined]) == ([], []), "the next call may be wide too"
+    assert plan([busy, joined], demand(9)) == ([], [joined])
+    assert {*plan([busy, joined], demand(1, ranks=12))[1]} == {busy, joined}

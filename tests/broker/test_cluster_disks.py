@@ -201,3 +201,22 @@ def test_a_full_btrfs_does_not_kill_with_a_signal(tmp_path: Path) -> None:
         store = Store(disk / "data", 64 * MIB)
         assert store.saved_state().disks == {1: 7}
         store.close()
+
+
+@pytest.mark.parametrize(
+    ("cluster", "state", "opens"),
+    [("hpc", "TIMEOUT", True), ("hpc", "Invalid job id", True), ("hpc", "RUNNING", False), ("other", "TIMEOUT", False)],
+)
+def test_data_that_a_batch_job_has_left_opens_once_that_job_has_ended(tmp_path, monkeypatch, cluster, state, opens):
+    with monkeypatch.context() as in_job:
+        for name, value in (("SLURM_JOB_ID", "7"), ("SLURMD_NODENAME", "n1"), ("SLURM_CLUSTER_NAME", "hpc")):
+            in_job.setenv(name, value)
+        data = left_by_login1(tmp_path, monkeypatch, "gpfs rw")
+    for name, text in (("squeue", state), ("scontrol", f"ClusterName = {cluster}")):
+        (tmp_path / name).write_text(f"#!/bin/sh\necho '{text}'\n")
+        (tmp_path / name).chmod(0o700)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    with ExitStack() as stack:
+        if not opens:
+            stack.enter_context(pytest.raises(StartError, match="in use on the host login1"))
+        FolderLock(data).close()

@@ -262,4 +262,4 @@ def test_a_call_that_exceeds_the_memory_of_its_allocation_says_so(guest):
             assert executor.submit(grow, 1).result() == 1 << 20
         """,
     )
-    assert "run out of memory: the Slurm job's memory limit is 300 MiB" in done.stdout.replace("0MiB", "0 MiB")
+    assert "run out of memory: the Slurm job's memory limit is 300 MiB" in done.stdout

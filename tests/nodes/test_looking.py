@@ -76,3 +76,24 @@ def looked(desk):
     words = [*PENSTOCK, "look", "study", "job", "status", "functions/2"]
     is_there = (desk.directory / "waiting").exists()
     return subprocess.run(words, cwd=desk.directory, capture_output=True, text=True).stdout if is_there else ""
+
+
+def test_statistics_count_the_saved_part_of_an_interrupted_call_as_useful(desk):
+    def wasted(saves):
+        desk.python(f"""
+            import time, penstock
+
+            def work(saves):
+                if (job := penstock.current_job()).attempt == 1:
+                    time.sleep(2.5)
+                    if saves:
+                        job.save("all but the end")
+                    raise ValueError("the node has a bad day")
+
+            with penstock.Executor.local("study", max_failures=2, retry_delay=0) as executor:
+                executor.submit(work, {saves}).result()
+        """)
+        stats = desk.penstock("look", "study", "job", "stats", f"functions/{int(saves)}")
+        return "did not succeed" in stats.stdout + stats.stderr
+
+    assert [wasted(False), wasted(True)] == [True, False]
