@@ -57,7 +57,8 @@ class Lead:
         }
         self._environment["SLURM_EXPORT_ENV"] = "ALL"
         cpus = min(each.cpus for each in own)
-        self._nodes = Nodes(Room(run.settings.ranks or cpus, cpus), len(own))
+        ranks = sum(run.settings.ranks or each.cpus for each in own)
+        self._nodes = Nodes(Room(run.settings.ranks or cpus, cpus), len(own), ranks=ranks)
 
     @property
     def is_over(self) -> bool:
@@ -104,7 +105,7 @@ class Lead:
     def _start(self, numbers: tuple[int, ...]) -> None:
         run, id, nodes = self._run, secrets.token_hex(4), [self._own[number] for number in numbers]
         cpus = nodes[0].cpus if len(nodes) == 1 else self._nodes.room.cores
-        hosts = ",".join(f"{each.name}:{self._nodes.room.ranks}" for each in nodes) if len(nodes) > 1 else ""
+        hosts = ",".join(f"{each.name}:{run.settings.ranks or each.cpus}" for each in nodes) if len(nodes) > 1 else ""
         command = [
             sys.executable,
             "-P",

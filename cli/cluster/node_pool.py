@@ -35,7 +35,7 @@ UNREACHABLE: Final = (
 
 
 def run_node_pool(run: Run, tag: str, id: str, cpus: int, hosts: str = "") -> NoReturn:
-    """Run a pool on this node, or on `hosts`, which have `cpus` each. Exit with 0 unless the pool has failed."""
+    """Run a pool on this node, or on `hosts` with at least `cpus` each. Exit with 0 unless the pool has failed."""
     sys.path[:] = run.path
     usual = tempfile.gettempdir()
     directory = tempfile.tempdir = tempfile.mkdtemp(
@@ -46,7 +46,7 @@ def run_node_pool(run: Run, tag: str, id: str, cpus: int, hosts: str = "") -> No
         run.endpoint,
         (),
         "",
-        (settings.ranks or cpus) * (hosts.count(",") + 1),
+        sum(int(each.rpartition(":")[2]) for each in hosts.split(",")) if hosts else settings.ranks or cpus,
         state_dir=Path(directory, "pools"),
         name=f"{NAME}/{tag}",
         env={name: os.environ[name] for name in ("PENSTOCK_ENDPOINT",) if name in os.environ},

@@ -119,7 +119,8 @@ class Run:
         cpus = min(each.cpus for each in own)
         ranks, is_here = settings.ranks or cpus, "SLURMD_NODENAME" in os.environ or settings.manager == "pbs"
         gpus = len(gpus_of(os.environ)[1]) // ranks * ranks
-        return Nodes(Room(ranks, cpus, *((gpus, memory_of(os.environ)) if is_here else ())), len(own), True)
+        room = Room(ranks, cpus, *((gpus, memory_of(os.environ)) if is_here else ()))
+        return Nodes(room, len(own), True, sum(settings.ranks or each.cpus for each in own))
 
     def write(self, keys: Keys, port: str) -> None:
         """Write the files that the nodes need, once the broker listens at `port`."""

@@ -39,17 +39,23 @@ _COPIES: Final = ("OMPI_COMM_WORLD_SIZE", "PMI_SIZE", "SLURM_STEP_NUM_TASKS")
 
 
 class Nodes(NamedTuple):
-    """The nodes that an executor can get: at most `most` of them, each with `room`. None in `room` means unknown."""
+    """The nodes that an executor can get: at most `most` of them, each with `room`. None in `room` means unknown.
+
+    If the nodes of a batch job differ, `room` describes the smallest, and `ranks` is the number of ranks on all nodes.
+    """
 
     room: Room
     most: int
     is_in_job: bool = False
+    ranks: int = 0
 
     def needed_for(self, needs: Needs) -> int:
         """Return the number of nodes that one call occupies, or 1 while the size of a node is unknown."""
         if self.room.ranks is None:
             return 1
-        return -(-max(1, needs.ranks) // max(1, self.room.ranks // ranks_for(needs, self.room.ranks, self.room)))
+        taken = ranks_for(needs, self.room.ranks, self.room)
+        count = -(-max(1, needs.ranks) // max(1, self.room.ranks // taken))
+        return min(count, self.most) if taken == 1 and needs.ranks <= self.ranks else count
 
     def misfit(self, needs: Needs, limit_ms: int) -> InvalidArgument | None:
         """Return the error for a call that can never run on these nodes, or None."""

@@ -22,10 +22,11 @@ from ...peers.headers import (
     pool_option,
 )
 from ...peers.job_needs import NEED_OPTIONS, pack_needs
+from ...peers.message_options import PROPERTIES
 from ..types.checks import is_frame, several
 from ..types.headers import Header, one_header, with_own
 from ..types.job_ids import array_id
-from ..types.message_options import pack_after, pack_batch
+from ..types.message_options import EACH, pack_after, pack_batch
 from .inputs import Handle, Inputs, Source, contains, with_references
 from .support import JOB, SCHEDULE, check_support, warn_once
 
@@ -242,6 +243,8 @@ def ids_of_parents(after: Any) -> list[str]:
 def properties_of(options: Mapping[str, Any], count: int) -> dict[str, Any]:
     """Return the arguments of the `append` request for `count` jobs with these options. Raises InvalidArgument."""
     others = {name: value for name, value in options.items() if name not in _OF_CLIENT}
+    if unknown := [name for name in others if name not in PROPERTIES and name not in EACH]:
+        raise InvalidArgument(f"there is no option {unknown[0]!r}", f"options are {', '.join([*PROPERTIES, *OF_POOL])}")
     if options.get("id") is not None:
         others["ids"] = [options["id"]]
     properties = pack_batch(others, count) if others else {}

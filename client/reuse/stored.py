@@ -36,6 +36,7 @@ from .reports import CHANGED, FORCED, UNFIT
 log = logging.getLogger("penstock")
 
 _NO_TABLE: Final = (NotFound, PermissionDenied, LimitReached, TooLarge, InvalidArgument)
+OPTIONS: Final = "the headers, key or ranks"
 CACHED_MAX: Final = 1_000
 SKEW_MS: Final = 1_000  # the tolerance for due times, because the broker has another clock
 
@@ -89,7 +90,7 @@ def missing(calls: Sequence[Wanted]) -> list[int]:
 def with_options(parts: Parts, options: Mapping[str, Any]) -> Parts:
     """Add the options of a job that its function can read, and that may therefore change its result."""
     seen = [options.get("ranks"), options.get("key"), sorted((options.get("headers") or {}).items())]
-    return {**parts, "the headers, key or ranks": sha256(values.pack(seen)).digest()}
+    return {**parts, OPTIONS: sha256(values.pack(seen)).digest()}
 
 
 class StoredResults:
@@ -121,7 +122,10 @@ class StoredResults:
         if (changed := self._changes.get((name, digest))) is None:
             if len(self._changes) >= CACHED_MAX:
                 self._changes.clear()
-            changed = self._changes[name, digest] = yield from self._exchange(name, parts)
+            changed = yield from self._exchange(name, parts)
+            if any(earlier == name for earlier, _ in self._changes):  # This run has used other options before.
+                changed = [part for part in changed if part != OPTIONS]
+            self._changes[name, digest] = changed
         return self._user.encode() + digest, changed
 
     def earlier_prefix(self, parts: Parts) -> bytes:

@@ -47,6 +47,7 @@ _VOLATILE: Final = re.compile(
 _GETTERS: Final = frozenset({"get", "getenv", "__contains__", "setdefault", "pop", "expandvars", "repl"})
 _MAPPING_LIBRARIES: Final = ("polars", "pyarrow")  # They map files into memory, and accept directories and patterns.
 
+MPI_EXTENSIONS: Final = 100  # Starting MPI loads plugins and examines the hardware, like this many extensions.
 _OURS: Final = __name__.partition(".")[0] + "."
 _busy: Final[set[int]] = set()  # the threads that are taking a note
 
@@ -70,6 +71,22 @@ class Observer:
         # Libraries that open files in C, such as h5py, pyarrow and polars, prepare the name with one of the last two.
         watchers = {os.stat: self._tested, os.lstat: self._tested, os.readlink: self._followed}
         _wrap({**watchers, os.fsencode: self._prepared, os.path.expanduser: self._prepared})
+        if (mpi := sys.modules.get("mpi4py.MPI")) is not None:
+            self._watch_mpi_files(mpi)
+
+    def _watch_mpi_files(self, mpi: Any) -> None:
+        """Replace `MPI.File` with a subclass, because MPI opens files in C and the class itself cannot be changed."""
+        plain = mpi.File
+
+        def Open(cls: Any, comm: Any, filename: Any, amode: int = mpi.MODE_RDONLY, info: Any = mpi.INFO_NULL) -> Any:
+            flags = os.O_WRONLY if amode & mpi.MODE_WRONLY else os.O_RDWR if amode & mpi.MODE_RDWR else os.O_RDONLY
+            if not amode & mpi.MODE_DELETE_ON_CLOSE:
+                _noting(self._opened, sys._getframe(1), filename, flags)
+            return vars(plain)["Open"].__get__(None, cls)(comm, filename, amode, info)
+
+        checks = {"__instancecheck__": lambda _, value: isinstance(value, plain)}
+        methods = {"Open": classmethod(Open), "__module__": plain.__module__, "__slots__": ()}
+        mpi.File = type("type", (type,), checks)(plain.__name__, (plain,), methods)
 
     def _each(self, frame: FrameType, is_input: bool = True) -> Iterator[tuple[Footprint, bool]]:
         """Yield the footprints for an action of the code in `frame`, and whether later calls inherit the input."""
@@ -84,7 +101,7 @@ class Observer:
             self._opened(frame, about[0], about[2])
         elif event == "import":
             for footprint in self._footprints(False) if about[1] else ():
-                footprint.extensions += 1
+                footprint.extensions += MPI_EXTENSIONS if about[0] == "mpi4py.MPI" else 1
         elif event == "ctypes.dlopen":
             if about[0] is not None and origin_of(frame) is not Origin.NOBODY:
                 self.compiled.add(os.path.abspath(os.fsdecode(about[0])))

@@ -49,6 +49,7 @@ QUIET_CALLS: Final = 50
 TINY_S: Final = 200e-6
 COUNTED_S: Final = 0.1  # Calls that follow each other share one reading of the counters for this long.
 NOISE_BYTES: Final = 1024  # Libraries read a little from the system, such as the number of cores.
+LOOK_BYTES: Final = 512  # Each record that a call saves with a value reads the counters themselves.
 WAKEUP_BYTES: Final = 16  # Threads wake each other with tiny reads.
 IMPORT_BYTES: Final = 32 << 10  # what an extension module and its shared libraries may read when they are loaded
 PATH_MAX: Final = 1024
@@ -68,6 +69,7 @@ class Recording:
     is_incomplete = False
     is_alone = True
     is_recorded = False  # true once the final record exists
+    looks = 0  # how many records of the call have been made
     began_s = 0.0
     modules: frozenset[str] = frozenset()
     strings: Iterable[str] = ()  # the strings in the function's constants and globals
@@ -157,6 +159,7 @@ class Recorder:
         written, recording.is_recorded = math.inf, is_final
         if recording.footprint is not None or not self._is_quiet(recording):
             written = self._explain_reads(recording)
+        recording.looks += 1
         for other in [*self._open] if len(self._open) > 1 else ():
             if other is not recording and other.footprint is not None:
                 self._inherit(other.footprint)
@@ -250,7 +253,7 @@ class Recorder:
         self._counted, unexplained, written = (-math.inf, None), 0.0, math.inf
         # The counters belong to the process, so they say nothing about one of several concurrent calls.
         if before is not None and now is not None and recording.is_alone:
-            allowed = NOISE_BYTES + WAKEUP_BYTES * (now[1] - before[1])
+            allowed = NOISE_BYTES + LOOK_BYTES * recording.looks + WAKEUP_BYTES * (now[1] - before[1])
             unexplained, written = now[0] - before[0] - allowed, now[2] - before[2]
         if unexplained > (0 if recording.footprint is None else recording.footprint.explained):
             earlier = _still_open(name for kind, name in [*self._inherited, *self._held] if kind == READ)

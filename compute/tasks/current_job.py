@@ -222,6 +222,7 @@ class CurrentJob:
         if iscoroutinefunction(function):
             check_loop(name)
             return self._awaited_step(name, call)
+        self._saved.compare_ranks(f"the step {name!r}", call)
         with self._saved.step(name):
             data = self._saved.find(name)
             return self._saved.value_of(self._saved.save(name, call) if data is None else data)
@@ -251,7 +252,7 @@ class CurrentJob:
         """Save the job's state, such as its last checkpoint, replacing the previous state.
 
         The next attempt finds the state in `saved`. In a collective job, all ranks must call `save`, and the first
-        rank's value is stored.
+        rank's value is stored. You get a warning if another rank passes a different value than that or `None`.
 
         Args:
             state: Any value that a job can return.
@@ -261,6 +262,7 @@ class CurrentJob:
             LeaseLost: The job was cancelled, or given to another worker.
             LimitReached: The job has already saved 100 values.
         """
+        self._saved.compare_ranks("", state)
         self._saved.save("", lambda: state)
 
     @property

@@ -162,7 +162,7 @@ class SavedValues:
         self.ends_seen = 0  # How often the task has found `CurrentJob.ending` true.
         self._origin = origin
         self._job = job
-        self._comm = comm
+        self._comm, self._ranks_differ = comm, False
         self._is_new = not job.may_have_saved
         self._names: set[str] = set()  # The names of the values that this attempt of the job has saved.
         # The names of the `CurrentJob.step` calls that this attempt has run or is running, each with the value that
@@ -236,6 +236,13 @@ class SavedValues:
         saved: Saved = self._on_first_rank(lambda: self._save(name, make()))
         self._names.add(name)
         return saved
+
+    def compare_ranks(self, step: str, value: Any) -> None:
+        """Warn once if the ranks of a collective job bring different values to `save`, or different calls to `step`."""
+        if self._comm is not None and not self._ranks_differ:
+            from .rank_values import warn_if_different  # Imported late to keep startup fast.
+
+            self._ranks_differ = warn_if_different(self._comm, step, value)
 
     def keep_first_id(self) -> None:
         """Make sure that the next run of a study continues this call, even if the call dies in its first step."""

@@ -374,7 +374,7 @@ def test_a_record_follows_the_manager_and_the_pools(
     assert followed(now, listing, pools, NOW_MS + after_ms) is now or listing == {}
 
 
-# -- before the first job has finished, and the allocations of Executor.cluster -----------------------------------------
+# -- before the first job has finished, and the allocations of Executor.cluster ----------------------------------------
 
 NODES = Nodes(Room(4, 4, 0), 3)
 PROGRAM = replace(SETTINGS, max_nodes=3)

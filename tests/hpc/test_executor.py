@@ -263,3 +263,19 @@ def test_a_call_that_exceeds_the_memory_of_its_allocation_says_so(guest):
         """,
     )
     assert "run out of memory: the Slurm job's memory limit is 300 MiB" in done.stdout
+
+
+def test_an_mpi_call_can_use_all_cpus_of_a_batch_job_whose_nodes_differ(guest):
+    script = """
+        import penstock
+
+        def size():
+            from mpi4py import MPI
+            return MPI.COMM_WORLD.size
+
+        with penstock.Executor.cluster("study") as executor:
+            print([executor.options(ranks=ranks).submit(size).result() for ranks in (3, 2)])
+    """
+    write(guest, "uneven.py", script)
+    assert guest.ok("head", "salloc -Q -N2 -n3 python uneven.py") == "[3, 2]"
+    until_all_is_free(guest)

@@ -153,3 +153,47 @@ def test_a_call_fails_with_the_reason_if_mpi_does_not_start_and_other_calls_go_o
         """,
         PYTHONPATH=str(desk.directory / "broken"),
     )
+
+
+def test_a_study_notices_the_files_of_mpi_io(desk):
+    script = """
+        import os, sys, numpy as np, penstock
+
+        def double():
+            from mpi4py import MPI
+            comm, value = MPI.COMM_WORLD, np.zeros(1)
+            source = MPI.File.Open(comm, "in" + ".bin")
+            source.Read_at_all(0, value)
+            target = MPI.File.Open(comm, amode=MPI.MODE_CREATE | MPI.MODE_WRONLY, filename="out" + ".bin")
+            target.Write_at_all(8 * comm.rank, 2 * value)
+            source.Close(), target.Close()
+            assert isinstance(MPI.FILE_NULL, MPI.File)
+
+        np.full(1, float(sys.argv[1])).tofile("in.bin")
+        if sys.argv[2:]:
+            os.remove("out.bin")
+        with penstock.Executor.local("study") as executor:
+            executor.options(ranks=2).submit(double).result()
+        print(np.fromfile("out.bin").tolist())
+    """
+    runs = [desk.run(sys.executable, desk.write("io_study.py", script), *words.split()) for words in ("1", "2", "2 rm")]
+    assert [each.stdout for each in runs] == ["[2.0, 2.0]\n", "[4.0, 4.0]\n", "[4.0, 4.0]\n"]
+
+
+def test_ranks_are_warned_if_they_expect_to_save_their_own_values(desk):
+    script = """
+        import sys, penstock
+
+        def solve(is_own):
+            from mpi4py import MPI
+            job, share = penstock.current_job(), MPI.COMM_WORLD.rank * is_own
+            job.step("share", lambda: share) if sys.argv[1] == "step" else [job.save(share) for _ in range(50)]
+
+        with penstock.Executor.local("study") as executor:
+            executor.options(ranks=2).submit(solve, False).result()
+            print("second call", file=sys.stderr, flush=True)
+            executor.options(ranks=2).submit(solve, True).result()
+    """
+    for how, warning in ("step", "runs only on the first rank"), ("save", "only the first rank's is stored"):
+        first, second = desk.run(sys.executable, desk.write("saves.py", script), how).stderr.split("second call")
+        assert (first, second.count(warning), "cannot identify" in second) == ("", 1, False)

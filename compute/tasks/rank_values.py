@@ -1,0 +1,47 @@
+"""Notices that the ranks of a collective job each expect to save their own value, although only the first rank does."""
+
+from __future__ import annotations
+
+import sys
+from contextlib import suppress
+from functools import partial
+from hashlib import sha256
+from typing import Any, Final
+
+from ...peers.errors import InvalidArgument
+from ...peers.values import pack
+
+OF_SAVE: Final = (
+    "the ranks pass different values to `save`, but only the first rank's is stored, and all ranks continue from it. "
+    "Save `comm.gather(state)`, and let each rank take its part of `saved`."
+)
+OF_STEP: Final = (
+    "{} differs between the ranks, but it runs only on the first rank, and all ranks get that result. "
+    "Compute each rank's share outside of `step`."
+)
+
+
+def warn_if_different(comm: Any, step: str, value: Any) -> bool:
+    """Compare a state, or the `partial` of a step, with the first rank's. All ranks must call this together."""
+    digests = comm.allgather([_digest(each) for each in (_given_to(value, comm) if step else [value])])
+    differ = any(own not in (None, first) for each in digests for own, first in zip(each, digests[0], strict=False))
+    if differ and comm.Get_rank() == 0:
+        sys.stderr.write(f"penstock: {OF_STEP.format(step) if step else OF_SAVE}\n")
+    return differ
+
+
+def _given_to(call: partial[Any], comm: Any) -> list[Any]:
+    """Return the arguments and the enclosed variables of a step, and the rank if the step's code asks for it."""
+    given = [*call.args, *call.keywords.values()]
+    for cell in getattr(call.func, "__closure__", None) or ():
+        with suppress(ValueError):  # The variable has no value yet.
+            given.append(cell.cell_contents)
+    names = getattr(getattr(call.func, "__code__", None), "co_names", ())
+    return [comm.Get_rank() if {"rank", "Get_rank"} & {*names} else None, *given]
+
+
+def _digest(value: Any) -> bytes | None:
+    try:
+        return None if value is None else sha256(pack(value)).digest()
+    except InvalidArgument:  # Such a value cannot be compared. If it is the state, `save` reports that.
+        return None
