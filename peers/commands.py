@@ -384,12 +384,14 @@ class KeepArray(NamedTuple):
     """Add jobs to the array with the id `array`, or to a new array, so that their outcomes expire together.
 
     `ended_ms` is given only for an imported array. It is the wall-clock time of its end, or 0 if it is unfinished.
+    Once `max_dead` jobs of the array are dead, its other jobs are cancelled. 0 means that there is no such limit.
     """
 
     queue: str
     jobs: Ranges
     array: int = 0
     ended_ms: int | None = None
+    max_dead: int = 0
 
 
 class ForgetArrays(NamedTuple):

@@ -42,6 +42,7 @@ POSITIONAL = "penstock.positional"  # How many arguments the submitter gave by p
 BUNDLE = "penstock.bundle"  # The location of the submitter's code. See `bundles.py`.
 TARGET = "penstock.target"  # The task in the code bundle, as "module:name".
 EXECUTABLE = "penstock.executable"  # The file that the submitter's shell would run for a command job.
+KEEP_OUTPUT = "penstock.keep-output"  # Asks the worker to save the whole output of a command job.
 CODE = "penstock.code"  # The version of the bundle that computed a result. The broker sets it.
 REUSE = "penstock.reuse"  # A digest of the submitter's code for a job whose result may be reused.
 # Asks the worker to record the call's inputs. The value is a digest of the function, and the flags of `reuse.py`.
@@ -59,7 +60,7 @@ FROM_PARENTS = "penstock.from-parents"
 INFERRED = "penstock.inferred"
 FOR_POOLS = frozenset({
     INFERRED, AS_TASK, STUDY, STATE, LABELS, REUSE, RECORDED, ONLY_TASK, CHECKED, TYPED, POSITIONAL, BUNDLE, TARGET,
-    EXECUTABLE, CODE, VALUES, FROM_PARENTS,
+    EXECUTABLE, KEEP_OUTPUT, CODE, VALUES, FROM_PARENTS,
 })  # fmt: skip
 
 # The built-in tasks, which a pool runs without a tasks module, and the `penstock pool start` options that enable them.

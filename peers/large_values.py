@@ -63,7 +63,12 @@ class InPieces(NamedTuple):
 
         Above 4 GiB, the header is not valid msgpack, but such a result is only ever read through its value.
         """
-        return cls(buffers, b"\xc6" + min(sum(map(len, buffers)) + len(tail), 2**32 - 1).to_bytes(4, "big"), tail)
+        return cls(buffers, cls.of_size(sum(map(len, buffers)) + len(tail)), tail)
+
+    @staticmethod
+    def of_size(size: int) -> bytes:
+        """Return the five bytes that precede this many bytes in their packed form."""
+        return b"\xc6" + min(size, 2**32 - 1).to_bytes(4, "big")
 
 
 def is_stub(data: bytes) -> bool:

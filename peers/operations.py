@@ -447,7 +447,7 @@ OPERATIONS = {
     "job_forget": _counted(JOB_OWNER, queue=NAME, offset=POSITION, count=_limit(limits.CANCEL_MAX, 1)),
     "job_keep": _counted(
         may(PUSH), queue=NAME, jobs=ListOf(Row(first_offset=PLACE, count=Integer(1, 2**40)), limits.ARRAY_RANGES_MAX),
-        array=Optional(POSITION), ended_ms=Optional(MOMENT),
+        array=Optional(POSITION), ended_ms=Optional(MOMENT), max_dead=Optional(COUNT),
     ),
     # large values
     "value_put": _counted(

@@ -15,7 +15,19 @@ from .systems import SYSTEMS
 Rounds = Mapping[str, Sequence[Metrics]]
 
 COLUMNS = ("round_trip_ms", "one_by_one", "batch", "commands")
-ROWS = ("penstock", "executor", "local", "celery", "dask", "mpi4py", "processes", "hyperqueue", "xargs")
+ROWS = (
+    "penstock",
+    "executor",
+    "local",
+    "run",
+    "celery",
+    "dask",
+    "mpi4py",
+    "processes",
+    "hyperqueue",
+    "parallel",
+    "xargs",
+)
 RATIOS = (
     ("Time of a round trip, against Celery", "round_trip_ms", "penstock", "celery"),
     ("Rate of jobs that are submitted one by one, against Celery", "one_by_one", "penstock", "celery"),
@@ -23,6 +35,7 @@ RATIOS = (
     ("Rate of calls of `Executor.local()`, against `ProcessPoolExecutor`", "one_by_one", "local", "processes"),
     ("Rate of short commands, against HyperQueue", "commands", "penstock", "hyperqueue"),
     ("Rate of short commands, against `xargs -P`", "commands", "penstock", "xargs"),
+    ("Rate of `job run --local`, against GNU parallel", "commands", "run", "parallel"),
     ("CPU time of `submit` in a loop, against redis-py's `XADD`", "loop_cpu_us", "penstock", "xadd"),
     ("CPU time of `submit` every 30 ms, against `XADD`", "paced_cpu_us", "penstock", "xadd"),
     ("CPU time of only sending that request with pyzmq in a loop, against `XADD`", "loop_cpu_us", "socket", "xadd"),

@@ -84,6 +84,8 @@ SYSTEMS = {
     "xadd": System("redis-py's `XADD`", "redis_xadd", imports=("redis",), program="redis-server"),
     "socket": System("a bare pyzmq socket", "bare_socket"),
     "xargs": System("`xargs -P`, the limit for commands", "xargs", program="xargs"),
+    "parallel": System("GNU parallel, including its start", "gnu_parallel", program="parallel"),
+    "run": System("Penstock, `job run --local`, including its start", "penstock_run"),
     "hyperqueue": System("HyperQueue", "hyperqueue_cluster", imports=("hyperqueue",), private_network=True),
     "penstock": System("Penstock, tasks and commands", "penstock_pool", "yes (fsync)"),
     "celery": System(

@@ -46,6 +46,8 @@ def move_to_dead_letters(state: State, queue: Queue, group: Group, spans: list[S
             record_outcome(
                 state, queue, span, JobStatus.DEAD, reason.dead, holder=reason.holder, start=at, dead_offset=dead_offset
             )
+        if queue.arrays.unfinished:
+            state.stopping += [(queue, id) for id in queue.arrays.count_dead(span.first, span.end)]
         group.dead += count
         state.emit_of_group("job.dead", queue, group, span, failures=span.failures, reason=reason.text or reason.dead)
         state.finish(queue, group, span.first, span.end, JobStatus.DEAD)

@@ -1,4 +1,4 @@
-"""Commands that declare and forget job arrays, whose outcomes expire together."""
+"""Commands that declare, stop and forget job arrays, whose outcomes expire together."""
 
 from __future__ import annotations
 
@@ -8,14 +8,19 @@ from itertools import islice
 from ...peers import commands as cmd
 from ...peers.entry import Entry
 from ...peers.errors import InvalidArgument, LimitReached, NotFound
+from ...peers.job_status import JobStatus
 from ...peers.limits import ARRAYS_OF_JOB_MAX, RANGES_MAX
 from ...peers.queue_options import QUEUE
 from ...peers.version import RESULTS_PROTOCOL
 from ..queues.job_arrays import Range
+from ..queues.queue import Queue
 from ..queues.ranges import RangeSet
 from ..state.job_status import job_queue
 from ..state.sessions import Body
 from ..state.state import State
+from .cancel import cancel_range
+
+TOO_MANY_DEAD = "too many jobs of its array have died"
 
 
 def keep_array(state: State, entry: Entry, command: cmd.KeepArray) -> Body:
@@ -33,6 +38,7 @@ def keep_array(state: State, entry: Entry, command: cmd.KeepArray) -> Body:
         id = entry.index
         for other in next(arrays.along(*jobs[0])).ids if command.ended_ms is None else ():
             if arrays[other][:2] == (user, jobs):
+                _limit(state, queue, other, command.max_dead)
                 return {"array": other}
     if command.ended_ms is None:  # The exporting broker has applied the limits already.
         parts = [*islice((part for some in jobs for part in arrays.along(*some)), RANGES_MAX + 1)]
@@ -44,8 +50,32 @@ def keep_array(state: State, entry: Entry, command: cmd.KeepArray) -> Body:
         arrays.add(id, user, jobs, ended_ms, lambda first, end: 0)
     else:
         arrays.add(id, user, jobs, state.stamp_ms, queue.groups[""].unfinished_between)
+    _limit(state, queue, id, command.max_dead)
     state.touched_queues.add(queue.id)
     return {"array": id}
+
+
+def _limit(state: State, queue: Queue, id: int, max_dead: int) -> None:
+    """Let an array stop at `max_dead` dead jobs, including those that have died already."""
+    if max_dead:
+        outcomes = (it for some in queue.arrays[id].jobs for it in queue.outcomes.between(*some))
+        lives = max_dead - sum([it.count for it in outcomes if it.status == JobStatus.DEAD])
+        queue.arrays.set_lives(id, max(0, lives))
+        state.stopping += [(queue, id)] * (lives <= 0)
+        state.touched_queues.add(queue.id)
+
+
+def stop_arrays(state: State) -> None:
+    """Cancel the unfinished jobs of the arrays that have reached their limit of dead jobs.
+
+    An array may also have other users' jobs, which stay.
+    """
+    while state.stopping:
+        queue, id = state.stopping.pop()
+        array = queue.arrays[id]
+        for first, end, user in [part for some in array.jobs for part in queue.submitters.users(*some)]:
+            if user == array.user and first < queue.next:
+                cancel_range(state, queue, first, min(end, queue.next), TOO_MANY_DEAD, keeps_messages=True)
 
 
 def keep_sent(state: State, entry: Entry, batches: Sequence[cmd.AppendMessages], offsets: Sequence[int]) -> None:

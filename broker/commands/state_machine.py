@@ -175,6 +175,8 @@ class StateMachine:
             answer = repeated_answer(state, entry) if entry.once else None
             if answer is None:
                 answer = Answer("ok", HANDLERS[type(entry.command)](state, entry, entry.command))
+                if state.stopping:
+                    job_arrays.stop_arrays(state)
                 if entry.values:
                     values.hold(state, entry)
                 if entry.once:

@@ -202,6 +202,7 @@ class Reader:
             {
                 "jobs": [[first, end - first] for first, end in it.jobs],
                 "ended_ms": 0 if it.left else self.at(it.ended_ms),
+                **({"max_dead": it.lives} if it.lives else {}),
             }
             for it in queue.arrays.all()
         ]

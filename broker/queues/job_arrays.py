@@ -20,12 +20,16 @@ FEW: Final = 8  # A job that is in this many arrays leaves the finished arrays w
 
 
 class Array(NamedTuple):
-    """A job array with `left` unfinished jobs. If there are none, `ended_ms` is when the last job finished."""
+    """A job array with `left` unfinished jobs. If there are none, `ended_ms` is when the last job finished.
+
+    The array stops when `lives` more of its jobs have died. If that is 0, it has no limit or has stopped already.
+    """
 
     user: int
     jobs: tuple[Range, ...]
     left: int
     ended_ms: int
+    lives: int = 0
 
 
 class Members(NamedTuple):
@@ -98,7 +102,7 @@ class JobArrays:
             self._assign(Members(first, end, (*others, id)))
             unfinished += left(first, end) + self.purged.count_between(first, end)
             ranges.append((ranges.pop()[0] if ranges and ranges[-1][1] == first else first, end))
-        self._replace(id, before, Array(user, tuple(ranges), unfinished, stamp_ms))
+        self._replace(id, before, Array(user, tuple(ranges), unfinished, stamp_ms, before.lives if before else 0))
 
     def add_retries(self, first: int, end: int, by: int, stamp_ms: int, left: Callable[[int, int], int]) -> None:
         """Add the retries of the jobs [first, end), which are `by` offsets later, to the arrays of these jobs."""
@@ -112,7 +116,18 @@ class JobArrays:
             for id in ids:
                 # An array that had finished before its export is imported before its jobs.
                 if (array := self[id]).left:
-                    self._replace(id, array, Array(array.user, array.jobs, array.left - (stop - start), stamp_ms))
+                    self._replace(id, array, array._replace(left=array.left - (stop - start), ended_ms=stamp_ms))
+
+    def set_lives(self, id: int, lives: int) -> None:
+        self._replace(id, self[id], self[id]._replace(lives=lives))
+
+    def count_dead(self, first: int, end: int) -> Iterator[int]:
+        """Record that the jobs [first, end) have died, and yield the ids of the arrays that must now stop."""
+        for start, stop, ids in self.along(first, end):
+            for id in ids:
+                if lives := self[id].lives:
+                    self.set_lives(id, max(0, lives - (stop - start)))
+                    yield from [id] * (lives <= stop - start)
 
     def finish_purged(self, stamp_ms: int) -> None:
         """Record that the next few of the `purged` jobs have finished."""

@@ -133,6 +133,7 @@ class State(Meter):
 
         # The attributes from `changes` to `unseen_queues` track what has changed, mainly for the next checkpoint.
         self.changes = 0  # A count of appended messages, finished ranges and changed rows since the last checkpoint.
+        self.stopping: list[tuple[Queue, int]] = []  # The arrays that stop at the end of the current command.
         self.touched_queues: set[int] = set()  # The queues changed since the last call of `sort_touched`.
         self.unsaved_queues: set[int] = set()
         self.touched_tables: set[int] = set()

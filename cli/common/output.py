@@ -6,7 +6,7 @@ user on stderr. On a terminal, values whose names end in a unit are made readabl
 
 Much of the output comes from other users: names, errors and log lines. Control characters in it could change a
 terminal's title, clear its screen or reverse its text. So all output is escaped by `visible`, even in a pipe, since
-pipes often end at a terminal. Only message bodies (`print_body`) and the output of commands (`print_text`) reach a pipe
+pipes often end at a terminal. Only message bodies (`print_body`) and the output of commands (`job run`) reach a pipe
 unchanged.
 """
 
@@ -97,7 +97,7 @@ def print_body(body: bytes) -> None:
 
 
 def print_text(text: str, err: bool = False) -> None:
-    """Print the captured output of a command job, without adding a newline. In a pipe, it is written unchanged."""
+    """Print text without adding a newline. A terminal gets no control characters."""
     shown = visible(text) if (sys.stderr if err else sys.stdout).isatty() else text
     click.echo(shown, nl=False, err=err)
 

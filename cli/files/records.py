@@ -179,7 +179,10 @@ class Importer:
         if self._client._connection.session.revision < PROTOCOLS[RESULTS_PROTOCOL].revision:
             return
         for number, array in enumerate(arrays):
-            args = {"queue": queue, "ended_ms": array["ended_ms"]}
+            args: Record = {
+                "queue": queue,
+                **{name: array[name] for name in ("ended_ms", "max_dead") if name in array},
+            }
             for at in range(0, len(array["jobs"]), ARRAY_RANGES_MAX):
                 args["jobs"] = array["jobs"][at : at + ARRAY_RANGES_MAX]
                 args["array"] = self._change("job_keep", args, id=f"{id}/{number}/{at}")["array"]

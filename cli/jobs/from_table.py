@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import math
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -14,7 +13,6 @@ import click
 
 from ...peers.errors import InvalidArgument, NotFound, shown
 from ...peers.texts.decoding import text_lines
-from ...peers.texts.numerals import OTHER, is_number, number
 from ..common import output
 from ..common.flags import Decorated, decorated
 from ..common.json_text import parse_json
@@ -22,9 +20,9 @@ from ..common.json_text import parse_json
 if TYPE_CHECKING:
     from ...compute.tasks.signature import Signature
     from ...peers.texts.table_file import TableFile
+    from .cells import Cells
 
 JSON_LINES: Final = (".jsonl", ".ndjson")
-LAYOUT_HINT: Final = "; if the header or the delimiter is wrong, give --header-line or --delimiter"
 SHOWN_MAX: Final = 10  # The number of jobs that --dry-run prints.
 
 
@@ -95,7 +93,7 @@ class Source(NamedTuple):
 
     def arguments(self, signature: Signature | None, labels: Sequence[str]) -> Iterator[Row]:
         """Yield the arguments of a task for each row. An empty cell leaves its argument out."""
-        from .cells import Cells, kind_of  # Imported late to keep startup fast.
+        from .cells import LABEL, MISSING, kind_of  # Imported late to keep startup fast.
 
         if self.from_file.lower().endswith(JSON_LINES):
             yield from self._objects(labels)
@@ -112,35 +110,35 @@ class Source(NamedTuple):
             strings = [name for name in signature.needed if name in names and signature.hints.get(name) is str]
             blanks = dict.fromkeys(strings, "") | signature.blanks
             blanks = {name: blank for name, blank in blanks.items() if name in names}
-        # No job computes with a label, so a label that mixes numbers and words is not an error.
-        for at, name in zip(places, names, strict=True):
-            if name in labels and not all(map(is_number, filter(None, table.column(at)))):
-                declared[name] = "str"
-        cells = Cells(table, places, declared | self._types(names), self.decimal)
-        self._note_commas(table, cells.mark)
-        for line, texts in cells.rows():
-            found = {
-                name: cells.value(line, at, texts[at]) for at, name in zip(places, names, strict=True) if texts[at]
-            }
+        cells = self._cells(table, places, declared | dict.fromkeys(labels, LABEL))
+        for line, texts in table.lines:
+            values = ((name, cells.value(line, at, texts[at])) for at, name in zip(places, names, strict=True))
+            found = {name: value for name, value in values if value is not MISSING}
             own = {name: found.pop(name) for name in labels if name in found}
             yield Row(line, found | {name: blank for name, blank in blanks.items() if name not in found}, own)
 
     def words(self) -> Iterator[Row]:
         """Yield the cells of each row as words for a command. All columns are labels, too."""
-        from .cells import Cells  # Imported late to keep startup fast.
+        from .cells import MISSING, WORD  # Imported late to keep startup fast.
 
         if self.from_file.lower().endswith(JSON_LINES):
             for line, found, _ in self._objects(()):
                 yield Row(line, {name: it if type(it) is str else json.dumps(it) for name, it in found.items()}, found)
             return
         table, places = self._table()
-        names = [table.header.cells[place] for place in places]
-        cells = Cells(table, places, self._types(names), self.decimal, for_commands=True)
-        self._note_commas(table, cells.mark)
-        for line, texts in cells.rows():
-            row = [(name, at, texts[at]) for name, at in zip(names, places, strict=True)]
-            labels = {name: cells.value(line, at, text) for name, at, text in row if text}
-            yield Row(line, {name: cells.word(line, at, text) for name, at, text in row}, labels)
+        columns = [(table.header.cells[place], place) for place in places]
+        cells = self._cells(table, places, {name: WORD for name, _ in columns})
+        for line, texts in table.lines:
+            labels = {name: it for name, at in columns if (it := cells.value(line, at, texts[at])) is not MISSING}
+            yield Row(line, {name: cells.word(at, texts[at]) for name, at in columns}, labels)
+
+    def _cells(self, table: TableFile, places: list[int], declared: dict[str, str | None]) -> Cells:
+        from .cells import Cells
+
+        cells = Cells(table, places, declared | self._types([table.header.cells[at] for at in places]), self.decimal)
+        for text in cells.notes:
+            self._note(text)
+        return cells
 
     def _objects(self, labels: Sequence[str]) -> Iterator[Row]:
         seen: set[str] = set()
@@ -162,6 +160,7 @@ class Source(NamedTuple):
     def _table(self) -> tuple[TableFile, list[int]]:
         """Read the table, and return it with the indexes of its columns of values."""
         from ...peers.texts.table_file import table_of  # Imported late to keep startup fast.
+        from .table_rows import LAYOUT_HINT, jobs_of
 
         delimiter = "\t" if self.delimiter in ("tab", "\\t") else self.delimiter
         if delimiter is not None and (len(delimiter) != 1 or delimiter in '"\r\n'):
@@ -169,37 +168,8 @@ class Source(NamedTuple):
         name = "stdin" if self.from_file == "-" else self.from_file
         with opened(self.from_file) as file:
             table = table_of(file, name, delimiter, self.header_line, self.sheet, LAYOUT_HINT)
-        header, where = table.header, f"{name}, line {table.header.number}"
-        if header.cells[0].startswith(("{", "[")):
-            raise InvalidArgument(f"{where} looks like JSON", "name the file .jsonl, with one object on each line")
-        if not table.lines:
-            raise InvalidArgument(f"{where}: the header has no rows below it", f"add a row for each job{LAYOUT_HINT}")
-        has_index = table.has_index() and all(map(str.isdecimal, table.column(0)))
-        places = [*range(int(has_index), len(header.cells))]
-        table.check_names(places, LAYOUT_HINT)
-        if self.header_line is None:
-            if value := next(filter(is_number, header.cells), None):
-                raise InvalidArgument(
-                    f"{where}: the header has the number {value} instead of a name",
-                    "add a line that names the columns, or confirm the header with --header-line",
-                )
-            if len(places) == 1 and len(table.lines) > 1 and _is_set_apart(table) and not is_number(table.column(0)[0]):
-                raise InvalidArgument(f"{where} could be a title or the header", "name the header with --header-line")
-            if table.titles:
-                self._note(f"the header is line {header.number} of {name}, and the lines above it are skipped")
-        if table.repeats:
-            numbers = ", ".join(map(str, table.repeats[:10])) + " and more" * (len(table.repeats) > 10)
-            self._note(f"{name} repeats its header in line {numbers}, which gives no job")
-        elif len(places) == 1 and (same := [line for line in table.lines if line.cells == header.cells]):
-            self._note(f"line {same[0].number} of {name} equals the header, and gives a job like any other row")
-        first = header.cells[places[0]]
-        if table.has_summary() and _sums_up(table) and f"{first}=str" not in self.types:
-            self._note(
-                f"line {table.lines[-1].number} of {name} sums up the other rows, and is skipped; "
-                f"to keep it, give --type {first + '=str'!r}"
-            )
-            table = table._replace(lines=table.lines[:-1])
-        return table, places
+        strings = [each.removesuffix("=str") for each in self.types]
+        return jobs_of(table, self.header_line is not None, strings, self._note)
 
     def _types(self, names: Sequence[str]) -> dict[str, str | None]:
         from .cells import KINDS
@@ -213,33 +183,8 @@ class Source(NamedTuple):
             _check_column(f"--type {each}", name, names)
         return found
 
-    def _note_commas(self, table: TableFile, mark: str) -> None:
-        if mark == table.delimiter and self.decimal is None:
-            self._note("the commas in quoted numbers are read as decimal commas; --type COLUMN=str keeps them")
-
     def _note(self, text: str) -> None:
         output.note(json.dumps({"warning": text}) if self.as_json else text)
-
-
-def _is_set_apart(table: TableFile) -> bool:
-    """Return whether an empty line follows the header, but not the first row."""
-    first, second = table.lines[0].number, table.lines[1].number
-    return first > table.header.number + 1 and second == first + 1
-
-
-def _sums_up(table: TableFile) -> bool:
-    """Return whether the last row has the sum or the mean of the numbers above it, as its first word says."""
-    is_mean = next(filter(None, table.lines[-1].cells)).lower().startswith(("mean", "average", "mittel"))
-    for place in range(len(table.header.cells)):
-        for mark in OTHER:
-            *above, last = (number(cell or "0", mark) for cell in table.column(place))
-            if (
-                last
-                and len(above) > 1
-                and math.isclose(sum(above) / (len(above) if is_mean else 1), last, rel_tol=1e-3)
-            ):
-                return True
-    return False
 
 
 def _check_column(option: str, name: str, names: Sequence[str]) -> None:

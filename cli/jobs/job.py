@@ -21,6 +21,7 @@ from .each import for_each
 from .idle import explain_if_idle
 from .ids import id_argument, id_or_queue, ids_argument
 from .notify import notify
+from .outputs import print_outputs
 from .results import COLUMNS as OUTCOME_COLUMNS
 from .results import note_first_error, note_mixed_code, note_retries, outcomes_of, row_of, wait_for
 from .retry import retry
@@ -142,8 +143,11 @@ job.add_command(drain)
 @latest_option
 @click.option("--csv", metavar="FILE", help="Save the jobs as a CSV file, or - for stdout.")
 @click.option("--parquet", metavar="FILE", help="Save the jobs as a Parquet file. Needs the extra `parquet`.")
+@click.option("--output", "is_raw", is_flag=True, help="Print the output of commands as they wrote it.")
 @click.pass_obj
-def result(options: Options, id: str, wait: float, latest: bool, csv: str | None, parquet: str | None) -> int:
+def result(
+    options: Options, id: str, wait: float, latest: bool, csv: str | None, parquet: str | None, is_raw: bool
+) -> int:
     """Print the result of a job as JSON.
 
     For a range of jobs, prints one result per line. For a job without a result, it prints null, and the error on
@@ -166,8 +170,8 @@ def result(options: Options, id: str, wait: float, latest: bool, csv: str | None
       penstock job result render/17
       penstock job result study/0-9999 --csv study.csv
     """
-    if csv is not None and parquet is not None:
-        raise InvalidArgument("--csv and --parquet are both given", "give one of them")
+    if len(formats := [name for name, it in (("--csv", csv), ("--parquet", parquet), ("--output", is_raw)) if it]) > 1:
+        raise InvalidArgument(f"{formats[0]} and {formats[1]} are both given", "give one of them")
     with options.connect() as client:
         jobs = client.job_array(id).latest() if latest else client.job_array(id)
         if csv is not None or parquet is not None:
@@ -179,7 +183,7 @@ def result(options: Options, id: str, wait: float, latest: bool, csv: str | None
         note_retries(jobs, options)
         try:
             with explain_if_idle(client, lambda: jobs[-1:], options):
-                if len(jobs) == 1:
+                if len(jobs) == 1 and not is_raw:
                     output.print_json(jobs[0].result(timeout=wait))
                     return OK
                 jobs.wait(timeout=wait)
@@ -190,6 +194,8 @@ def result(options: Options, id: str, wait: float, latest: bool, csv: str | None
                 late.message, "wait longer, such as --wait 10m; `penstock job explain` shows why it does not run"
             ) from late
         note_mixed_code(jobs, options)
+        if is_raw:
+            return print_outputs(client, jobs, options.json) and FAILED
         code, told = OK, set[str]()
         for outcome in outcomes_of(jobs):
             output.print_json(outcome.value)

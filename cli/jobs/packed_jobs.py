@@ -31,6 +31,12 @@ class PackedJobs:
         self._file.write(body)
         self._count += 1
 
+    def as_labels(self) -> dict[str, Any]:
+        """Return the option that makes these values the labels of jobs, or no option if there are none."""
+        from ...client.jobs.submit import PackedLabels  # Imported late to keep startup fast.
+
+        return {"labels": PackedLabels(self)} if self._count else {}
+
     def __len__(self) -> int:
         return self._count
 

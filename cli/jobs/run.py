@@ -7,25 +7,38 @@ import os
 import shlex
 import shutil
 import socket
-from collections.abc import Iterator, Sequence
+import stat
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from ...client.jobs.commands import COMMANDS_QUEUE, command_job, other_executable, whole_environment
 from ...client.jobs.spec import JobSpec
-from ...peers.errors import CommandFailed, InvalidArgument, PenstockError
-from ...peers.headers import COMMAND, EXECUTABLE
+from ...peers.errors import InvalidArgument
+from ...peers.headers import COMMAND, EXECUTABLE, KEEP_OUTPUT
 from ..common import output
-from ..common.exit_codes import OK, SIGNALLED, exit_code, print_error
+from ..common.exit_codes import OK
 from ..common.options import Command, Options, complete_names
 from .from_table import SHOWN_MAX, Source, opened, print_dry_run, table_flags
 from .notify import check_notify, notify_option, watch_submitted
+from .outputs import print_outputs
 from .packed_jobs import PackedJobs
-from .placeholders import LIST, PARALLEL, check_columns, command_for_row, commands_for_lists, listed_in, split_lists
-from .results import outcomes_of, wait_for_submitted
+from .placeholders import (
+    LISTS,
+    PARALLEL,
+    check_columns,
+    command_for_row,
+    commands_for_lists,
+    has_placeholder,
+    listed_in,
+    split_lists,
+)
+from .results import wait_for_submitted
 from .submit import ARRAY_MAX, INDEX, job_flags, options_for
-from .submitted import NUMBER, note_retention, print_ids, stored_jobs
+from .submitted import NUMBER, check_max_dead, limit_dead, note_retention, print_ids, stored_jobs
 
 if TYPE_CHECKING:
     from ...client import Client, JobArray
@@ -65,6 +78,12 @@ def variable(value: str) -> tuple[str, str]:
 @job_flags
 @notify_option
 @click.option("--wait", is_flag=True, help="Wait for the command, print its output, and exit with its exit code.")
+@click.option("--keep-output", is_flag=True, help="Keep the whole output for `job result --output`, as --wait does.")
+@click.option("--local", is_flag=True, help="Run the commands on this machine without a broker, and wait for them.")
+@click.option(
+    "-j", "workers", type=click.IntRange(1), metavar="N",
+    help="With --local, run N commands at once.  [default: the number of cores]",
+)  # fmt: skip
 @click.pass_obj
 def run(
     options: Options,
@@ -79,14 +98,18 @@ def run(
     dry_run: bool,
     array: Sequence[int] | None,
     wait: bool,
+    keep_output: bool,
+    local: bool,
+    workers: int | None,
     notify: str | None,
+    max_dead: int | None,
     **values: Any,
 ) -> int:
     """Run a command as a job and print the job's id.
 
-    This needs a pool started with `penstock pool start --allow-commands`. Put options before COMMAND. COMMAND does not
-    run in a shell, so use `sh -c '...'` for pipes and variables. Use `job log --follow` to see the output while the
-    command runs.
+    This needs --local, or a pool started with `penstock pool start --allow-commands`. Put options before COMMAND.
+    COMMAND does not run in a shell, so use `sh -c '...'` for pipes and variables. Use `job log --follow` to see the
+    output while the command runs.
 
     The command gets the pool's environment, plus the variables that you pass with --env or --env-all. The latter never
     overrides variables that describe where the pool runs: those of Slurm, PBS and MPI, the visible GPUs, the numbers of
@@ -101,7 +124,8 @@ def run(
     its base name without the extension, and {#} for the job's number. With --from, one job is submitted for each row of
     a table, and {NAME} stands for the cell in the column NAME. A value is never split into words or read by a shell.
 
-    With --wait, the outputs are printed one job after the other. The exit code is that of the first job that failed.
+    With --wait or --local, the whole outputs are printed one job after the other. The exit code is that of the first
+    job that failed. With --local, a pipe on stdin is the list of files.
 
     \b
     Examples:
@@ -109,62 +133,112 @@ def run(
       penstock job run --array 1-500 --time-limit 2h -- ./simulate --x {index}
       penstock job run -- gzip {} ::: *.txt
       find . -name '*.txt' | penstock job run --each-line - -- gzip {}
+      ls | penstock job run --local -- gzip {}
       penstock job run --from params.csv -- ./simulate --sigma {sigma}
     """
     source = Source.take(values, options.json)
-    template, lists = split_lists(command) if (array, source, each_line) == (None,) * 3 else ([*command], [])
     if sum(each is not None for each in (array, source, each_line)) > 1:
         raise InvalidArgument("several of --array, --from and --each-line are given", "give one of them")
-    if null and each_line is None:
-        raise InvalidArgument(
-            "-0 is given without --each-line", "write: find . -print0 | penstock job run -0 --each-line - ..."
-        )
-    if each_line is not None:
-        with opened(each_line) as file:
-            lists = [[*listed_in(file, "stdin" if each_line == "-" else each_line, null)]]
-        if not lists[0]:
-            output.warn("the list is empty, so no job is submitted", options.json)
-            return OK
-    if LIST in template and not any(os.path.basename(word) in PARALLEL for word in template):
-        output.warn(
-            f"{LIST} is passed to the command. For a job per file, write {{}} where the file belongs.", options.json
-        )
+    if workers is not None and not local:
+        raise InvalidArgument("-j is given without --local", "a pool runs as many commands at once as it has --ranks")
+
+    def warn(text: str) -> None:
+        output.warn(text, options.json)
+
+    template, lists = [*command], list[list[str]]()
+    if (array, source) == (None, None):
+        template, lists = _lists(command, each_line, null, local, warn)
+    if not all(lists):
+        warn("the list is empty, so no job is submitted")
+        return OK
     whole, unsent = whole_environment() if env_all else ({}, [])
     if unsent:
-        output.warn(
-            f"these variables are not sent, because they are not valid UTF-8: {', '.join(map(ascii, unsent))}",
-            options.json,
-        )
-    meant = None if env_all or "PATH" in dict(env) or os.name == "nt" else _executable(template[0])
-    with PackedJobs() as packed:
+        warn(f"these variables are not sent, because they are not valid UTF-8: {', '.join(map(ascii, unsent))}")
+    meant = None if local or env_all or "PATH" in dict(env) or os.name == "nt" else _executable(template[0])
+    with PackedJobs() as packed, PackedJobs() as labels:
         first: list[Any] = []
-        labels: list[dict[str, Any]] = []
-        for words, variables in _commands(template, array, lists, source, labels):
+        for words, variables in _commands(template, array, lists, source, labels, warn):
             packed.add(command_job(words, cwd, variables | dict(env), final=values["max_failures"] is None) | whole)
             if len(first) < SHOWN_MAX:
                 first.append({"command": words} if options.json else shlex.join(words))
-        chosen = {"create": queue == COMMANDS_QUEUE, **options_for(len(packed), **values)}
+        chosen = {"create": local or queue == COMMANDS_QUEUE, **options_for(len(packed), **values)}
         if dry_run:
             print_dry_run(first, len(packed), options.json)
             return OK
-        if labels:
-            chosen["labels"] = labels
-        if meant is not None:
-            chosen["headers"] = {**chosen.get("headers", {}), EXECUTABLE: meant}
+        own = {EXECUTABLE: meant, KEEP_OUTPUT: keep_output or ((wait or local) and not options.json)}
+        spec = JobSpec(queue, COMMAND, chosen | labels.as_labels())
+        spec = spec.with_headers({name: value for name, value in own.items() if value})
+        if local:
+            return _run_here(spec, packed, workers, notify, max_dead, options)
         with options.connect() as client:
             check_notify(client, notify)
+            check_max_dead(client, max_dead)
             with stored_jobs(options, values["once"], array or range(1, len(packed) + 1), NUMBER):
-                jobs = client._run(client._submit_packed(JobSpec(queue, COMMAND, chosen), packed))
+                jobs = client._run(client._submit_packed(spec, packed))
+            limit_dead(client, jobs, max_dead)
             watch_submitted(client, jobs.id, notify)
             note_retention(client, jobs, options)
             if wait:
                 wait_for_submitted(client, jobs, options)
             if meant is not None and (warning := _other_executable(client, jobs, command[0], meant, wait)):
-                output.warn(warning, options.json)
+                warn(warning)
             if wait:
-                return _print_outputs(jobs, options)
+                return print_outputs(client, jobs, options.json)
     print_ids([jobs.id], options)
     return OK
+
+
+def _run_here(
+    spec: JobSpec, packed: PackedJobs, workers: int | None, notify: str | None, max_dead: int | None, options: Options
+) -> int:
+    """Run the commands with a private broker and pool, and print the outputs in order as they arrive."""
+    from ...client import connect  # Imported late to keep startup fast.
+    from ...client.code.local_broker import LocalBroker
+
+    if notify is not None or os.name == "nt":
+        cause = "--notify needs a broker" if notify else "--local needs Linux or macOS"
+        raise InvalidArgument(cause, "start `penstock up --allow-commands`, and give --wait instead of --local")
+    with (
+        closing(LocalBroker(workers, None, commands=spec.queue)) as broker,
+        connect(broker.endpoint, retry_for=options.patience) as client,
+    ):
+        jobs = client._run(client._submit_packed(broker.fitted(spec), packed))
+        limit_dead(client, jobs, max_dead)
+        return print_outputs(client, jobs, options.json, frees=True)
+
+
+def _lists(
+    command: Sequence[str], each_line: str | None, null: bool, local: bool, warn: Callable[[str], None]
+) -> tuple[list[str], list[list[str]]]:
+    """Return the command without its lists, and the lists: from after `:::`, from --each-line or from stdin."""
+
+    def read(path: str) -> list[str]:
+        with opened(path) as file:
+            return [*listed_in(file, "stdin" if path == "-" else path, null)]
+
+    words, lists = ([*command], [read(each_line)]) if each_line is not None else split_lists(command, read, local)
+    marks = [] if any(os.path.basename(word) in PARALLEL for word in words) else [it for it in words if it in LISTS]
+    if marks:
+        warn(f"{marks[0]} is passed to the command. For a job per file, write {{}} where the file belongs.")
+    is_piped, has_place = _is_piped(), has_placeholder(words)
+    if local and is_piped and not lists and ((items := read("-")) or has_place):
+        lists = [items]
+    elif has_place and not lists and (is_piped or local) and not {*LISTS} & {*words}:
+        warn("{} is passed to the command as it is. For a job per line of stdin, add --each-line -")
+    if null and not lists:
+        raise InvalidArgument(
+            "-0 is given without --each-line", "write: find . -print0 | penstock job run -0 --each-line - ..."
+        )
+    return words, lists
+
+
+def _is_piped() -> bool:
+    """Return whether stdin is a pipe or a file."""
+    try:
+        mode = os.fstat(sys.stdin.fileno()).st_mode
+    except (OSError, ValueError, AttributeError):  # It is closed, or was replaced.
+        return False
+    return stat.S_ISFIFO(mode) or stat.S_ISREG(mode)
 
 
 def _commands(
@@ -172,7 +246,8 @@ def _commands(
     array: Sequence[int] | None,
     lists: list[list[str]],
     source: Source | None,
-    labels: list[dict[str, Any]],
+    labels: PackedJobs,
+    warn: Callable[[str], None],
 ) -> Iterator[tuple[list[str], dict[str, str]]]:
     """Yield the words and extra variables of each command. For a table, append each row to `labels`."""
     from ...client.types.job_details import INDEX_VARIABLE  # Imported late to keep startup fast.
@@ -184,13 +259,13 @@ def _commands(
         names = None
         for row in source.words():
             if row.values.keys() != names:
-                check_columns(template, names := row.values.keys())
-            labels.append(row.labels)
+                check_columns(template, names := row.values.keys(), warn)
+            labels.add(row.labels)
             yield command_for_row(template, row.values), {}
     elif lists:
         if (count := math.prod(map(len, lists))) > ARRAY_MAX:
             raise InvalidArgument(f"the lists make {count:,} jobs", f"submit at most {ARRAY_MAX:,} at once")
-        yield from ((words, {}) for words in commands_for_lists(template, lists))
+        yield from ((words, {}) for words in commands_for_lists(template, lists, warn))
     else:
         yield template, {}
 
@@ -215,37 +290,3 @@ def _other_executable(client: Client, jobs: JobArray, name: str, meant: str, has
             return warning
     lines = jobs[0].describe().lines[:1] if has_run and jobs else ()
     return next((line.removeprefix(NOTE) for line in lines if line.startswith(NOTE) and "--env PATH" in line), "")
-
-
-def _print_outputs(jobs: JobArray, options: Options) -> int:
-    """Print the output of each finished command. Return the first nonzero exit code, or 0."""
-    codes = []
-    for outcome in outcomes_of(jobs):
-        error = outcome.error
-        result = outcome.value
-        if isinstance(error, CommandFailed):
-            result = {"exit_code": error.exit_code, "stdout": error.stdout, "stderr": error.stderr}
-        if options.json:
-            more = {} if error is None else {"error": error.message}
-            output.print_json({"id": outcome.id, "status": outcome.status, "result": result, **more})
-        elif result is None:
-            assert error is not None, outcome
-            print_error(error, as_json=False)
-        else:
-            output.print_text(result["stdout"])
-            output.print_text(result["stderr"], err=True)
-            # The command was killed by a signal, perhaps at its time limit, which its own output does not show.
-            if result["exit_code"] < 0:
-                assert error is not None, outcome
-                output.note(f"error: {error.message}")
-            elif error is not None and len(jobs) > 1:
-                output.note(f"error: job {outcome.id} exited with code {result['exit_code']}")
-        codes.append(_exit_code(error))
-    return next(filter(None, codes), OK)
-
-
-def _exit_code(error: PenstockError | None) -> int:
-    """Return the command's exit code as a shell reports it: 128 plus the signal number if it was killed."""
-    if not isinstance(error, CommandFailed):
-        return OK if error is None else exit_code(error)
-    return error.exit_code if error.exit_code >= 0 else SIGNALLED - error.exit_code

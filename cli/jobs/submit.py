@@ -33,7 +33,7 @@ from .from_table import SHOWN_MAX, Source, print_dry_run, table_flags
 from .notify import check_notify, notify_option, watch_submitted
 from .packed_jobs import PackedJobs
 from .results import note_other_code, print_results
-from .submitted import LINE, NUMBER, ids_in, note_retention, print_ids, stored_jobs
+from .submitted import LINE, NUMBER, check_max_dead, ids_in, limit_dead, note_retention, print_ids, stored_jobs
 
 if TYPE_CHECKING:
     from ...compute.tasks.task import Task
@@ -103,6 +103,12 @@ def job_flags(function: Decorated) -> Decorated:
             metavar="ID",
             help="Make each new job wait for the job at the same position in this range of jobs.",
         ),
+        click.option(
+            "--max-dead",
+            type=click.IntRange(1),
+            metavar="N",
+            help="Cancel the unfinished jobs of this submission once N of its jobs are dead.",
+        ),
         message_flags,
         pool_flags,
         once_option,
@@ -141,6 +147,7 @@ def submit(
     dry_run: bool,
     wait: bool,
     notify: str | None,
+    max_dead: int | None,
     **values: Any,
 ) -> int:
     """Submit jobs and print their ids.
@@ -170,8 +177,8 @@ def submit(
     if source is not None and (array is not None or arguments == "-"):
         raise InvalidArgument("--from is given with --array or -", "give one of them")
     known = task_of(options, queue, tasks, task)
-    lines, labelled = Numbers("Q"), list[dict[str, Any]]()
-    with PackedJobs() as packed:
+    lines = Numbers("Q")
+    with PackedJobs() as packed, PackedJobs() as labelled:
         if source is not None:
             _pack(_rows(source, arguments, known, labels, lines, labelled), None, packed, lines)
         elif array is not None:
@@ -183,20 +190,22 @@ def submit(
             _pack([parse_json(arguments, "ARGUMENTS")], known, packed)
         else:
             raise InvalidArgument("ARGUMENTS is missing", "give a JSON value, - for the lines of stdin, or --from FILE")
-        chosen = options_for(len(packed), **values) | ({"labels": labelled} if labelled else {})
+        chosen = options_for(len(packed), **values) | labelled.as_labels()
         spec = spec_of(queue, task, known, chosen)
         if source is not None and known is not None and known._signature and known._signature.converts:
             spec = spec.with_headers({TYPED: True})
         if dry_run:
             first = [{"arguments": unpack(body)} for body in islice(packed, SHOWN_MAX)]
             for each, own in zip(first, labelled, strict=False):
-                each["labels"] = own
+                each["labels"] = unpack(own)
             print_dry_run(first, len(packed), options.json)
             return OK
         with options.connect() as client:
             check_notify(client, notify)
+            check_max_dead(client, max_dead)
             with stored_jobs(options, values["once"], array or lines, LINE if lines else NUMBER):
                 jobs = client._run(client._submit_packed(spec, packed))
+            limit_dead(client, jobs, max_dead)
             watch_submitted(client, jobs.id, notify)
             note_retention(client, jobs, options)
             if wait:
@@ -300,7 +309,7 @@ def _rows(
     task: Task[..., Any] | None,
     labels: Sequence[str],
     lines: Numbers[int],
-    labelled: list[dict[str, Any]],
+    labelled: PackedJobs,
 ) -> Iterator[dict[str, Any]]:
     """Yield the arguments for each row of a table. Append its line number to `lines`, and any labels to `labelled`."""
     common = parse_json("{}" if shared is None else shared, "ARGUMENTS")
@@ -309,7 +318,7 @@ def _rows(
     for row in source.arguments(None if task is None else task._signature, labels):
         lines.append(row.line)
         if labels:
-            labelled.append(row.labels)
+            labelled.add(row.labels)
         if both := common.keys() & row.values.keys():
             raise InvalidArgument(f"{min(both)!r} is both in ARGUMENTS and in the table", "remove one of them")
         found = common | row.values

@@ -50,6 +50,27 @@ def note_retention(client: Client, jobs: JobArray, options: Options) -> None:
     output.note(f"results are kept for {kept} after {since} ends; for longer: {keep_longer(jobs.queue, kept_ms)}")
 
 
+def check_max_dead(client: Client, max_dead: int | None) -> None:
+    """Check that the broker knows --max-dead, before any job is submitted."""
+    from ...client.jobs.keeping import keeps_arrays  # Imported late to keep startup fast.
+
+    if max_dead and not keeps_arrays(client._connection):
+        raise InvalidArgument("the broker cannot stop an array", "upgrade all its nodes to Penstock 0.5.0 or later")
+
+
+def limit_dead(client: Client, jobs: JobArray, max_dead: int | None) -> None:
+    """Apply --max-dead to jobs that were just submitted."""
+    from ...client.jobs.keeping import stop_after  # Imported late to keep startup fast.
+    from ...client.types.job_ids import parse_array_id
+
+    try:
+        if max_dead and jobs:
+            client._run(stop_after(*parse_array_id(jobs.id), max_dead))
+    except PenstockError as error:
+        error.hint = f"the jobs were submitted as {jobs.id}, but without --max-dead; {error.hint}"
+        raise
+
+
 @contextmanager
 def stored_jobs(options: Options, once: str | None, numbers: Sequence[int] | None, where: str) -> Iterator[None]:
     """If a submission fails partway, print the ids of the accepted jobs and add a hint on how to continue.

@@ -198,18 +198,19 @@ class _Helper:
         sys.path[:] = asked["path"]
         config = PoolConfig(
             self._endpoint,
-            (),
+            asked["commands"] or (),
             "",
             self._ranks,
             state_dir=self._directory / "pools",
             env={name: os.environ[name] for name in ("PENSTOCK_ENDPOINT",) if name in os.environ},
-            allow=(EVERYTHING,),
+            allow=() if asked["commands"] else (EVERYTHING,),
+            allow_commands=bool(asked["commands"]),
             is_private=True,
             grace_s=SAVE_S if self._study else 0,
-            cancel_grace_s=0.5,
+            cancel_grace_s=3.0 if asked["commands"] else 0.5,
             jobs_per_process=asked["jobs_per_process"],
         )
-        run_pool(config, output if asked["prints"] else None)
+        run_pool(config, output if asked["prints"] and not asked["commands"] else None)
         logging.shutdown()
 
 

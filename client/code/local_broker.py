@@ -45,6 +45,7 @@ class LocalBroker:
 
     `study` is a directory that keeps the broker's data. `secrets` is a temporary directory that all workers see, for
     what must not be kept. With 0 `ranks`, there is no pool. `cluster` has the settings of `Executor.cluster`.
+    With `commands`, the pool runs the commands in the queue of that name instead of calls.
     `nodes` describes the nodes that the pools run on. It is None if there is one pool on this machine.
     """
 
@@ -54,6 +55,7 @@ class LocalBroker:
         jobs_per_process: int | None,
         study: Path | None = None,
         cluster: Mapping[str, Any] | None = None,
+        commands: str = "",
     ) -> None:
         if os.name == "nt":
             raise InvalidArgument(
@@ -71,7 +73,7 @@ class LocalBroker:
         settings = {
             "parent": self._pid, "answer": answering, "ranks": ranks, "jobs_per_process": jobs_per_process,
             "prints": self.prints, "path": [os.path.abspath(entry) for entry in sys.path if isinstance(entry, str)],
-            "study": study and str(study / DATA), "locks": locks,
+            "study": study and str(study / DATA), "locks": locks, "commands": commands,
             "cluster": None if is_in_a_call() else cluster,
         }  # fmt: skip
         with ExitStack() as stack:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+import re
+import zlib
 from collections.abc import Iterable, Mapping
 from pathlib import PureWindowsPath
 from typing import Any, TypedDict
@@ -11,6 +13,10 @@ from ...peers.errors import InvalidArgument, shown
 from ..types.checks import several
 
 COMMANDS_QUEUE = "commands"  # the default queue for command jobs and for pools that run them
+# With the name of a stream, this names the saved value that has a command's whole output. That value is a list of the
+# `check_of` the excerpt, and either the bytes or the reason why they are missing.
+WHOLE_OUTPUT = "penstock."
+_LEFT_OUT = re.compile(r"\n\.\.\. \d+ bytes left out \.\.\.\n")
 
 
 class CommandResult(TypedDict):
@@ -104,6 +110,16 @@ def other_executable(name: str, submitters: str, pools: str | None) -> str:
     if pools is None or os.path.realpath(os.path.dirname(pools)) == os.path.realpath(os.path.dirname(submitters)):
         return ""
     return f"the pool runs {pools} for `{name}`, but your shell would run {submitters}: to run that, add --env PATH"
+
+
+def is_excerpt(text: str) -> bool:
+    """Return whether the output in a command's result may differ from the bytes that the command has written."""
+    return "\ufffd" in text or _LEFT_OUT.search(text) is not None
+
+
+def check_of(text: str) -> int:
+    """Return a checksum of those parts of an excerpt that both a result and an error keep."""
+    return zlib.crc32((text[:2_000] + text[-2_000:]).encode())
 
 
 def _encodes(text: str) -> bool:

@@ -35,6 +35,13 @@ def keep_together(connection: BaseConnection, queue: str, spans: Iterable[Span])
         log.warning("the jobs were submitted to %s, but results may expire before the last job ends: %s", queue, error)
 
 
+def stop_after(queue: str, spans: Iterable[Span], max_dead: int) -> Steps[None]:
+    """Ask the broker to cancel the rest of these stored jobs once `max_dead` of them are dead."""
+    jobs, args = distinct(spans), dict[str, object](queue=queue, max_dead=max_dead)
+    for at in range(0, len(jobs), ARRAY_RANGES_MAX):
+        args["array"] = (yield Request("job_keep", {**args, "jobs": jobs[at : at + ARRAY_RANGES_MAX]})).body["array"]
+
+
 def missing_results(queue: str, missing: Mapping[str, int], total: int) -> str:
     """Return a warning about the jobs without a result, given their number by status, or "" if there are none."""
     if not (lacking := sum(missing.values())):

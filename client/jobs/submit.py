@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from itertools import chain, groupby, islice
+from itertools import chain, groupby, islice, repeat
 from typing import Any, NamedTuple, Protocol, TypeAlias, TypeVar
 
 from ...peers import values, wire
@@ -58,6 +58,12 @@ class PackedJobs(Protocol):
 
     def __len__(self) -> int: ...
     def __iter__(self) -> Iterator[bytes]: ...
+
+
+class PackedLabels(NamedTuple):
+    """A value for the option `labels` that need not be in memory. `packed` has a packed dictionary for each job."""
+
+    packed: PackedJobs
 
 
 class Batch(NamedTuple):
@@ -206,17 +212,21 @@ def with_queue(connection: BaseConnection, spec: JobSpec, steps: Callable[[], St
 
 def batches_of(producer: BaseProducer[R], spec: JobSpec, packed: PackedJobs) -> Iterator[Batch]:
     """Split jobs into batches that each fit into one request. Raises InvalidArgument."""
-    options, header, each, jobs = spec.options, spec.header(), _own_headers(spec, len(packed)), iter(packed)
+    options, header, own, jobs = spec.options, spec.header(), _own_headers(spec, len(packed)), iter(packed)
+    each = None if own is None else iter(own)
     if options.get("labels") is not None:
         check_revision(producer._connection, "return labels")
-        each = _labelled(each or [header] * len(packed), options["labels"])
+        each = (
+            {**(it or {}), LABELS: labels}
+            for it, labels in zip(own or repeat(header), _packed_labels(options["labels"], len(packed)), strict=False)
+        )
     for first, end, args in _runs(options, len(packed)):
         size = 1 if FLAGS[REPLACE] in args else min(SUBMIT_MAX, producer.max_batch)
         for bodies in parts(islice(jobs, end - first), size, SUBMIT_BYTES):
             last = first + len(bodies)
             headers: Headers = [with_own(header, args)] * len(bodies)
             if each is not None:
-                headers = with_own_each(each[first:last], args, len(bodies))
+                headers = with_own_each([*islice(each, len(bodies))], args, len(bodies))
             yield Batch(bodies, headers if headers and any(headers) else None, args_of(args, range(first, last)))
             first = last
 
@@ -240,21 +250,23 @@ def _own_headers(spec: JobSpec, count: int) -> list[Header] | None:
     return headers
 
 
-def _labelled(headers: list[Header], labels: Any) -> list[Header]:
-    """Return the header of each job with its labels added. Raises InvalidArgument."""
+def _packed_labels(labels: Any, count: int) -> PackedJobs:
+    """Return the packed labels of each job. Raises InvalidArgument."""
+    if isinstance(labels, PackedLabels):
+        return labels.packed
     if is_frame(labels):
         from .frames import rows_of
 
         labels = rows_of(labels)
     labels = several(labels, "labels", 'dictionaries, such as {"sample": "A7"}')
-    if len(labels) != len(headers):
-        raise InvalidArgument(f"{len(labels)} labels for {len(headers)} jobs", "give a dictionary for each job")
+    if len(labels) != count:
+        raise InvalidArgument(f"{len(labels)} labels for {count} jobs", "give a dictionary for each job")
     for own in labels:
         if not isinstance(own, dict) or not all(isinstance(name, str) for name in own):
             raise InvalidArgument(
                 f"labels has {shown(own)}", 'give a dictionary for each job, such as {"sample": "A7"}'
             )
-    return [{**(header or {}), LABELS: values.pack(own)} for header, own in zip(headers, labels, strict=True)]
+    return [*map(values.pack, labels)]
 
 
 def _may_fill(queue: str) -> Steps[bool]:

@@ -8,10 +8,12 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from contextlib import suppress
+from itertools import pairwise
 from typing import Final
 
 from ...peers.errors import InvalidArgument
-from ...peers.texts.table_file import TableFile
+from ...peers.texts.numerals import is_number
+from ...peers.texts.table_file import INDEX, TableFile, is_summary
 
 _TIME: Final = r"(?:[T ,]+(\d\d?):(\d\d)(?::(\d\d(?:\.\d+)?))? ?([ap])?.*|\D.*)?"
 YEAR_FIRST: Final = re.compile(rf"(\d{{4}})[-/.](\d\d?)[-/.](\d\d?){_TIME}", re.ASCII | re.IGNORECASE)
@@ -29,16 +31,16 @@ Moment = tuple[float, ...]
 
 def series_of(table: TableFile) -> tuple[TableFile, list[int]]:
     """Return the table in the order of time, and the indexes of its numeric columns. Raises InvalidArgument."""
-    if table.has_summary():
-        table = table._replace(lines=table.lines[:-1])
-    kept, is_ordered, has_index = [], False, table.has_index()
+    lines = [*table.lines]
+    table = table._replace(lines=lines[:-1] if len(lines) > 1 and is_summary(lines[-1]) else lines)
+    kept, is_ordered, has_index = [], False, _has_index(table)
     for place, name in enumerate(table.header.cells):
         column = table.column(place)
         dates = [*_dates(column)] if column else []
         numbers = _numbers(column) if TIME_NAME.fullmatch(name) or (not name and not place) else []
         if not is_ordered and (dates or numbers):
             if _is_newest_first(dates or numbers, table, place, must_know=bool(dates or DATE_NAME.fullmatch(name))):
-                table = table._replace(lines=table.lines[::-1])
+                table = table._replace(lines=[*table.lines][::-1])
             is_ordered = True
         is_time = bool(dates) or (bool(numbers) and DATE_NAME.fullmatch(name) is not None)
         is_index = not place and (has_index or (not name and all(map(str.isdecimal, column))))
@@ -46,6 +48,16 @@ def series_of(table: TableFile) -> tuple[TableFile, list[int]]:
             kept.append(place)
     table.check_names(kept)
     return table, kept
+
+
+def _has_index(table: TableFile) -> bool:
+    """Return whether the first column is an index that pandas wrote, with labels or increasing integers."""
+    column = table.column(0)
+    if not column or len(table.header.cells) == 1 or INDEX.fullmatch(table.header.cells[0]) is None:
+        return False
+    if not all(map(str.isdecimal, column)):
+        return not all(map(is_number, column))
+    return all(int(a[:20]) < int(b[:20]) for a, b in pairwise(column))
 
 
 def _numbers(column: list[str]) -> list[list[Moment]]:
@@ -106,7 +118,7 @@ def _is_newest_first(readings: list[list[Moment]], table: TableFile, place: int,
         for at in range(1, len(moments))
         if moments[at] != moments[at - 1] and (moments[at] > moments[at - 1]) != rises
     )
-    line = table.lines[at]
+    line = [*table.lines][at]
     raise InvalidArgument(
         f"{table.where(line.number, place)}: {line.cells[place]!r} is out of order",
         "sort the rows by date, and write dates as 2026-03-01",

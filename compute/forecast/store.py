@@ -64,7 +64,8 @@ def read_csv(path: Path) -> Series:
         table, places = series_of(read_table(path))
     except (FileNotFoundError, IsADirectoryError) as error:
         raise NotFound(f"there is no file {path}", "give a CSV file with one column for each asset") from error
-    mark = table.decimal_mark(places, "save the numbers without thousands separators, and with a decimal point")
+    numbers = ((line.number, place, line.cells[place]) for place in places for line in table.lines)
+    mark = table.decimal_mark(numbers, "save the numbers without thousands separators, and with a decimal point")
     names = [table.header.cells[place] for place in places]
     values = [
         [_number(path, line, name, cells[place], mark) for name, place in zip(names, places, strict=True)]

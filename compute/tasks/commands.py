@@ -26,30 +26,30 @@ import shutil
 import signal
 import socket
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
+from contextlib import closing
 from functools import lru_cache
 from typing import Any, NoReturn
 
 from ...client.jobs.commands import CommandResult, check_command, other_executable
 from ...client.types.job_errors import shortened
 from ...peers.errors import CommandFailed, Interrupted, InvalidArgument
-from ...peers.headers import COMMAND, EXECUTABLE
+from ...peers.headers import COMMAND, EXECUTABLE, KEEP_OUTPUT
 from ...peers.log_lines import NOTE
 from ...peers.system import system
 from ..process.lone_mpi import OF_A_RANK, ON_THIS_HOST
 from ..process.process_table import how_it_ended
 from ..process.runners import Runner, runners
 from ..process.threads import NUMBA_VARIABLE
+from .command_output import Output
 from .current_job import CurrentJob, Running, current_job, running_call
 from .ending import Killed
 from .functions import FinalError
-from .progress import LINE_MAX
 from .task import Task
 
 if os.name != "nt":  # `penstock.testing` imports this module on Windows too.
     from ..process import program_runner
 
-KEPT_BYTES = 30_000  # The bytes of a command's stdout or stderr that are kept from the start, and again from the end.
 LAST_LINES, LAST_LINES_BYTES = 5, 1_000  # how much of stderr (or stdout) the error message quotes
 COMMAND_SHOWN = 200  # how many bytes of the command line the error message quotes
 READ_BYTES = 65_536
@@ -58,6 +58,7 @@ POLL_S = 0.1  # the seconds between checks for cancellation and the time limit
 # After a command dies from SIGTERM, wait this long. Slurm may have signalled all processes, and the supervisor must see
 # its own signal first so that it does not blame the job.
 SIGNALS_S = 0.2
+SAVING_S = 4.0  # The supervisor kills a worker process one second after this much time beyond the time limit.
 SAVED = 75  # EX_TEMPFAIL, the exit code of a command that has saved its state and wants to run again
 
 # A command that inherited these variables would act as a rank of the pool. PYTHONSAFEPATH, which the pool sets for its
@@ -115,24 +116,29 @@ def run_command(
     if isinstance(meant, str) and (warning := other_executable(command[0], meant, program)):
         job.log(f"{NOTE}{warning}")
     began_s = time.perf_counter()
-    with runners.one() as runner:
-        outputs = runner.start(program, command, os.path.abspath(cwd or "."), environment, umask)
-        stdout, stderr, over_time, was_asked = _read(runner, outputs, job, running)
-        code, error_number = runner.finish()
+    end_s, keeps_all = time.monotonic() + (job.limit_s or math.inf), KEEP_OUTPUT in job._headers
+    with closing(Output(job.log, keeps_all)) as stdout, closing(Output(job.log, keeps_all)) as stderr:
+        with runners.one() as runner:
+            outputs = runner.start(program, command, os.path.abspath(cwd or "."), environment, umask)
+            over_time, was_asked = _read(runner, dict(zip(outputs, (stdout, stderr), strict=True)), job, running, end_s)
+            code, error_number = runner.finish()
+        seconds = time.perf_counter() - began_s
+        if error_number:
+            stderr.add(os.fsencode(program_runner.cannot_start(program, error_number)))
+        if keeps_all and not (job.cancelled or running.is_killed or (was_asked and code)):
+            for stream, each in ("stdout", stdout), ("stderr", stderr):
+                each.save(stream, running.origin, job._saved._job, bool(code or over_time), end_s + SAVING_S)
     if error_number == errno.E2BIG:
         size = sum(len(os.fsencode(word)) for word in command)
         raise InvalidArgument(
             f"the command has {size} bytes of arguments, more than {socket.gethostname()} takes at once",
             "write them to a file, and give its path; one argument may have 128 KiB on most systems",
         )
-    if error_number:
-        stderr.add(os.fsencode(program_runner.cannot_start(program, error_number)))
     job.check()
     if running.is_killed:
         _note_saved(job, code)
         raise Killed
     if code == 0 and not over_time:
-        seconds = time.perf_counter() - began_s
         return {"exit_code": 0, "stdout": stdout.text, "stderr": stderr.text, "seconds": seconds}
     if code == -signal.SIGTERM and not over_time:
         time.sleep(SIGNALS_S)
@@ -163,48 +169,15 @@ def _note_saved(job: CurrentJob, exit_code: int) -> None:
         job.save({"exit_code": SAVED})
 
 
-class Output:
-    """A collector for a command's stdout or stderr. It passes complete lines to `log`, and keeps the start and end."""
-
-    def __init__(self, log: Callable[[str], None]) -> None:
-        self._log = log
-        self._first = self._last = self._line = b""
-        self._size = 0
-
-    def add(self, data: bytes) -> None:
-        """Append a chunk of output. Pass `b""` at EOF to flush the last line."""
-        self._size += len(data)
-        free_bytes = KEPT_BYTES - len(self._first)
-        self._first += data[:free_bytes]
-        self._last = (self._last + data[free_bytes:])[-KEPT_BYTES:]
-        self._line += data
-        end = max(self._line.rfind(b"\n"), self._line.rfind(b"\r")) + 1  # progress bars use only \r
-        if not data or len(self._line) - end > LINE_MAX:
-            end = len(self._line)
-        lines, self._line = self._line[:end], self._line[end:]
-        if lines:
-            self._log(lines.decode(errors="replace"))
-
-    @property
-    def text(self) -> str:
-        left_out = self._size - len(self._first) - len(self._last)
-        if not left_out:
-            return (self._first + self._last).decode(errors="replace")
-        first, last = (part.decode(errors="ignore") for part in (self._first, self._last))
-        return f"{first}\n... {left_out} bytes left out ...\n{last}"
-
-
 def _read(
-    runner: Runner, outputs: tuple[int, int], job: CurrentJob, running: Running
-) -> tuple[Output, Output, bool, bool]:
+    runner: Runner, outputs: Mapping[int, Output], job: CurrentJob, running: Running, deadline_s: float
+) -> tuple[bool, bool]:
     """Read stdout and stderr until the command and its children have exited.
 
-    Returns both outputs, whether the time limit was hit, and whether the command was asked to save its state.
+    Returns whether the time limit was hit, and whether the command was asked to save its state.
     """
-    stdout, stderr = Output(job.log), Output(job.log)
-    deadline_s = time.monotonic() + (job.limit_s or math.inf)
     cancelled = over_time = asked = False
-    unread, poll = dict(zip(outputs, (stdout, stderr), strict=True)), select.poll()
+    unread, poll = dict(outputs), select.poll()
     for each in outputs:
         poll.register(each, select.POLLIN)
     try:
@@ -218,8 +191,8 @@ def _read(
                     poll.unregister(each)
                     del unread[each]
             if is_last:
-                stdout.add(b"")
-                stderr.add(b"")
+                for output in outputs.values():
+                    output.add(b"")
                 break
             if not cancelled and job.cancelled:
                 cancelled = True
@@ -236,7 +209,7 @@ def _read(
     finally:
         for each in outputs:
             os.close(each)
-    return stdout, stderr, over_time, asked and not over_time
+    return over_time, asked and not over_time
 
 
 def _environment(job: CurrentJob, submitters: Mapping[str, str], more: Mapping[str, str]) -> dict[str, str]:
@@ -267,6 +240,11 @@ def _find(program: str, cwd: str, environment: Mapping[str, str]) -> str:
     found = shutil.which(path, path=environment.get("PATH"))
     if found is None:
         exists = os.sep in program and os.path.isfile(path)
+        if not exists and len(program.split()) > 1:
+            raise InvalidArgument(
+                f"there is no program {program!r} {here}",
+                "no shell reads a command, so give its words separately, or write: sh -c 'zcat \"$1\" | wc -l' sh {}",
+            )
         raise InvalidArgument(
             f"{path} is not executable" if exists else f"there is no program {path} {here}",
             f"chmod +x {shlex.quote(path)}" if exists else "give its full path, or install it there",

@@ -40,7 +40,7 @@ def store(connection: Connection, job: JobMetadata, buffers: Sequence[Buffer], m
     while True:
         try:
             deadline = Deadline(PATIENCE_S if may_give_up and files is None else None)
-            return connection.run(within(deadline, _stored(connection, job, buffers, size, files)))
+            return connection.run(within(deadline, stored(connection, job, buffers, size, files)))
         except (StorageFull, Timeout, NoQuorum, SessionExpired, NotFound) as error:
             if may_give_up and files is None:
                 return None
@@ -53,9 +53,10 @@ def store(connection: Connection, job: JobMetadata, buffers: Sequence[Buffer], m
             time.sleep(PAUSE_S)
 
 
-def _stored(
+def stored(
     connection: Connection, job: JobMetadata, buffers: Sequence[Buffer], size: int, files: Files | None
 ) -> Steps[Ref]:
+    """Try once to store a value for a running job. Raises the broker's errors."""
     # Each attempt has its own id, because a worker that has lost its lease may still be writing.
     id = f"{(yield from parts.owner_of(connection))}/{files.new_name(buffers) if files else os.urandom(16).hex()}"
     args = {"queue": job.queue, "id": id, "size": size, "job": [job.offset, job.lease]}

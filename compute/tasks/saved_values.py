@@ -87,9 +87,10 @@ class JobOrigin:
     @property
     def client(self) -> Client:
         """A client for the broker, created on first use and reused for later jobs."""
-        return self._connected(RETRY_FOR_S)
+        return self.connected(RETRY_FOR_S)
 
-    def _connected(self, patience_s: float) -> Client:
+    def connected(self, patience_s: float) -> Client:
+        """Return `client`, but wait at most `patience_s` for the first connection."""
         from ...client import connect
 
         with self._lock:
@@ -109,7 +110,7 @@ class JobOrigin:
         from .large_results import PATIENCE_S, store  # Imported late to keep startup fast.
 
         try:
-            client = self._connected(PATIENCE_S / 2 if fits_inline else RETRY_FOR_S)
+            client = self.connected(PATIENCE_S / 2 if fits_inline else RETRY_FOR_S)
         except PenstockError:
             if fits_inline:
                 return None

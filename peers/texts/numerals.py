@@ -7,67 +7,61 @@ from __future__ import annotations
 
 import math
 import re
-import unicodedata
-from collections.abc import Iterable
 from decimal import Decimal
 from typing import Final
 
 POINT, COMMA = ".", ","
 OTHER: Final = {POINT: COMMA, COMMA: POINT}
 # Swiss spreadsheets separate thousands with an apostrophe; French and Swedish spreadsheets use a space.
-_GAP: Final = re.compile(r"(?<=\d)['\u2019\s](?=\d{3}(?!\d))")
-_MARKED: Final = re.compile(r"[+-]?(\d*)([.,])(\d+)(?:([.,])\d+)*(?:[eE][+-]?\d+)?", re.ASCII)
+_GAPS: Final = "' "
+# Full-width forms are the same digits and signs. Superscripts, fractions and circled digits are not.
+_ASCII: Final = {
+    **{code: code - 0xFEE0 for code in range(0xFF01, 0xFF5F)},
+    **str.maketrans("\u2212\u2019\xa0\u2007\u2009\u202f\u3000", "-'     "),
+}
 _PLAIN: Final = re.compile(r"[+-]?(?:\d++\.?\d*+|\.\d++)(?:[eE][+-]?\d{1,3})?", re.ASCII)
+_GROUPED: Final = {
+    mark: re.compile(
+        rf"([+-]?(?:[1-9]\d{{0,2}}([{other}{_GAPS}])\d{{3}}(?:\2\d{{3}})*|\d*+))"
+        rf"(?:[{mark}]((?:\d{{3}} )*\d{{3}}|\d*+))?([eE][+-]?\d{{1,3}})? *(%?)",
+        re.ASCII,
+    )
+    for mark, other in OTHER.items()
+}
+_EITHER: Final = re.compile(r"[+-]?[1-9]\d{0,2}[.,]\d{3}(?!\d)")
+_OCTET: Final = r"(25[0-5]|2[0-4]\d|1\d\d)"
+_ADDRESS: Final = re.compile(rf"{_OCTET}(\.{_OCTET}){{3}}")
 
 
-class Doubtful(Exception):
-    """The decimal separator is ambiguous. `lines` are the numbers of the lines that show the ambiguity."""
+class Number(str):
+    """A cell that its file stores as a number. It has a decimal point, whatever the other cells have."""
 
-    def __init__(self, *lines: int) -> None:
-        super().__init__(*lines)
-        self.lines = lines
-
-
-def decimal_mark(cells: Iterable[tuple[int, str]], is_plain: bool) -> str:
-    """Return the decimal separator of a file, or raise Doubtful if it is ambiguous.
-
-    `cells` yields the line number and text of each cell. If `is_plain` is true, a point is assumed to be the decimal
-    separator unless the data contradicts that.
-    """
-    sure: dict[str, int] = {}
-    perhaps: dict[str, int] = {}
-    for line, text in cells:
-        match = _MARKED.fullmatch(_digits(text)[0])
-        if match is None:
-            continue
-        before, mark, after, last = match.groups()
-        if last is not None:  # The number has several separators, as in 1.234,5 or 1.234.567.
-            sure.setdefault(last if last != mark else OTHER[mark], line)
-        elif len(after) == 3 and 0 < len(before) <= 3 and before[0] != "0":
-            perhaps.setdefault(mark, line)
-        else:
-            sure.setdefault(mark, line)
-    if len(sure) == 2:
-        raise Doubtful(*sorted(sure.values()))
-    if sure:
-        return next(iter(sure))
-    if COMMA in perhaps or (perhaps and not is_plain):
-        raise Doubtful(min(perhaps.values()))
-    return POINT
+    __slots__ = ()
 
 
 def plain_number(text: str, mark: str) -> str | None:
     """Return a number whose decimal separator is `mark` as Python would read it, or None if `text` is not a number."""
-    digits, is_percent = _digits(text)
-    whole, point, decimals = digits.partition(mark)
-    if OTHER[mark] in whole:
-        if not re.fullmatch(rf"[+-]?[1-9]\d{{0,2}}(?:{re.escape(OTHER[mark])}\d{{3}})+", whole):
-            return None
-        whole = whole.replace(OTHER[mark], "")
-    plain = whole + (POINT + decimals if point else "")
-    if not _PLAIN.fullmatch(plain):
+    if type(text) is Number or (mark == POINT and _PLAIN.fullmatch(text)):
+        return str(text)
+    found = _GROUPED[mark].fullmatch(_narrow(text).strip())
+    if found is None or _ADDRESS.fullmatch(text):
         return None
-    return repr(float(Decimal(plain).scaleb(-2))) if is_percent else plain
+    whole, gap, decimals, exponent, percent = found.groups()
+    plain = whole.replace(gap or " ", "") + ("" if decimals is None else POINT + decimals.replace(" ", ""))
+    if not _PLAIN.fullmatch(plain := plain + (exponent or "")):
+        return None
+    return repr(float(Decimal(plain).scaleb(-2))) if percent else plain
+
+
+def mark_in(text: str) -> tuple[str, bool] | None:
+    """Return the decimal separator that a cell suggests and whether it is certain, or None if it suggests none."""
+    narrow = _narrow(text)
+    if type(text) is Number or not (POINT in narrow or COMMA in narrow):
+        return None
+    marks = [mark for mark in OTHER if plain_number(text, mark) is not None]
+    if len(marks) == 2 and _EITHER.match(narrow):
+        return POINT if POINT in narrow else COMMA, False
+    return (marks[0], True) if marks else None
 
 
 def is_number(text: str) -> bool:
@@ -80,9 +74,5 @@ def number(text: str, mark: str) -> float:
     return float(plain_number(text, mark) or math.nan)
 
 
-def _digits(text: str) -> tuple[str, bool]:
-    """Return the number with spaces removed and Unicode normalized, and whether it had a percent sign."""
-    if not text.isascii():
-        text = unicodedata.normalize("NFKC", text).replace("\u2212", "-")
-    text = _GAP.sub("", text.strip())
-    return text.removesuffix("%").rstrip(), text.endswith("%")
+def _narrow(text: str) -> str:
+    return text if text.isascii() else text.translate(_ASCII)

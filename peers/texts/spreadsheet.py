@@ -27,7 +27,19 @@ MISREAD: Final = re.compile(
     rf"|\d++[-/. ]*+{MONTH}[-/. ]*+\d*+|{MONTH}[-/. ]*+\d++)\s*+",
     re.IGNORECASE | re.DOTALL,
 )
+CUT: Final = re.compile(r"\.\.\. \d+ characters left out\Z")
 _ROW: Final = struct.Struct("=II")  # The number of cells and bytes of a row in the temporary file.
+
+
+class Text(str):
+    """A cell that its file stores as text, even if it looks like a number."""
+
+    __slots__ = ()
+
+
+def unguarded(text: str) -> str | None:
+    """Return the string that `cell` has prefixed with an apostrophe to give `text`, or None if there is none."""
+    return text[1:] if text[:1] == "'" and MISREAD.fullmatch(text, 1) else None
 
 
 def cell(value: Any) -> str | int | float:

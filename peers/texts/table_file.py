@@ -1,63 +1,61 @@
-"""Reads a table from a CSV, TSV or Excel file that was written by hand, by a spreadsheet or by pandas.
+"""Reads a table from a CSV, TSV or Excel file that was written by hand, by a spreadsheet, by R or by pandas.
 
-The reader finds the delimiter and the header. It skips titles and comments above the header, empty rows and empty
-columns. It returns every cell as a string, and leaves its meaning to the caller.
+The reader finds the header. It skips titles above the header, comments, repeated headers, empty rows and empty columns.
+It returns every cell as a string, and leaves its meaning to the caller.
 """
 
 from __future__ import annotations
 
-import csv
-import io
 import re
-from collections import Counter
-from collections.abc import Iterable
-from contextlib import suppress
-from itertools import pairwise
+from collections.abc import Callable, Iterable, Iterator
+from itertools import dropwhile, islice, pairwise
 from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple
 
 from ..errors import InvalidArgument
-from .decoding import text_of
-from .numerals import COMMA, POINT, Doubtful, decimal_mark, is_number
+from .csv_rows import CsvRows, Line
+from .numerals import COMMA, POINT, is_number, mark_in
 
 BYTES_MAX: Final = 256 << 20
-DELIMITERS: Final = (";", "\t", ",")
-# The delimiter for a file with a single column. It is a control character that does not occur in the data.
-NOTHING: Final = "\x1f"
-SAMPLE_CHARS: Final = 20_000  # The number of characters from which the delimiter is guessed.
-SAYS: Final = re.compile(r"sep=(.)\r?\n")  # The optional first line with which Excel declares the delimiter.
+TOP_LINES: Final = 1_000  # The header is sought among this many rows.
 # The header of an index column that pandas has written, or has read back and written again.
-INDEX: Final = re.compile(r"(Unnamed: \d+)?")
+INDEX: Final = re.compile(r"(Unnamed: \d+(\.\d+)?)?")
 SUMMARY: Final = re.compile(
     r"((grand )?totals?|sum|summe|somme|gesamt(summe|ergebnis)?|insgesamt|ergebnis|mean|average|mittelwert):?", re.I
 )
+NAME: Final = re.compile(r"[^\W\d][\w.-]*")
 ZIP, OLD_EXCEL = b"PK\x03\x04", b"\xd0\xcf\x11\xe0"
 
+Cell = tuple[int, int, str]  # A line number, a column index and a string.
 
-class Line(NamedTuple):
-    """The cells of a row, and its line number in the file."""
 
-    number: int
-    cells: list[str]
+class Lines:
+    """Rows that are read again for each iteration."""
+
+    def __init__(self, read: Callable[[], Iterator[Line]]) -> None:
+        self._read = read
+
+    def __iter__(self) -> Iterator[Line]:
+        return self._read()
 
 
 class TableFile(NamedTuple):
     """The header and rows of a file. All rows have as many cells as the header.
 
-    `delimiter` is empty for a workbook. `titles` has the rows above the header, and `texts` has the line number and
-    column index of each cell that a workbook stores as text. `repeats` has the numbers of the lines that were skipped
-    because they repeat the header. Cells have no spaces around them. If such spaces were inside quotation marks,
-    `padded` has the whole string, by line number and column index.
+    `delimiter` is empty for a workbook, and `titles` has the rows above the header. `repeats` and `comments` have the
+    numbers of the lines that were skipped, and `hidden` those of the rows that a workbook hides. `is_marked` says that
+    the file starts with a byte order mark.
     """
 
     name: str
     header: Line
-    lines: list[Line]
+    lines: Iterable[Line]
     delimiter: str
     titles: list[Line]
-    texts: frozenset[tuple[int, int]]
     repeats: list[int]
-    padded: dict[tuple[int, int], str]
+    comments: list[int]
+    hidden: list[int]
+    is_marked: bool
 
     def column(self, place: int) -> list[str]:
         return [line.cells[place] for line in self.lines]
@@ -66,33 +64,23 @@ class TableFile(NamedTuple):
         """Describe the position of a cell for an error message."""
         return f"{self.name}, line {line}, column {self.header.cells[place]!r}"
 
-    def decimal_mark(self, places: Iterable[int], hint: str) -> str:
-        """Return the decimal separator of the numbers in these columns, or raise InvalidArgument with `hint`."""
-        cells = [(line.number, line.cells[place], place) for place in places for line in self.lines]
-        try:
-            return decimal_mark((cell[:2] for cell in cells), self.delimiter not in (";", "\t"))
-        except Doubtful as error:
-            marked = (cell for cell in cells if cell[0] == error.lines[-1] and (POINT in cell[1] or COMMA in cell[1]))
-            _, text, place = next(marked)
-            raise InvalidArgument(
-                f"{self.name}, line {' and '.join(map(str, error.lines))}: a comma or point there could be a decimal "
-                f"mark or a thousands separator, as in {text!r} in the column {self.header.cells[place]!r}",
-                hint,
-            ) from error
-
-    def has_index(self) -> bool:
-        """Return whether the first column is an index that pandas wrote, with labels or increasing integers."""
-        column = self.column(0)
-        if not column or len(self.header.cells) == 1 or INDEX.fullmatch(self.header.cells[0]) is None:
-            return False
-        if not all(map(str.isdecimal, column)):
-            return not all(map(is_number, column))
-        return all(int(a[:20]) < int(b[:20]) for a, b in pairwise(column))
-
-    def has_summary(self) -> bool:
-        """Return whether the last row starts with a word such as Total."""
-        cells = self.lines[-1].cells if len(self.lines) > 1 else []
-        return SUMMARY.fullmatch(next(filter(None, cells), "")) is not None
+    def decimal_mark(self, cells: Iterable[Cell], hint: str) -> str:
+        """Return the decimal separator of the numbers in these cells, or raise InvalidArgument with `hint`."""
+        sure, perhaps = dict[str, Cell](), dict[str, Cell]()
+        for cell in cells:
+            if found := mark_in(cell[2]):
+                (sure if found[1] else perhaps).setdefault(found[0], cell)
+        if len(sure) == 1:
+            return next(iter(sure))
+        if not sure and COMMA not in perhaps and not (perhaps and self.delimiter in (";", "\t")):
+            return POINT
+        doubts = sorted(sure.values()) or [min(perhaps.values())]
+        raise InvalidArgument(
+            f"{self.name}, line {' and '.join(str(each[0]) for each in doubts)}: a comma or point there could be a "
+            f"decimal mark or a thousands separator, as in {doubts[-1][2]!r} in the column "
+            f"{self.header.cells[doubts[-1][1]]!r}",
+            hint,
+        )
 
     def check_names(self, places: Iterable[int], hint: str = "") -> None:
         """Raise InvalidArgument if one of these columns has no name or a repeated name, or if the names are numbers."""
@@ -107,6 +95,11 @@ class TableFile(NamedTuple):
             raise InvalidArgument(
                 f"{where}: the header has numbers instead of names", f"the first line names the columns{hint}"
             )
+
+
+def is_summary(line: Line) -> bool:
+    """Return whether a row starts with a word such as Total."""
+    return SUMMARY.fullmatch(next(filter(None, line.cells), "")) is not None
 
 
 def read_table(path: Path) -> TableFile:
@@ -127,133 +120,146 @@ def table_of(
 
     `hint` is appended to the hints of errors that the right delimiter or header would fix.
     """
-    data, texts, padded = file.read(BYTES_MAX + 1), set[tuple[int, int]](), dict[tuple[int, int], str]()
+    data, starts, hidden = file.read(BYTES_MAX + 1), set[int](), list[int]()
     if len(data) > BYTES_MAX:
         raise InvalidArgument(f"{name} is larger than {BYTES_MAX >> 20} MiB", "split it into several files")
     if data.startswith(OLD_EXCEL):
         raise InvalidArgument(f"{name} is an old or encrypted Excel file", "save it as .xlsx or CSV without a password")
+    rows: Iterable[Line]
     if data.startswith(ZIP):
         from .workbook import read_sheet  # It imports openpyxl, which is slow.
 
-        rows, texts = read_sheet(data, name, sheet)
-        lines, delimiter = [*map(Line._make, rows)], ""
+        read = read_sheet(data, name, sheet)
+        titles, header = _top(name, read.lines, header_line)
+        read.fill_merged(header)
+        rows, delimiter, hidden = read.lines, "", [number for number in read.hidden if number > header.number]
     elif sheet is not None:
         raise InvalidArgument(f"{name} is not a workbook, so it has no sheet {sheet!r}", "leave out the sheet")
     else:
-        text = text_of(data, name)
-        said = SAYS.match(text)
-        delimiter = delimiter or (_delimiter(text) if said is None else said[1])
-        lines, padded = _lines(name, text, delimiter)
-        lines = lines[0 if said is None else 1 :]
-    lines = [line for line in lines if any(line.cells)]
-    at = _header(lines) if header_line is None else sum(line.number < header_line for line in lines)
+        rows = text = CsvRows(data, name, delimiter)
+        titles, header = _top(name, rows, header_line)
+        delimiter, starts = text.delimiter, text.starts
+        header, rows = _aligned(header, text)
+    names = [*header.cells]
+    if names[0].startswith("#") and names[0][1:].strip().isidentifier():  # numpy.savetxt writes such a header.
+        names[0] = names[0][1:].strip()
+    used, repeats, comments = _checked(name, header, _below(header, rows), starts, hint)
+    skipped, width = {*repeats, *comments}, len(used)
+
+    def lines() -> Iterator[Line]:
+        for line in _below(header, rows):
+            if line.number not in skipped:
+                yield line if len(line.cells) == width else Line(line.number, [line.cells[place] for place in used])
+
+    named = Line(header.number, [" ".join(names[place].split()) for place in used])
+    return TableFile(name, named, Lines(lines), delimiter, titles, repeats, comments, hidden, 1 in starts)
+
+
+def _below(header: Line, rows: Iterable[Line]) -> Iterator[Line]:
+    return dropwhile(lambda line: line.number <= header.number, rows)
+
+
+def _top(name: str, rows: Iterable[Line], header_line: int | None) -> tuple[list[Line], Line]:
+    """Return the rows above the header, and the header."""
+    lines = [*islice(rows, header_line or TOP_LINES)]
+    at = _header(name, lines) if header_line is None else sum(line.number < header_line for line in lines)
     if at == len(lines) or header_line not in (None, lines[at].number):
         raise InvalidArgument(
             f"{name}, line {header_line or 1}: there is no header", "the first line names the columns"
         )
-    titles, header = lines[:at], lines[at]
-    lines, repeats = _without_repeats(header, lines[at + 1 :])
-    used = sorted({place for line in (header, *lines) for place, cell in enumerate(line.cells) if cell})
-    names = [*header.cells]
-    if names[0].startswith("#") and names[0][1:].strip().isidentifier():  # numpy.savetxt writes such a header.
-        names[0] = names[0][1:].strip()
-    for line in lines:
-        filled = max(place for place, cell in enumerate(line.cells, 1) if cell)
-        if filled > len(names) or len(line.cells) < min(len(names), used[-1] + 1):
-            raise InvalidArgument(
-                f"{name}, line {line.number}: {len(line.cells)} values",
-                f"there are {len(names)} columns: {', '.join(names[:20])}{hint}",
-            )
-    return TableFile(
-        name,
-        Line(header.number, [" ".join(names[place].split()) for place in used]),
-        [Line(line.number, [line.cells[place] for place in used]) for line in lines],
-        delimiter,
-        titles,
-        frozenset((number, used.index(place)) for number, place in texts if number > header.number and place in used),
-        repeats,
-        {(number, used.index(place)): cell for (number, place), cell in padded.items() if place in used},
-    )
+    return lines[:at], lines[at]
 
 
-def _without_repeats(header: Line, lines: list[Line]) -> tuple[list[Line], list[int]]:
-    """Remove the rows that repeat the header, as in joined files. Return the other rows, and the removed line numbers.
+def _aligned(header: Line, text: CsvRows) -> tuple[Line, Iterable[Line]]:
+    """Join runs of spaces that separate columns, and add the empty name of R's row names to the header."""
+    rows: Iterable[Line] = text
+    if text.delimiter == " ":
+        width = len(header.cells) if all(header.cells) else 0
+        header = Line(header.number, [*filter(None, header.cells)])
+        rows = Lines(lambda: (it if len(it.cells) == width else Line(it[0], [*filter(None, it[1])]) for it in text))
+    first = next(_below(header, rows), header)
+    is_of_r = text.delimiter in " \t" or {header.number, first.number} <= text.quoted
+    if is_of_r and len(first.cells) == len(header.cells) + 1 and first.cells[-1] and first.cells[0][:1] != "#":
+        header = Line(header.number, ["", *header.cells])
+    return header, rows
 
-    In a single column of words, nothing is removed, because the column's name can be one of the words.
+
+def _checked(
+    name: str, header: Line, rows: Iterable[Line], starts: set[int], hint: str
+) -> tuple[list[int], list[int], list[int]]:
+    """Check the width of each row. Return the columns in use, and the line numbers of repeated headers and comments.
+
+    In a single column of words, a row that equals the header is kept, because the name can be one of the words.
     """
-    others = [line for line in lines if line.cells != header.cells]
-    if len(others) == len(lines):
-        return lines, []
-    cells = [cell for line in others for cell in line.cells if cell]
-    if sum(map(bool, header.cells)) == 1 and not (cells and all(map(is_number, cells))):
-        return lines, []
-    return others, [line.number for line in lines if line.cells == header.cells]
-
-
-def _delimiter(text: str) -> str:
-    """Guess the delimiter: the candidate that splits the most lines into the same number of cells."""
-    sample = [line for line in text[:SAMPLE_CHARS].splitlines(keepends=True) if line.strip()]
-    sample = [line for line in sample if not line.startswith("#")] or sample
-    best, most = NOTHING, 0
-    for delimiter in (*DELIMITERS, "|"):
-        widths: list[int] = []
-        with suppress(csv.Error):  # Reading the whole file reports the error with its line.
-            widths += map(len, csv.reader(sample, delimiter=delimiter))
-        count = max((count for width, count in Counter(widths).items() if width > 1), default=0)
-        splits_all = count == len(widths)
-        if count > most and (splits_all or (delimiter != "|" and (2 * count >= len(widths) or widths[0] > 1))):
-            best, most = delimiter, count
-    # Commas do not separate columns if the file has one column with decimal commas, as in "EUR", "1,08", "1,09".
-    if best == "," and "," not in sample[0] and all(is_number(line.strip()) for line in sample[1:-1] or sample[1:]):
-        return NOTHING
-    return best
-
-
-def _lines(name: str, text: str, delimiter: str) -> tuple[list[Line], dict[tuple[int, int], str]]:
-    """Return the rows of a CSV file, and the strings for `TableFile.padded`."""
-    written = io.StringIO(text, newline="").readlines()
-    rows = csv.reader(written, delimiter=delimiter, skipinitialspace=delimiter != " ")
-    lines, padded, start = [], {}, 1
-    try:
-        for row in rows:
-            lines.append(line := Line(start, [cell.strip() for cell in row]))
-            if line.cells != row:  # The reader does not say which cells were quoted.
-                raw = "".join(written[start - 1 : rows.line_num])
-                for place, cell in enumerate(row):
-                    if cell != line.cells[place] and '"{}"'.format(cell.replace('"', '""')) in raw:
-                        padded[start, place] = cell
-            start = rows.line_num + 1
-    except csv.Error as error:
+    names, width = header.cells, len(header.cells)
+    unused, known = {place for place in range(width) if not names[place]}, {*names}
+    repeats, comments, shortest = list[int](), list[int](), header
+    has_numbers, has_words = False, width - len(unused) > 1
+    for line in rows:
+        cells = line.cells
+        if cells[0] in known and (cells == names or ["", *cells] == names):
+            repeats.append(line.number)
+        elif cells[0] in known and width > 1 and sorted(cells) == sorted(names):
+            raise InvalidArgument(
+                f"{name}, line {line.number} repeats the header with its columns in another order",
+                "submit the joined files one by one",
+            )
+        elif cells[0][:1] == "#" and (len(cells) != width or cells[0].startswith("#q2:")) and _is_comment(cells, width):
+            comments.append(line.number)
+        elif any(cells[width:]):
+            shortest = line
+            break
+        else:
+            shortest = line if len(cells) < len(shortest.cells) else shortest
+            if unused:
+                unused = {place for place in unused if place >= len(cells) or not cells[place]}
+            if not has_words:
+                has_numbers, has_words = True, not all(map(is_number, filter(None, cells)))
+    used = [place for place in range(width) if place not in unused]
+    if not used[-1] < len(shortest.cells) <= width:
         raise InvalidArgument(
-            f"{name}, line {start}: this is not valid CSV: {error}", "save the file as CSV"
-        ) from error
-    if '"' in text and any("\n" in cell for line in lines for cell in line.cells):
-        _check_quotes(name, text, delimiter)
-    return lines, padded
+            f"{name}, line {shortest.number}: {len(shortest.cells)} values",
+            f"there are {width} columns: {', '.join(names[:20])}{hint}",
+        )
+    if len(used) == 1 and (has_words or not has_numbers):
+        repeats = [number for number in repeats if number in starts]
+    return used, repeats, comments
 
 
-def _check_quotes(name: str, text: str, delimiter: str) -> None:
-    """Raise InvalidArgument if a stray quotation mark has merged several lines into one cell."""
-    rows, start = csv.reader(io.StringIO(text, newline=""), delimiter=delimiter, strict=True), 1
-    try:
-        for _ in rows:
-            start = rows.line_num + 1
-    except csv.Error as error:
-        raise InvalidArgument(
-            f"{name}, line {start}: a quotation mark is not closed", 'write a " within a cell as "", in a quoted cell'
-        ) from error
+def _is_comment(cells: list[str], width: int) -> bool:
+    """Return whether a row that starts with # and does not fit the header is a comment rather than damaged data."""
+    return len(cells) == 1 or cells[0].startswith(("# ", "##", "#q2:"))
 
 
-def _header(lines: list[Line]) -> int:
+def _header(name: str, lines: list[Line]) -> int:
     """Return the index of the header, which is the first line that is neither a title nor a comment."""
-    filled = [sum(map(bool, line.cells)) for line in lines[:1000]]
-    width = max((count for count, line in zip(filled, lines, strict=False) if line.cells[0][:1] != "#"), default=0)
-    for at, (line, below) in enumerate(pairwise(lines[:1000])):
+    filled = [sum(map(bool, line.cells)) for line in lines]
+    plain = [at for at, line in enumerate(lines) if line.cells[0][:1] != "#"]
+    width = max((filled[at] for at in plain), default=0)
+    for at, (line, below) in enumerate(pairwise(lines)):
         has_values_below = any(map(is_number, below.cells)) and not below.cells[0].startswith("#")
         if line.cells[0].startswith("#") and line.cells[0] != "#":
-            if filled[at] != width or not has_values_below:
+            rows = [lines[each] for each in plain if each > at]
+            if filled[at] != width or not (has_values_below or _names_words(name, line, below, rows)):
                 continue
         elif filled[at] == 1 and width > 1 and not has_values_below and (line.cells[0] or width > 2 or at):
             continue
         return at
     return max(0, len(filled) - 1)
+
+
+def _names_words(name: str, line: Line, below: Line, rows: list[Line]) -> bool:
+    """Return whether a line that starts with # is the header of the `rows` after it, as #SampleID is."""
+    cells = [line.cells[0][1:].strip(), *line.cells[1:]]
+    if len(cells) < 2 or not rows or not NAME.match(cells[0]) or not all(map(NAME.fullmatch, cells[1:])):
+        return False
+    if not any(map(is_number, rows[0].cells)) and any(is_number(cell) for row in rows[1:] for cell in row.cells):
+        return False
+    if line.cells[0][1] != " ":
+        return True
+    if NAME.fullmatch(cells[0]) and below is rows[0]:
+        raise InvalidArgument(
+            f"{name}, line {line.number} could be a comment or the header",
+            f"give --header-line {line.number} or --header-line {below.number}",
+        )
+    return False

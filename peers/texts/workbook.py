@@ -1,4 +1,8 @@
-"""Reads one sheet of an Excel workbook as rows of strings."""
+"""Reads one sheet of an Excel workbook as rows of strings.
+
+In read-only mode, openpyxl tells nothing of merged cells and hidden rows, and pads each row up to its last formatted
+cell. So this module uses the parser behind that mode.
+"""
 
 from __future__ import annotations
 
@@ -6,67 +10,110 @@ import io
 import re
 import warnings
 import zipfile
+from bisect import bisect_left
 from collections.abc import Iterator
 from contextlib import closing
 from datetime import date, datetime, time
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from openpyxl import load_workbook
+from openpyxl.cell.read_only import ReadOnlyCell
+from openpyxl.worksheet._reader import FORMULA_TAG, WorkSheetParser
 
 from ..errors import InvalidArgument
+from .csv_rows import Line
+from .numerals import Number
+from .spreadsheet import Text
 
 UNPACKED_MAX: Final = 2 << 30
+# A program that writes formulas without calculating them asks the spreadsheet to do so. XlsxWriter then stores 0.
+UNCALCULATED: Final = re.compile(rb"""fullCalcOnLoad=["'](1|true)""")
 
-Rows = list[tuple[int, list[str]]]
+
+class Sheet(NamedTuple):
+    """The rows that are not empty, with a cell for each of the sheet's `columns` that has contents."""
+
+    name: str
+    lines: list[Line]
+    columns: list[int]
+    merged: list[Any]
+    hidden: list[int]
+
+    def fill_merged(self, header: Line) -> None:
+        """Copy the value of each merged cell below the header into the rows and columns that the cell spans."""
+        for area in self.merged:
+            first, end = (bisect_left(self.lines, (number,)) for number in (area.min_row, area.max_row + 1))
+            places = range(bisect_left(self.columns, area.min_col), bisect_left(self.columns, area.max_col + 1))
+            if area.min_row <= header.number or first == end or not places:
+                continue
+            named = [place for place in places if header.cells[place] or place == places[0]]
+            value = self.lines[first].cells[places[0]]
+            if value and len(named) > 1 and len(named) >= sum(map(bool, header.cells)):
+                raise InvalidArgument(
+                    f"{self.name}: the merged cell {area.coord} spans all columns, as a heading or a footnote does",
+                    "delete its row",
+                )
+            for line in self.lines[first:end]:
+                for place in named:
+                    line.cells[place] = value
 
 
-def read_sheet(data: bytes, name: str, sheet: str | None) -> tuple[Rows, set[tuple[int, int]]]:
-    """Return the numbered rows of a sheet, and the row number and column index of each cell that holds text.
-
-    Without `sheet`, only one visible sheet may have contents. Raises InvalidArgument.
-    """
+def read_sheet(data: bytes, name: str, sheet: str | None) -> Sheet:
+    """Read a sheet. Without `sheet`, only one visible sheet may have contents. Raises InvalidArgument."""
     try:
-        if sum(each.file_size for each in zipfile.ZipFile(io.BytesIO(data)).infolist()) > UNPACKED_MAX:
+        archive = zipfile.ZipFile(io.BytesIO(data))
+        if sum(each.file_size for each in archive.infolist()) > UNPACKED_MAX:
             raise InvalidArgument(
                 f"{name} unpacks to more than {UNPACKED_MAX >> 30} GiB", "split it into several files"
             )
-        with warnings.catch_warnings(action="ignore", category=UserWarning):  # These concern styles and extensions.
-            return _read(data, name, sheet)
+        books = [each for each in archive.namelist() if each.endswith("workbook.xml")]
+        is_calculated = not any(UNCALCULATED.search(archive.read(each)) for each in books)
+        with (
+            warnings.catch_warnings(action="ignore", category=UserWarning),  # These concern styles and extensions.
+            closing(load_workbook(io.BytesIO(data), read_only=True, data_only=True)) as book,
+        ):
+            return _read(_Parser(_sheet(book, name, sheet)), name, is_calculated)
     except InvalidArgument:
         raise
     except Exception as error:  # openpyxl passes on whatever its ZIP and XML parsers raise.
         raise InvalidArgument(f"{name} is not a readable Excel workbook: {error}", "save it as .xlsx or CSV") from error
 
 
-def _read(data: bytes, name: str, wanted: str | None) -> tuple[Rows, set[tuple[int, int]]]:
-    rows: Rows = []
-    texts: set[tuple[int, int]] = set()
-    empty: set[tuple[int, int]] = set()
-    with closing(load_workbook(io.BytesIO(data), read_only=True, data_only=True)) as book:
-        sheet = _sheet(book, name, wanted)
-        for cells in _rows(sheet):
-            row = [""] * cells[-1].column
-            for cell in cells:
-                if cell.data_type == "e":
-                    raise InvalidArgument(f"{name}, cell {cell.coordinate} is {cell.value}", "fix or empty the cell")
-                row[cell.column - 1] = _text(cell.value)
-                if type(cell.value) is int and cell.value >= 0 and re.fullmatch("00+", cell.number_format or ""):
-                    row[cell.column - 1] = str(cell.value).zfill(len(cell.number_format))  # The sheet shows 007.
-                if isinstance(cell.value, str):
-                    texts.add((cell.row, cell.column - 1))
-                elif cell.value is None and cell.data_type != "str":  # "str" marks a formula whose result is "".
-                    empty.add((cell.row, cell.column))
-            rows.append((cells[0].row, row))
-    if empty:
-        _check_formulas(data, name, sheet.title, empty)
-    width = max((len(row) for _, row in rows), default=0)
-    return [(number, row + [""] * (width - len(row))) for number, row in rows], texts
+class _Parser(WorkSheetParser):  # type: ignore[misc]
+    def __init__(self, sheet: Any) -> None:
+        book, self._sheet = sheet.parent, sheet
+        super().__init__(
+            sheet._get_source(), sheet._shared_strings, True, book.epoch, book._date_formats, book._timedelta_formats
+        )
+
+    def parse_cell(self, element: Any) -> tuple[Any, bool]:
+        return ReadOnlyCell(self._sheet, **super().parse_cell(element)), element.find(FORMULA_TAG) is not None
+
+    def rows(self) -> Iterator[tuple[int, list[tuple[Any, bool]]]]:
+        """Yield the number of each row, and the cells that the file has for it, each with whether it is a formula."""
+        with self.source:
+            yield from self.parse()
 
 
-def _rows(sheet: Any) -> Iterator[list[Any]]:
-    """Yield the cells that the file has for each row."""
-    sheet.reset_dimensions()  # Some programs store a wrong size, which would hide rows.
-    return filter(None, ([cell for cell in row if hasattr(cell, "column")] for row in sheet.iter_rows()))
+def _read(parser: _Parser, name: str, is_calculated: bool) -> Sheet:
+    rows, hidden = list[tuple[int, dict[int, str]]](), list[int]()
+    for number, cells in parser.rows():
+        for cell, is_formula in cells:
+            if cell.data_type == "e":
+                raise InvalidArgument(f"{name}, cell {cell.coordinate} is {cell.value}", "fix or empty the cell")
+            is_empty = cell.value is None and cell.data_type != "str"  # "str" marks a formula whose result is "".
+            if is_formula and (is_empty or (not is_calculated and type(cell.value) is int and not cell.value)):
+                raise InvalidArgument(
+                    f"{name}, cell {cell.coordinate} has a formula without a result",
+                    "open the file in a spreadsheet, recalculate it, and save it again",
+                )
+        is_hidden = parser.row_dimensions.pop(str(number), {}).get("hidden") in ("1", "true")
+        if row := {cell.column: text for cell, _ in cells if (text := _text(cell))}:
+            rows.append((number, row))
+            hidden += [number] * is_hidden
+    columns = sorted({column for _, row in rows for column in row})
+    lines = [Line(number, [row.get(column, "") for column in columns]) for number, row in rows]
+    return Sheet(name, lines, columns, [*parser.merged_cells.mergeCell] if parser.merged_cells else [], hidden)
 
 
 def _sheet(book: Any, name: str, wanted: str | None) -> Any:
@@ -77,7 +124,8 @@ def _sheet(book: Any, name: str, wanted: str | None) -> Any:
     used = [
         sheet
         for sheet in book.worksheets
-        if sheet.sheet_state == "visible" and any(cell.value is not None for row in _rows(sheet) for cell in row)
+        if sheet.sheet_state == "visible"
+        and any(cell.value is not None for _, row in _Parser(sheet).rows() for cell, _ in row)
     ]
     if len(used) > 1:
         raise InvalidArgument(
@@ -87,20 +135,14 @@ def _sheet(book: Any, name: str, wanted: str | None) -> Any:
     return (used or book.worksheets)[0]
 
 
-def _check_formulas(data: bytes, name: str, title: str, empty: set[tuple[int, int]]) -> None:
-    """Raise InvalidArgument if a cell that looks empty has a formula that no spreadsheet has calculated."""
-    with closing(load_workbook(io.BytesIO(data), read_only=True)) as book:
-        for cell in (cell for row in _rows(book[title]) for cell in row):
-            if cell.data_type == "f" and (cell.row, cell.column) in empty:
-                raise InvalidArgument(
-                    f"{name}, cell {cell.coordinate} has a formula without a result",
-                    "open the file in a spreadsheet, and save it again",
-                )
-
-
-def _text(value: Any) -> str:
+def _text(cell: Any) -> str:
+    value = cell.value
+    if type(value) is int and value >= 0 and re.fullmatch("00+", cell.number_format or ""):
+        return str(value).zfill(len(cell.number_format))  # The sheet shows 007.
+    if type(value) in (int, float):
+        return Number(value)
     if isinstance(value, datetime) and value.time() == time():
         value = value.date()
     if isinstance(value, (date, time)):
         return value.isoformat()
-    return "" if value is None else str(value).strip()
+    return "" if value is None else Text(value.strip()) if isinstance(value, str) else str(value)

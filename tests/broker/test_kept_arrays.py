@@ -152,3 +152,29 @@ def test_only_the_latest_unfinished_job_of_a_call_has_saved_values(world, ana, h
     assert state.saved_value(state.queues["jobs"], 1, "") == (b"7" if how == "continue" else None)
     work(ana)
     assert state.tables["penstock.saved"].rows == 0
+
+
+def statuses(world):
+    outcomes = world.node.context.state.queues["jobs"].outcomes.between(0)
+    return [it.status for it in outcomes for _ in range(it.count)]
+
+
+@pytest.mark.parametrize("clean", [False, True])
+def test_an_array_stops_at_its_limit_of_dead_jobs_and_other_jobs_stay(world, ana, clean):
+    submit(ana, 6, array=True), submit(ana, 1)
+    work(ana, op="reject")
+    assert ana.do("job_keep", queue="jobs", jobs=[[0, 6]], max_dead=2).status == "ok"
+    work(ana)
+    world.restart(clean)
+    bob = Client(world, "bob")
+    pulled = bob.pull("jobs", 2)
+    assert bob.do("reject", lease=pulled.ok["lease"], ranges=[[2, 1]]).status == "ok"
+    assert statuses(world) == ["dead", "done", "dead", "cancelled", "cancelled", "cancelled"]
+    assert bob.pull("jobs", 5).offsets == [6]
+
+
+def test_an_array_that_is_over_its_limit_already_stops_at_once(world, ana):
+    submit(ana, 3)
+    work(ana, 2, "reject")
+    assert ana.do("job_keep", queue="jobs", jobs=[[0, 3]], max_dead=1).status == "ok"
+    assert statuses(world) == ["dead", "dead", "cancelled"]

@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 from kit.command_line import run_command
+from kit.desk import desk, shared_daemon  # noqa: F401
 
 from penstock.cli.common.options import Options
 from penstock.cli.local.private_daemon import PrivateDaemon

@@ -2,10 +2,14 @@
 
 import io
 import json
+import math
+import re
+from contextlib import nullcontext
 from datetime import date, datetime
 from decimal import Decimal
 from pathlib import Path
 from typing import Literal
+from zipfile import ZipFile
 
 import pytest
 from click.testing import CliRunner
@@ -18,6 +22,7 @@ from penstock.cli.jobs.run import run
 from penstock.cli.jobs.submit import submit
 from penstock.compute.tasks.signature import Signature
 from penstock.peers.errors import InvalidArgument
+from penstock.peers.texts.table_file import read_table
 
 JOBS = [{"sample": "007", "sigma": 0.1, "paths": 1000}, {"sample": "Ä 2", "sigma": 1250.5, "paths": 20}]
 FILES = {
@@ -138,18 +143,19 @@ def test_a_column_that_the_task_does_not_take_can_be_a_label(read):
 def test_a_dry_run_prints_the_first_jobs_without_a_broker():
     table = "x;name\n" + "".join(f"{n},50;a b\n" for n in range(12))
     printed = CliRunner().invoke(submit, ["q", '{"seed": 1}', "--from", "-", "--dry-run"], table, obj=Options()).output
-    assert printed.splitlines()[9:] == [
+    assert "'0,50' as 0.50 in 'x'" in printed.splitlines()[0]
+    assert printed.splitlines()[10:] == [
         '{"arguments": {"seed": 1, "x": 9.5, "name": "a b"}}',
         "12 jobs would be submitted",
     ]
     printed = (
         CliRunner().invoke(run, ["--from", "-", "--dry-run", "./s", "-x{x}", "{name}"], table, obj=Options()).output
     )
-    assert printed.splitlines()[0] == "./s -x0.50 'a b'"
+    assert printed.splitlines()[1] == "./s -x0.50 'a b'"
 
 
 def expanded(*command):
-    return [*commands_for_lists(*split_lists(command))]
+    return [*commands_for_lists(*split_lists(command, None), print)]
 
 
 def test_placeholders_are_those_of_gnu_parallel():
@@ -158,13 +164,13 @@ def test_placeholders_are_those_of_gnu_parallel():
         "x", name, "a.d/b c;$(x){}.tar", "b c;$(x){}.tar.gz", "a.d", "b c;$(x){}.tar", "1", "${}", "{print $1}", "a{2}"
     ]]  # fmt: skip
     assert expanded("x", "{2}-{1.}", ":::", "a.c", "b", ":::", "1") == [["x", "1-a"], ["x", "1-b"]]
-    assert [*commands_for_lists(["gzip"], [["a"]])] == [["gzip", "a"]]
+    assert [*commands_for_lists(["gzip"], [["a"]], print)] == [["gzip", "a"]]
     assert [*listed_in(io.BytesIO(b"a\nb\0c\0"), "list", True)] == ["a\nb", "c"]
 
 
 @pytest.mark.parametrize("command", [["parallel", "gzip", "{}", ":::", "a"], ["echo", ":::"], ["find", "-exec", "{}"]])
 def test_commands_of_earlier_releases_stay_literal(command):
-    assert split_lists(command) == (command, [])
+    assert split_lists(command, None) == (command, [])
 
 
 @pytest.mark.parametrize(
@@ -172,6 +178,7 @@ def test_commands_of_earlier_releases_stay_literal(command):
     [
         ["sh", "-c", "gzip {}"], ["nice", "/bin/bash", "-euo", "pipefail", "-c", "cat '{}'"], ["bash", "-lc", "{}"],
         ["python3.12", "-c", "open('{}')"], ["Rscript", "-e", "f('{.}')"], ["ssh", "host", "gzip", "{}"],
+        ["timeout", "5", "ssh", "host", "gzip", "{}"], ["sudo", "-E", "ssh", "host", "{}"], ["nice", "watch", "{}"],
     ],
 )  # fmt: skip
 def test_a_file_name_is_never_run_as_code(words):
@@ -179,14 +186,24 @@ def test_a_file_name_is_never_run_as_code(words):
         expanded(*words, ":::", "a")
 
 
-@pytest.mark.parametrize("words", [["sh", "-c", 'cat "$1"', "sh"], ["bash", "run.sh", "-c"], ["gcc", "-c"]])
+@pytest.mark.parametrize(
+    "words",
+    [
+        ["sh", "-c", 'cat "$1"', "sh"],
+        ["bash", "run.sh", "-c"],
+        ["gcc", "-c"],
+        ["run", "--mode", "eval"],
+        ["npm", "run", "watch"],
+        ["rsync", "-e", "ssh"],
+    ],
+)
 def test_a_file_name_may_follow_a_script(words):
     assert expanded(*words, "{}", ":::", "a") == [[*words, "a"]]
 
 
 def test_columns_are_filled_in_and_other_braces_stay():
     words = ["awk", "{print}", "${sigma}", "s={sigma}", "{{sigma}}"]
-    check_columns(words, ["sigma"])
+    check_columns(words, ["sigma"], pytest.fail)
     assert command_for_row(words, {"sigma": "1"}) == ["awk", "{print}", "${sigma}", "s=1", "{sigma}"]
     for wrong, said in (
         (["s", "{sigm}"], "the columns are sigma"),
@@ -194,7 +211,7 @@ def test_columns_are_filled_in_and_other_braces_stay():
         (["sh", "-c", "{sigma}"], "code"),
     ):
         with pytest.raises(InvalidArgument, match=said):
-            check_columns(wrong, ["sigma"])
+            check_columns(wrong, ["sigma"], pytest.fail)
 
 
 def test_the_values_of_a_data_frame_or_json_get_the_annotated_types():
@@ -236,3 +253,130 @@ def test_a_row_that_equals_the_header_is_never_dropped_silently(read, capsys, te
 def test_a_quoted_string_keeps_its_spaces(read):
     rows = read('glue,n,name\n", "," 1 ",a \n" ",2,"say ""b"" "\n"x\ny ",3, c\n')
     assert [[*row.values()] for row in rows] == [[", ", 1, "a"], [" ", 2, 'say "b" '], ["x\ny ", 3, "c"]]
+
+
+@pytest.mark.parametrize(
+    ("text", "values", "note"),
+    [
+        ('x,y\n"128,256",0.5\n', [128256], "'128,256' as 128256 in 'x'; --type x=str"),
+        ("x,y\n128 128 128,1\n", [128128128], "as 128128128 in 'x'"),
+        ("x\ty\n0,1\ta\n", [0.1], "'0,1' as 0.1 in 'x'"),
+        ("x,y\n192.168.100.101,1\n", ["192.168.100.101"], ""),
+        ("x,y\n10³,1\n①,2\n1234 567,3\n1e999,4\n", ["10³", "①", "1234 567", "1e999"], ""),
+        ("x,y\n+4917612345678,1\n", ["+4917612345678"], ""),
+        ("x,y\n3.9,1\n3.10,2\n", [3.9, 3.1], "'3.10', which is read as the number 3.1"),
+        ("x,y\nFALSE,1\nNA,2\nTRUE,3\n", [False, None, True], ""),
+        ("x,y\n1,1\nNA,2\n-Inf,3\n", [1.0, None, -math.inf], ""),
+        ("x,y\nDE,1\nNA,2\n", ["DE", "NA"], ""),
+        ("x,y\nNA,1\n", ["NA"], ""),
+        ("x,y\nfalse,1\nauto,2\n", ["false", "auto"], "is passed as a string"),
+        ("x,y\n1234567890123456789,1\n7,2\n", [1234567890123456789, 7], "is read as the number"),
+        ("x,y\n9007199254740993,1\n0.5,2\n", [9007199254740993, 0.5], ""),
+        (",x\n2,a\n0,b\n1,c\n", ["a", "b", "c"], "skipped as an index"),
+        ('"","x"\n"Mazda",1\n', [1], "skipped as an index"),
+        ('"x" "y"\n"1" 4 "a b"\n', [4], "skipped as an index"),
+        ("x,n,y\nmax,100,0.1\nmin,100,0.3\nmean,100,0.2\n", ["max", "min", "mean"], "so it gives a job"),
+        ("x,n,y\na,100,0.1\nb,100,0.3\nmean,100,0.9\n", ["a", "b", "mean"], "so it gives a job"),
+        ("x,y\na,1\nb,3\nTotal,4\nMean,2\n", ["a", "b"], "line 5 of"),
+        ("\ufeffid,status,x\r\nq/0,done,'007\r\nq/1,done,''a\r\n", ["007", "'a"], ""),
+        ("x,y\n'007,1\n", ["'007"], "keeps its apostrophe"),
+        ("\ufeffx,y\na,1\n\ufeffx,y\nb,2\n", ["a", "b"], "repeats its header in line 3"),
+        ("\ufeffx\na\n\ufeffx\nb\n", ["a", "b"], "repeats its header in line 3"),
+        ("x,y\na,1\n# later\n# soon,\nb,2\n", ["a", "b"], "has a comment in line 3"),
+        ("x,y\n#ff0000,1\n#00ff00,2\n", ["#ff0000", "#00ff00"], ""),
+        ("x,y\nred,1\n#00ff00,2\n", ["red", "#00ff00"], "starts with #"),
+        ("#x\tsite\n#q2:types\tcategorical\nA\tgut\nB\tskin\n", ["A", "B"], "has a comment in line 2"),
+        ("x,y\na,1\nb,\n", ["a", "b"], "has only its first cell"),
+        ('x\ty\n"big" one\t1\n', ['"big" one'], ""),
+        pytest.param("x,y\n" + "a" * 200_000 + ",1\n", ["a" * 200_000], "", id="a long cell"),
+    ],
+)
+def test_a_cell_keeps_its_value_or_the_user_is_told(read, capsys, text, values, note):
+    assert repr([row.get("x") for row in read(text)]) == repr(values)
+    said = capsys.readouterr().err
+    assert note in said if note else not said
+
+
+@pytest.mark.parametrize(
+    ("text", "cause"),
+    [
+        ("x,y\n1,1\n#2,2\n", "line 3 starts with '#2', so it could be a comment"),
+        ("x,y\na,1\n* measured twice,\n", "line 3 looks like a footnote"),
+        ("x,y\na,1\n\nAll values were measured twice,\n", "line 4 looks like a footnote"),
+        ("x y\n1 2\n", "separated by spaces.*--delimiter"),
+        ("x,y\na,b\ny,x\nc,d\n", "line 3 repeats the header with its columns in another order"),
+        ("# x,y\na,b\nc,d\n", "could be a comment or the header"),
+        ("n,x\n1,FALSE\n2,#N/A\n", "'#N/A'"),
+    ],
+)
+def test_a_row_with_two_readings_is_refused(read, text, cause):
+    with pytest.raises(InvalidArgument, match=cause):
+        read(text)
+
+
+def test_columns_may_be_aligned_with_spaces(read):
+    assert read("  x    y\n  1  2.5\n 10    3\n", delimiter=" ") == [{"x": 1, "y": 2.5}, {"x": 10, "y": 3.0}]
+
+
+def test_a_label_is_a_number_only_if_that_gives_its_text_back(read):
+    rows = read("a,b,c,x\n1.1,0.5,5%,1\n1.10,2,1E5,2\n", labels=["a", "b", "c"])
+    assert repr([[*labels.values()] for _, labels in rows]) == repr([["1.1", 0.5, "5%"], ["1.10", 2, "1E5"]])
+
+
+def test_the_columns_of_a_command_come_back_as_typed(tmp_path):
+    (tmp_path / "p.csv").write_text("version,n\n3.10,1\n3.9,NA\n")
+    rows = Source(str(tmp_path / "p.csv"), None, None, None, None, (), False).words()
+    assert [row[1:] for row in rows] == [
+        ({"version": "3.10", "n": "1"}, {"version": "3.10", "n": 1}),
+        ({"version": "3.9", "n": "NA"}, {"version": "3.9"}),
+    ]
+
+
+def test_a_workbook_gives_what_its_sheet_shows(read, capsys):
+    book = workbook(["Study"], ["model", "mass", "volume"], ["tree", 1.125, "0,5"], [None, 2.375, 1])
+    book.active.merge_cells("A1:C1")
+    book.active.merge_cells("A3:A4")
+    book.active.row_dimensions[4].hidden = True
+    book.active["XFD3"].number_format = "0.00"
+    jobs = [{"model": "tree", "mass": 1.125, "volume": 0.5}, {"model": "tree", "mass": 2.375, "volume": 1.0}]
+    assert read(book, name="p.xlsx") == jobs
+    assert "hides line 4" in capsys.readouterr().err
+    book.active["A5"] = "Second series"
+    book.active.merge_cells("A5:C5")
+    with pytest.raises(InvalidArgument, match="A5:C5 spans all columns"):
+        read(book, name="p.xlsx")
+
+
+def test_the_zero_that_stands_for_an_uncalculated_formula_is_refused(tmp_path):
+    workbook(["a", "b"], [1, "=A2*2"]).save(tmp_path / "made.xlsx")
+    for wish, is_refused in (b"fullCalcOnLoad", True), (b"calcOnSave", False):
+        with ZipFile(tmp_path / "made.xlsx") as made, ZipFile(path := tmp_path / "p.xlsx", "w") as changed:
+            for name in made.namelist():
+                data = re.sub(rb"</f><v ?(/>|></v>)", b"</f><v>0</v>", made.read(name))
+                changed.writestr(name, data.replace(b"fullCalcOnLoad", wish))
+        with pytest.raises(InvalidArgument, match="B2 has a formula") if is_refused else nullcontext():
+            assert [*read_table(path).lines] == [(2, ["1", "0"])]
+
+
+@pytest.mark.parametrize(
+    ("words", "command", "warning"),
+    [
+        ("grep -E a{1} {}", "grep -E a{1} d/f.c", "'a{1}' is passed as it is"),
+        ("grep -E a{2} {}", "grep -E a{2} d/f.c", ""),
+        ("grep -E a{1}", "grep -E a{1} d/f.c", "'a{1}' is passed as it is"),
+        ("cp {1} x{1}", "cp d/f.c xd/f.c", ""),
+        ("cp {} {1.}", "cp d/f.c d/f", ""),
+        ("run {%} {}", "run {%} d/f.c", "--gpus 1"),
+        ("run {#}", "run 1 d/f.c", "is appended"),
+    ],
+)
+def test_a_placeholder_that_differs_from_gnu_parallel_gets_a_warning(capsys, words, command, warning):
+    assert expanded(*words.split(), ":::", "d/f.c") == [command.split()]
+    said = capsys.readouterr().out
+    assert warning in said if warning else not said
+
+
+def test_a_column_that_is_spelled_differently_gets_a_warning():
+    said = []
+    check_columns(["train", "{n}", "{learning-rate}"], ["n", "learning_rate"], said.append)
+    assert said == ["{learning-rate} is passed as it is; for the column, write {learning_rate}"]

@@ -1,0 +1,12 @@
+"""`penstock job run --local`, which starts a private broker and a pool for each batch of commands."""
+
+from __future__ import annotations
+
+from penstock.cli.local.processes import PENSTOCK
+
+from .measure import WORKERS, Metrics, Sizes
+from .xargs import measure_program
+
+
+def measure(sizes: Sizes) -> Metrics:
+    return measure_program([*PENSTOCK, "job", "run", "--local", "-j", str(WORKERS)], sizes)

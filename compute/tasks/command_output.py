@@ -1,0 +1,121 @@
+"""Collects what a command prints: for the job's log, as an excerpt for its result, and on request as a whole."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from tempfile import TemporaryFile
+from typing import IO, Any, Final
+
+from ...client.jobs.commands import WHOLE_OUTPUT, check_of, is_excerpt
+from ...peers.errors import PenstockError
+from ...peers.large_values import PART_BYTES, InPieces, pack_stub
+from ...peers.limits import SAVED_BYTES
+from ...peers.values import pack
+from ..protocol.job_errors import OUTPUT_MAX
+from .job_metadata import JobMetadata
+from .progress import LINE_MAX
+from .saved_values import JobOrigin
+
+KEPT_BYTES: Final = 30_000  # The bytes of an excerpt that come from the start, and again from the end.
+PATIENCE_S: Final = 60.0  # How long storing an output may take, apart from the time for its size.
+SLOW_BYTES_PER_S: Final = 1 << 20
+
+
+class Output:
+    """A collector for a command's stdout or stderr. It passes complete lines to `log`, and keeps the start and end.
+
+    With `keeps_all`, output that does not fit into the excerpt goes to a temporary file.
+    """
+
+    def __init__(self, log: Callable[[str], None], keeps_all: bool) -> None:
+        self._log, self._keeps_all = log, keeps_all
+        self._first = self._last = self._line = b""
+        self._size = 0
+        self._file: IO[bytes] | None = None
+        self._lost = ""  # why the file is incomplete
+
+    def add(self, data: bytes) -> None:
+        """Append a chunk of output. Pass `b""` at EOF to flush the last line."""
+        self._size += len(data)
+        if self._keeps_all and self._size > 2 * KEPT_BYTES and not self._lost:
+            self._spool(data)
+        free_bytes = KEPT_BYTES - len(self._first)
+        self._first += data[:free_bytes]
+        self._last = (self._last + data[free_bytes:])[-KEPT_BYTES:]
+        self._line += data
+        end = max(self._line.rfind(b"\n"), self._line.rfind(b"\r")) + 1  # progress bars use only \r
+        if not data or len(self._line) - end > LINE_MAX:
+            end = len(self._line)
+        lines, self._line = self._line[:end], self._line[end:]
+        if lines:
+            self._log(lines.decode(errors="replace"))
+
+    def _spool(self, data: bytes) -> None:
+        try:
+            if self._file is None:
+                self._file, data = TemporaryFile(), self._first + self._last + data  # noqa: SIM115  # see `close`
+            self._file.write(data)
+            self._file.flush()
+        except OSError as error:
+            self._lost = f"the pool could not write it to its temporary directory: {error.strerror}"
+            self.close()
+
+    @property
+    def text(self) -> str:
+        left_out = self._size - len(self._first) - len(self._last)
+        if not left_out:
+            return (self._first + self._last).decode(errors="replace")
+        first, last = (part.decode(errors="ignore") for part in (self._first, self._last))
+        return f"{first}\n... {left_out} bytes left out ...\n{last}"
+
+    def save(self, stream: str, origin: JobOrigin, job: JobMetadata, has_failed: bool, end_s: float) -> None:
+        """Save the whole output with the job, unless its result or error will have it. Give up at the time `end_s`.
+
+        A failure must not fail the job. The reader reports it, with the reason if that could be saved.
+        """
+        if not self._keeps_all or not (is_excerpt(self.text) or (has_failed and self._size > OUTPUT_MAX)):
+            return
+        from ...client.connection.operations import save_value  # Imported late to keep startup fast.
+        from ...client.connection.steps import Deadline, within
+        from ...client.large.files import files_of
+        from ...client.large.stubs import least_spread
+        from .large_results import stored
+
+        end_s = min(end_s, time.monotonic() + PATIENCE_S + self._size / SLOW_BYTES_PER_S)
+        blocks: Any = [self._first + self._last] if self._file is None else _Blocks(self._file, self._size)
+        with suppress(PenstockError):
+            connection = origin.connected(min(PATIENCE_S, max(0.1, end_s - time.monotonic())))._connection
+            head, value = b"\x92" + pack(check_of(self.text)), None
+            try:
+                if not self._lost and self._size < min(SAVED_BYTES, least_spread(connection)) - len(head) - 5:
+                    value = head + pack(b"".join(blocks))
+                elif not self._lost:
+                    steps = stored(connection, job, blocks, self._size, files_of(connection))
+                    ref = connection.run(within(Deadline(max(0.0, end_s - time.monotonic() - 1)), steps))
+                    value = pack_stub([head + InPieces.of_size(self._size), ref])
+            except (PenstockError, OSError) as error:
+                self._lost = str(error)
+            name = WHOLE_OUTPUT + stream
+            saving = save_value(job.queue, job.offset, job.lease, name, value or head + pack(self._lost))
+            connection.run(within(Deadline(max(0.1, end_s - time.monotonic())), saving))
+
+    def close(self) -> None:
+        if self._file is not None:
+            with suppress(OSError):  # `_spool` has noted the same error.
+                self._file.close()
+
+
+class _Blocks(Sequence[bytes]):
+    """The contents of a file, which are read block by block."""
+
+    def __init__(self, file: IO[bytes], size: int) -> None:
+        self._descriptor, self._starts = file.fileno(), range(0, size, PART_BYTES)
+
+    def __len__(self) -> int:
+        return len(self._starts)
+
+    def __getitem__(self, index: Any) -> Any:
+        return os.pread(self._descriptor, PART_BYTES, self._starts[index])

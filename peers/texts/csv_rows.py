@@ -1,0 +1,135 @@
+"""Splits a CSV file into rows of strings, and guesses its delimiter.
+
+The file stays in memory as bytes, and is parsed again for each pass, because its cells would take twenty times as much.
+"""
+
+from __future__ import annotations
+
+import csv
+import io
+import re
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+from ..errors import InvalidArgument
+from .decoding import WIDE, text_of
+from .numerals import is_number
+
+DELIMITERS: Final = (";", "\t", ",")
+# The delimiter for a file with a single column. It is a control character that does not occur in the data.
+NOTHING: Final = "\x1f"
+SAMPLE_CHARS: Final = 20_000  # The number of characters from which the delimiter is guessed.
+SAYS: Final = re.compile(r"sep=(.)\r?\n")  # The optional first line with which Excel declares the delimiter.
+OF_WRITE_TABLE: Final = re.compile(r'"[^"]*"( "[^"]*")+\s*')  # The header that R's write.table writes by default.
+BOM: Final = "\ufeff"
+CELL_CHARS_MAX: Final = 2**31 - 1
+
+
+class Line(NamedTuple):
+    """The cells of a row, and its line number in the file."""
+
+    number: int
+    cells: list[str]
+
+
+class Padded(str):
+    """A cell that had spaces at its ends inside quotation marks. `whole` is the string with those spaces."""
+
+    whole: str
+
+
+class CsvRows:
+    """The rows of a CSV file that are not empty. Cells have no spaces around them. Raises InvalidArgument.
+
+    `starts` has the numbers of the lines that start with a byte order mark, and so were the first line of a file.
+    `quoted` has the numbers of the first lines that start with a quotation mark.
+    """
+
+    def __init__(self, data: bytes, name: str, delimiter: str | None) -> None:
+        self._data, self._name = data, name
+        self._encoding = "utf-16" if data.startswith(WIDE) else "utf-8"
+        self.starts, self.quoted = set[int](), set[int]()
+        csv.field_size_limit(max(CELL_CHARS_MAX, csv.field_size_limit()))
+        try:
+            with self._opened() as file:
+                sample = part = file.read(SAMPLE_CHARS)
+                while part and "\0" not in part:
+                    part = file.read(1 << 20)
+        except UnicodeError:
+            part = "\0"
+        if part:
+            text_of(data, name)  # This raises the error, with its line number.
+        said = SAYS.match(sample := sample.removeprefix(BOM))
+        self._has_sep = said is not None
+        self.delimiter = delimiter or (_delimiter(sample) if said is None else said[1])
+        between = re.escape(self.delimiter)
+        space = "" if self.delimiter == " " else rf"[^\S\r\n{between}]*+"
+        quoted = rf'{space and " *+"}"((?:[^"]++|"")*+)"{space}(?={between}|[\r\n]*\Z)'
+        field = rf'(?:{quoted}|(?! *")[^{between}]*+)' if space else rf'(?:{quoted}|(?!")[^ ]*+)'
+        self._well_formed = re.compile(rf"{field}(?:{between}{field})*+[\r\n]*")
+        self._fields = re.compile(rf"(?:\A|{between})(?:{quoted}|([^{between}]*+))")
+
+    def _opened(self) -> io.TextIOWrapper:
+        return io.TextIOWrapper(io.BytesIO(self._data), self._encoding, newline="")
+
+    def __iter__(self) -> Iterator[Line]:
+        written: list[str] = []
+
+        def lines() -> Iterator[str]:
+            for number, line in enumerate(self._opened(), 1):
+                if line[0] == BOM and not written:
+                    self.starts.add(number)
+                    line = line.lstrip(BOM)
+                written.append(line)
+                yield line
+
+        rows, start = csv.reader(lines(), delimiter=self.delimiter, skipinitialspace=self.delimiter != " "), 1
+        for row in rows:
+            cells = [*map(str.strip, row)]
+            if '"' in written[0]:
+                cells = self._quoted(start, written, row, cells)
+            if any(cells) and not (start == 1 and self._has_sep):
+                yield Line(start, cells)
+            start = rows.line_num + 1
+            written.clear()
+
+    def _quoted(self, number: int, written: list[str], row: list[str], cells: list[str]) -> list[str]:
+        """Correct the cells of a row that has quotation marks, of which the csv module drops some silently."""
+        raw = "".join(written)
+        if number < SAMPLE_CHARS and raw[0] == '"':
+            self.quoted.add(number)
+        if not self._well_formed.fullmatch(raw):
+            if len(written) > 1:
+                raise InvalidArgument(
+                    f"{self._name}, line {number}: a quotation mark is not closed",
+                    'write a " within a cell as "", in a quoted cell',
+                )
+            return [(plain or inner.replace('""', '"')).strip() for inner, plain in self._fields.findall(raw)]
+        for place, cell in enumerate(row if cells != row else ()):
+            if cell != cells[place] and '"{}"'.format(cell.replace('"', '""')) in raw:
+                cells[place] = padded = Padded(cells[place])
+                padded.whole = cell
+        return cells
+
+
+def _delimiter(text: str) -> str:
+    """Guess the delimiter: the candidate that splits the most lines into the same number of cells."""
+    sample = [line for line in io.StringIO(text, newline="") if line.strip()]
+    sample = [line for line in sample if not line.startswith("#")] or sample
+    if sample and OF_WRITE_TABLE.fullmatch(sample[0]):
+        return " "
+    best, most = NOTHING, 0
+    for delimiter in (*DELIMITERS, "|"):
+        widths: list[int] = []
+        with suppress(csv.Error):  # Reading the whole file reports the error with its line.
+            widths += map(len, csv.reader(sample, delimiter=delimiter))
+        count = max((count for width, count in Counter(widths).items() if width > 1), default=0)
+        splits_all = count == len(widths)
+        if count > most and (splits_all or (delimiter != "|" and (2 * count >= len(widths) or widths[0] > 1))):
+            best, most = delimiter, count
+    # Commas do not separate columns if the file has one column with decimal commas, as in "EUR", "1,08", "1,09".
+    if best == "," and "," not in sample[0] and all(is_number(line.strip()) for line in sample[1:-1] or sample[1:]):
+        return NOTHING
+    return best
