@@ -150,7 +150,7 @@ class Cells:
                 f"{shown(text)} as {plain_number(text, self.mark)} in {table.header.cells[at]!r}"
                 for _, at, text in changed
             )
-            self.notes.append(f"{table.name} is read with {', '.join(readings)}; {self._keeps(changed[0][1])}")
+            self.notes.append(f"reading {', '.join(readings)}; {self._keeps(changed[0][1])}")
 
     def _survey(self, places: Sequence[int]) -> None:
         columns = [(place, self._first[place], set[tuple[str, ...]]()) for place in places]
@@ -165,7 +165,7 @@ class Cells:
         return self._first[place].get(trait) or self._first[place].get(self.mark + trait)
 
     def _keeps(self, place: int) -> str:
-        return f"--type {_word(self._table.header.cells[place] + '=str')} passes that column as typed"
+        return f"--type {_word(self._table.header.cells[place] + '=str')} keeps the text"
 
     def _note(self, cell: Cell, text: str) -> None:
         self.notes.append(f"{self._table.where(*cell[:2])} has {shown(cell[2])}, {text}")

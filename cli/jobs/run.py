@@ -81,7 +81,7 @@ def variable(value: str) -> tuple[str, str]:
 @click.option("--keep-output", is_flag=True, help="Keep the whole output for `job result --output`, as --wait does.")
 @click.option("--local", is_flag=True, help="Run the commands on this machine without a broker, and wait for them.")
 @click.option(
-    "-j", "workers", type=click.IntRange(1), metavar="N",
+    "-j", "--jobs", "workers", type=click.IntRange(1), metavar="N",
     help="With --local, run N commands at once.  [default: the number of cores]",
 )  # fmt: skip
 @click.pass_obj

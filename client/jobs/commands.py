@@ -16,6 +16,7 @@ COMMANDS_QUEUE = "commands"  # the default queue for command jobs and for pools 
 # With the name of a stream, this names the saved value that has a command's whole output. That value is a list of the
 # `check_of` the excerpt, and either the bytes or the reason why they are missing.
 WHOLE_OUTPUT = "penstock."
+OUTPUT_MAX = 20_000  # the bytes of each stream in the error of a failed command, which may have 64 KiB in all
 _LEFT_OUT = re.compile(r"\n\.\.\. \d+ bytes left out \.\.\.\n")
 
 

@@ -12,6 +12,7 @@ from itertools import takewhile
 from pathlib import Path
 from types import FrameType, MappingProxyType, TracebackType
 
+from ...client.jobs.commands import OUTPUT_MAX
 from ...client.types.job_errors import MESSAGE_MAX, arguments_of, fitted, pickle_of, shortened, words_of
 from ...peers.errors import CommandFailed, PenstockError
 from ..tasks.import_faults import missing_module_hint
@@ -19,8 +20,6 @@ from .frames import pack, unpack
 
 Stacks = Mapping[int, str]  # Python stack traces by rank. See process/stacks.py.
 
-# The bytes kept from a failed command's stdout and from its stderr. The broker limits errors to 64 KiB.
-OUTPUT_MAX = 20_000
 # The directories of Penstock's code that calls tasks.
 _CALLERS = {Path(__file__).parents[1] / folder for folder in ("rank", "tasks", "debugging")}
 # asyncio is included because its event loop calls coroutines.

@@ -13,7 +13,8 @@ from penstock.cli.main import cli
 SETTINGS = """
 address advertise at before cancel-grace cores cpus cwd decimal delay delimiter ends every fair-by first-seed gpus
 grace header-line high host-timeout idle if-exists interval jobs jobs-per-process kills launcher layout lease limit
-lines log log-level low manager max-bytes max-failures max-kept-arguments max-leased max-leased-per-tenant max-message
+lines log log-level low manager max-bytes max-dead
+max-failures max-kept-arguments max-leased max-leased-per-tenant max-message
 max-messages max-nodes max-rows max-value memory memory-per-process messages min-nodes missed name nodes number
 older-than on-failure ordered-by overflow parent-pid priority ranks rate result-ttl retention retention-bytes
 retention-messages retry-backoff retry-delay retry-delay-max retry-jitter root-path rounds save seconds seeds size
