@@ -56,11 +56,13 @@ STATE = "penstock.state"  # The place of the description of the submitter's modu
 VALUES = "penstock.values"  # The ids of the large values that a worker fetches, with spaces. See `large_values.py`.
 # Set if the arguments refer to results of parents. It is true unless the submitter has also given `after`.
 FROM_PARENTS = "penstock.from-parents"
+# The tenant of a job from a process with `on_enqueue` hooks. Such jobs share neither results nor batches with others.
+OWN_TENANT = "penstock.tenant"
 # Set on the jobs of a schedule whose task the user did not name, so that the client has asked the pools.
 INFERRED = "penstock.inferred"
 FOR_POOLS = frozenset({
     INFERRED, AS_TASK, STUDY, STATE, LABELS, REUSE, RECORDED, ONLY_TASK, CHECKED, TYPED, POSITIONAL, BUNDLE, TARGET,
-    EXECUTABLE, KEEP_OUTPUT, CODE, VALUES, FROM_PARENTS,
+    EXECUTABLE, KEEP_OUTPUT, CODE, VALUES, FROM_PARENTS, OWN_TENANT,
 })  # fmt: skip
 
 # The built-in tasks, which a pool runs without a tasks module, and the `penstock pool start` options that enable them.
@@ -80,6 +82,8 @@ _POOL_OPTIONS: Mapping[str, str] = {
 # The broker sets these headers on jobs that a schedule creates.
 SCHEDULE = "penstock-schedule"
 DUE = "penstock-due"
+
+TENANT = "penstock-tenant"  # The broker adds the job's tenant when it delivers the job under a lease.
 
 # The broker sets this header on dead jobs that are retried.
 FIRST_JOB = "penstock-first-job"  # The job's original id.

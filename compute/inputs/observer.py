@@ -44,6 +44,7 @@ _VOLATILE: Final = re.compile(
     r"(PENSTOCK|PMIX?|OMPI|MPI|HYDRA|SSH|XDG|PYTEST)_|.*_(NUM_THREADS|MAX(IMUM)?_THREADS|VISIBLE_DEVICES)$"
     r"|SLURM_(?!ARRAY_TASK_ID)|PBS_(?!ARRAY)|LSB_(?!JOBINDEX)|(TMPDIR|TEMP|TMP|HOSTNAME|PWD|OLDPWD|JOB_ID|PYTHONPATH|_)$"
 )
+_FILE_SYSTEM: Final = re.compile(r"^(ufs|nfs|lustre|gpfs|xfs|panfs|pvfs2|daos|ime):", re.I)  # prefixes of MPI-IO
 _GETTERS: Final = frozenset({"get", "getenv", "__contains__", "setdefault", "pop", "expandvars", "repl"})
 _MAPPING_LIBRARIES: Final = ("polars", "pyarrow")  # They map files into memory, and accept directories and patterns.
 
@@ -80,8 +81,9 @@ class Observer:
 
         def Open(cls: Any, comm: Any, filename: Any, amode: int = mpi.MODE_RDONLY, info: Any = mpi.INFO_NULL) -> Any:
             flags = os.O_WRONLY if amode & mpi.MODE_WRONLY else os.O_RDWR if amode & mpi.MODE_RDWR else os.O_RDONLY
-            if not amode & mpi.MODE_DELETE_ON_CLOSE:
-                _noting(self._opened, sys._getframe(1), filename, flags)
+            name = _FILE_SYSTEM.sub("", os.fsdecode(filename))
+            if not (amode & mpi.MODE_DELETE_ON_CLOSE and amode & mpi.MODE_CREATE):
+                _noting(self._opened, sys._getframe(1), name, flags)
             return vars(plain)["Open"].__get__(None, cls)(comm, filename, amode, info)
 
         checks = {"__instancecheck__": lambda _, value: isinstance(value, plain)}

@@ -23,7 +23,19 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from ...client.types.job_ids import array_id
 from ...peers.errors import InvalidArgument, JobCancelled
-from ...peers.headers import AFTER, BUNDLED, KEY, NEEDS, TASK, client_header, of_users, pool_option, without_suffix
+from ...peers.headers import (
+    AFTER,
+    BUNDLED,
+    KEY,
+    NEEDS,
+    OWN_TENANT,
+    TASK,
+    TENANT,
+    client_header,
+    of_users,
+    pool_option,
+    without_suffix,
+)
 from ...peers.job_needs import Needs
 from ...peers.job_status import UNFINISHED
 from ...peers.limits import REASON_KEPT_MAX
@@ -119,6 +131,12 @@ class CurrentJob:
         """The ordering key that the job was submitted with, or `None`."""
         key: str | None = client_header(self._headers, KEY)
         return key
+
+    @property
+    def tenant(self) -> str | None:
+        """The tenant that the job was submitted with, as a string, or `None`."""
+        tenant: str | None = self._headers.get(TENANT) or self._headers.get(OWN_TENANT)
+        return tenant
 
     @property
     def needs(self) -> Needs:
@@ -379,7 +397,7 @@ class Running:
     polls_notices = False  # Whether the task watches `notices`, and needs no exception.
     coroutine: asyncio.Task[Any] | None = None  # The asyncio task to cancel instead of raising an exception.
     call: int | None = None  # If the job is a block of calls, the number of the running call.
-    record_so_far: Callable[[], bytes] | None = None  # Returns the inputs of a call that is being recorded.
+    record_so_far: Callable[[Any], bytes] | None = None  # Returns the inputs of a call that is being recorded.
     # On an MPI rank, this returns the context in which a built-in task calls the user's function.
     guard: Callable[[], AbstractContextManager[None]] = nullcontext
 
@@ -473,8 +491,8 @@ class Running:
             for place, (each, saved) in enumerate(zip(metadata[:count], self._saved, strict=False), first)
         ]
 
-    def _inputs(self) -> bytes:
-        return b"" if self.record_so_far is None else self.record_so_far()
+    def _inputs(self, comm: Any = None) -> bytes:
+        return b"" if self.record_so_far is None else self.record_so_far(comm)
 
     def first_job(self) -> CurrentJob:
         return self.jobs(1)[0]

@@ -110,7 +110,12 @@ class RecordedCall:
             if RECORDED in job._headers:
                 job._saved.keep_inputs(record, is_final=True)
 
-    def _record_so_far(self) -> bytes:
+    def _record_so_far(self, comm: Any = None) -> bytes:
+        if comm is not None:
+            own = self._record_so_far()
+            for other in {*comm.allgather(own)} - {own, b""}:
+                self._recorder.resume(self._recording, other)
+            return b""
         return _fitted(self._recorder.record(self._recording, is_final=False))
 
     def _record(self) -> bytes:

@@ -80,6 +80,7 @@ class JobOrigin:
         self.saved_here: dict[str, bytes] | None = None
         # Logs and packs the exception of one call in a block, given the job and the name of its task.
         self.pack_error: Callable[[BaseException, JobMetadata, str], bytes] | None = None
+        self.event_loop: Callable[[], Any] | None = None  # Returns the loop for the coroutines of this process.
         self._client: Client | None = None
         self._pid = 0
         self._lock = threading.Lock()
@@ -143,12 +144,13 @@ class SavedValues:
     """The values that one job has saved, by name.
 
     In a collective job, all ranks of `comm` make the same calls. The first rank does the work and broadcasts the value.
-    `inputs` returns the packed record of what the call has used so far, or b"" if there is none. If the job is a block
-    of calls, `call` is the number of the call that these values belong to.
+    `inputs` returns the packed record of what the call has used so far, or b"" if there is none. Given `comm`, it
+    first merges the records of all ranks. If the job is a block of calls, `call` is the number of the call that these
+    values belong to.
     """
 
     def __init__(
-        self, origin: JobOrigin, job: JobMetadata, comm: Any = None, inputs: Callable[[], bytes] = bytes,
+        self, origin: JobOrigin, job: JobMetadata, comm: Any = None, inputs: Callable[..., bytes] = lambda *_: b"",
         call: int | None = None,
     ) -> None:  # fmt: skip
         self.call = call
@@ -234,6 +236,8 @@ class SavedValues:
 
     def save(self, name: str, make: Callable[[], Any]) -> Saved:
         """Call `make`, save its result under `name`, and return the packed result."""
+        if self._comm is not None:  # The value may depend on a file that only another rank has read.
+            self._inputs(self._comm)
         saved: Saved = self._on_first_rank(lambda: self._save(name, make()))
         self._names.add(name)
         return saved

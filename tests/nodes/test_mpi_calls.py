@@ -197,3 +197,26 @@ def test_ranks_are_warned_if_they_expect_to_save_their_own_values(desk):
     for how, warning in ("step", "runs only on the first rank"), ("save", "only the first rank's is stored"):
         first, second = desk.run(sys.executable, desk.write("saves.py", script), how).stderr.split("second call")
         assert (first, second.count(warning), "cannot identify" in second) == ("", 1, False)
+
+
+def test_a_checkpoint_is_dropped_if_a_file_that_another_rank_has_read_has_changed(desk):
+    script = """
+        import penstock
+
+        def simulate():
+            from mpi4py import MPI
+            comm, job = MPI.COMM_WORLD, penstock.current_job()
+            if (saved := job.saved) is not None:
+                return saved
+            job.save(comm.bcast(open("k" + ".txt").read() if comm.rank == 1 else None, 1))
+            raise RuntimeError("interrupted")
+
+        with penstock.Executor.local("study") as executor:
+            future = executor.options(ranks=2).submit(simulate)
+            print(future.exception() or future.result())
+    """
+    printed = []
+    for text in "old", "newer", None:
+        text and desk.write("k.txt", text)
+        printed += desk.run(sys.executable, desk.write("checkpoints.py", script)).stdout.split()
+    assert printed == ["interrupted", "interrupted", "newer"]
