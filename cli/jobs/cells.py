@@ -34,13 +34,13 @@ GAPS: Final = ("n/a", "#n/a", "<na>", "na", "null")  # Other programs' missing v
 LONG: Final = 19  # An integer with this many digits could be a serial number or a seed.
 WIDE: Final = 400  # A longer cell is not a number.
 PROSE: Final = ("untyped", "word")
-VERSION: Final = re.compile(r"\d+\.[1-9]\d*0")  # As a number, 3.10 would be the same as 3.1.
+VERSION: Final = re.compile(r"\d+\.[1-9]\d*0|\d+E\d+")  # The version 3.10 or the well 2E3 only look like numbers.
 FLAGS: Final = {"true": True, "false": False, "wahr": True, "falsch": False, "vrai": True, "faux": False}
 # These words are booleans only in a column that is declared to hold booleans.
 ANSWERS: Final = FLAGS | {"yes": True, "no": False, "1": True, "0": False, "ja": True, "nein": False}
 NOT_FINITE: Final = re.compile(r"[+-]?inf(inity)?|nan", re.IGNORECASE)
 # A postcode or a phone number. As a number, it would lose its leading zeros or its plus sign.
-CODE: Final = re.compile(r"0\d+|\+\d{9,}")
+CODE: Final = re.compile(r"0\d+|\+\d{7,}")
 # Excel and pandas save a long integer like this, without its last digits.
 ROUNDED: Final = re.compile(r"-?\d\.(\d{3,5}E\+[1-9]\d|\d{12,}[eE]\+(1[6-9]|[2-9]\d))")
 DAY_FIRST: Final = re.compile(r"(\d\d?)\.(\d\d?)\.(\d{4})")
@@ -134,7 +134,10 @@ class Cells:
         }
         numeric = [place for place, kind in self._kinds.items() if kind in ("int", "float", "decimal", NUMBER, ANY)]
         marked = (cell for at in numeric for trait, cell in self._first[at].items() if trait.startswith("mark"))
-        self.mark = mark or table.decimal_mark(marked, "name the decimal separator: --decimal , or --decimal .")
+        self.mark = mark or table.decimal_mark(
+            marked,
+            "name the decimal separator: --decimal , or --decimal ., or keep a column as typed with --type COLUMN=str",
+        )
         self._as_typed = {at for at in numeric if wanted[at] in (LABEL, WORD) and self._has(at, "inexact")}
         for place in numeric:
             if wanted[place] == LABEL and place in self._as_typed:

@@ -21,7 +21,7 @@ from .each import for_each
 from .idle import explain_if_idle
 from .ids import id_argument, id_or_queue, ids_argument
 from .notify import notify
-from .outputs import print_outputs
+from .outputs import Outputs
 from .results import COLUMNS as OUTCOME_COLUMNS
 from .results import note_first_error, note_mixed_code, note_retries, outcomes_of, row_of, wait_for
 from .retry import retry
@@ -195,7 +195,7 @@ def result(
             ) from late
         note_mixed_code(jobs, options)
         if is_raw:
-            return print_outputs(client, jobs, options.json) and FAILED
+            return Outputs(client, jobs, options.json).print_all() and FAILED
         code, told = OK, set[str]()
         for outcome in outcomes_of(jobs):
             output.print_json(outcome.value)

@@ -4,62 +4,95 @@ from __future__ import annotations
 
 import codecs
 import sys
+import time
 from collections.abc import Callable
+from itertools import takewhile
 from typing import TYPE_CHECKING
 
 import msgpack
 
 from ...client.jobs.commands import WHOLE_OUTPUT, check_of, is_excerpt
 from ...peers.errors import CommandFailed, InvalidArgument, NotFound, PenstockError, visible
+from ...peers.job_status import UNFINISHED, JobStatus
 from ...peers.large_values import Ref, is_stub, pieces_of
 from ..common import output
 from ..common.exit_codes import FAILED, OK, SIGNALLED, exit_code, print_error
 from .results import outcomes_of
 
 if TYPE_CHECKING:
-    from ...client import Client, JobArray
+    from ...client import Client, JobArray, JobOutcome
 
-NAMED_MAX = 10  # Further cancelled jobs are only counted.
+LOOK_S = 0.2
+AHEAD_MAX = 5_000  # The most jobs whose statuses are read at once.
 NOT_KEPT = "it was not kept, which needs `job run` with --wait or --keep-output, and a pool of 0.5.0 or later"
 
 
-def print_outputs(client: Client, jobs: JobArray, as_json: bool, frees: bool = False) -> int:
-    """Print the output of each command once it has finished. Return the first nonzero exit code, or 0.
+class Outputs:
+    """Prints the outputs of some commands in order.
 
     With `frees`, the broker forgets a job with a long output as soon as that is printed.
     """
-    code, cancelled = OK, 0
-    for outcome in outcomes_of(jobs):
+
+    def __init__(self, client: Client, jobs: JobArray, as_json: bool, frees: bool = False) -> None:
+        self._client, self._jobs, self._as_json, self._frees = client, jobs, as_json, frees
+        self._printed, self._cancelled, self._code, self._next_s = 0, 0, OK, 0.0
+
+    def print_finished(self) -> None:
+        """Print the next outputs as far as their jobs have finished, unless that was checked just now."""
+        if (started_s := time.monotonic()) >= self._next_s:
+            ranges = self._next(AHEAD_MAX).ranges()
+            count = sum(count for _, count, _ in takewhile(lambda it: it[2] not in UNFINISHED, ranges))
+            for outcome in outcomes_of(self._next(count)):
+                self._print(outcome)
+            # In a long array, the broker skips more and more outcomes for each look, so the looks get rarer.
+            self._next_s = started_s + max(LOOK_S, 4 * (time.monotonic() - started_s))
+
+    def print_all(self) -> int:
+        """Wait for the remaining jobs and print their outputs. Return the exit code of the first that has failed."""
+        for outcome in outcomes_of(self._next(len(self._jobs))):
+            self._print(outcome)
+        if self._cancelled > 1 and not self._as_json:
+            output.note(f"error: {self._cancelled:,} jobs were cancelled in all")
+        return self._code or (FAILED if self._cancelled else OK)
+
+    def _next(self, count: int) -> JobArray:
+        """Return up to `count` of the first jobs whose outputs are not printed yet."""
+        jobs, spans = self._jobs, []
+        for (first, size), index in zip(jobs._spans, jobs._starts, strict=False):
+            start, end = max(index, self._printed), min(index + size, self._printed + count)
+            spans += [(first + start - index, end - start)] * (start < end)
+        return type(jobs)(jobs._connection, jobs.queue, spans, jobs._cursor)
+
+    def _print(self, outcome: JobOutcome) -> None:
         error, result, is_whole = outcome.error, outcome.value, True
         if isinstance(error, CommandFailed):
             result = {"exit_code": error.exit_code, "stdout": error.stdout, "stderr": error.stderr}
         if error is None and not (isinstance(result, dict) and result.keys() >= {"exit_code", "stdout", "stderr"}):
             raise InvalidArgument(f"job {outcome.id} is not a command", "leave out --output")
         is_long = result is not None and any(is_excerpt(result[stream]) for stream in ("stdout", "stderr"))
-        if as_json:
+        is_cancelled = outcome.status == JobStatus.CANCELLED
+        if self._as_json:
             more = {} if error is None else {"error": error.message}
             output.print_json({"id": outcome.id, "status": outcome.status, "result": result, **more})
             if is_long:
-                output.warn(f"JSON has only an excerpt of the output of job {outcome.id}, decoded as UTF-8", as_json)
+                output.warn(f"JSON has only an excerpt of the output of job {outcome.id}, decoded as UTF-8", True)
         elif result is not None:
             for stream in ("stdout", "stderr"):
-                is_whole &= _print(client, outcome.id, stream, result[stream])
+                is_whole &= _print_stream(self._client, outcome.id, stream, result[stream])
             # The command was killed by a signal, perhaps at its time limit, which its own output does not show.
             if error is not None and result["exit_code"] < 0:
                 output.note(f"error: {error.message}")
-            elif error is not None and len(jobs) > 1:
+            elif error is not None and len(self._jobs) > 1:
                 output.note(f"error: job {outcome.id} exited with code {result['exit_code']}")
-        elif error is not None and (outcome.status != "cancelled" or (cancelled := cancelled + 1) <= NAMED_MAX):
+        elif error is not None and not (is_cancelled and self._cancelled):  # Further cancelled jobs are only counted.
             print_error(error, as_json=False)
-        if frees and is_long:
-            client.job(outcome.id).forget()
-        code = code or _exit_code(error) or (OK if is_whole else FAILED)
-    if cancelled > NAMED_MAX:
-        output.note(f"error: {cancelled:,} jobs were cancelled in all")
-    return code
+        if self._frees and is_long:
+            self._client.job(outcome.id).forget()
+        self._printed, self._cancelled = self._printed + 1, self._cancelled + is_cancelled
+        self._code = self._code or (OK if is_cancelled else _exit_code(error)) or (OK if is_whole else FAILED)
 
 
-def _print(client: Client, id: str, stream: str, text: str) -> bool:
+def _print_stream(client: Client, id: str, stream: str, text: str) -> bool:
     """Print one stream of a command, given the `text` in its result. Return False if it is incomplete."""
     write = _writer(stream)
     if not is_excerpt(text):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from ...client import Client, Job, JobArray, JobOutcome
     from ...client.jobs.array_reading import ArrayWait
 
+Meanwhile = Callable[[], None] | None  # A function to call again and again during a wait.
 COLUMNS = ("id", "status", "error")
 
 
@@ -116,7 +117,9 @@ def note_other_code(options: Options) -> None:
     click.get_current_context().call_on_close(lambda: log.removeFilter(show))
 
 
-def wait_for(client: Client, arrays: Sequence[JobArray], name: str, options: Options) -> None:
+def wait_for(
+    client: Client, arrays: Sequence[JobArray], name: str, options: Options, meanwhile: Meanwhile = None
+) -> None:
     """Wait for the jobs to finish, or raise Timeout. On a terminal, show their progress under the label `name`."""
     from ...client.connection.steps import Deadline  # Imported late to keep startup fast.
     from ...client.display.waiting import shown
@@ -143,17 +146,19 @@ def wait_for(client: Client, arrays: Sequence[JobArray], name: str, options: Opt
                 look(wait)
         for _, wait in waits:
             while not wait.over:
+                if meanwhile is not None:
+                    meanwhile()
                 look(wait)
 
 
-def wait_for_submitted(client: Client, jobs: JobArray, options: Options) -> None:
+def wait_for_submitted(client: Client, jobs: JobArray, options: Options, meanwhile: Meanwhile = None) -> None:
     """Wait like `wait_for`, and print the job ids if the wait is interrupted or fails.
 
     The user has not seen the ids yet. The jobs keep running, so submitting them again would run them twice.
     """
     go_on = f"{jobs.id} {'goes' if len(jobs) == 1 else 'go'} on: `penstock job wait {jobs.id}`"
     try:
-        wait_for(client, [jobs], jobs.id, options)
+        wait_for(client, [jobs], jobs.id, options, meanwhile)
     except PenstockError as error:
         error.hint = f"{go_on}; {error.hint}" if error.hint else go_on
         raise

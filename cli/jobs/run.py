@@ -24,7 +24,7 @@ from ..common.exit_codes import OK
 from ..common.options import Command, Options, complete_names
 from .from_table import SHOWN_MAX, Source, opened, print_dry_run, table_flags
 from .notify import check_notify, notify_option, watch_submitted
-from .outputs import print_outputs
+from .outputs import Outputs
 from .packed_jobs import PackedJobs
 from .placeholders import (
     LISTS,
@@ -178,12 +178,14 @@ def run(
             limit_dead(client, jobs, max_dead)
             watch_submitted(client, jobs.id, notify)
             note_retention(client, jobs, options)
-            if wait:
-                wait_for_submitted(client, jobs, options)
+            outputs = Outputs(client, jobs, options.json)
+            if wait:  # On a terminal, output would be mixed up with the progress display.
+                is_shown = sys.stdout.isatty() and sys.stderr.isatty()
+                wait_for_submitted(client, jobs, options, None if is_shown else outputs.print_finished)
             if meant is not None and (warning := _other_executable(client, jobs, command[0], meant, wait)):
                 warn(warning)
             if wait:
-                return print_outputs(client, jobs, options.json)
+                return outputs.print_all()
     print_ids([jobs.id], options)
     return OK
 
@@ -204,7 +206,7 @@ def _run_here(
     ):
         jobs = client._run(client._submit_packed(broker.fitted(spec), packed))
         limit_dead(client, jobs, max_dead)
-        return print_outputs(client, jobs, options.json, frees=True)
+        return Outputs(client, jobs, options.json, frees=True).print_all()
 
 
 def _lists(

@@ -6,7 +6,7 @@ import math
 import re
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from itertools import islice, takewhile
+from itertools import chain, islice, takewhile
 from typing import Final
 
 from ...peers.errors import InvalidArgument, shown
@@ -17,10 +17,12 @@ from ...peers.texts.table_file import INDEX, Lines, TableFile, is_summary
 
 LAYOUT_HINT: Final = "; if the header or the delimiter is wrong, give --header-line or --delimiter"
 SAMPLE: Final = 1_000  # The number of rows that show what a table's rows look like.
-TAIL: Final = 5  # The number of last rows that may be totals or footnotes.
+TAIL: Final = 8  # The number of last rows that may be totals or footnotes.
 MEANS: Final = ("mean", "average", "mittel")
 # If a column has such words, "mean" or "sum" in its last row is one more method.
 METHOD: Final = re.compile(r"max(imum)?|min(imum)?|median|mode|avg|std|count|first|last|none|prod(uct)?|concat", re.I)
+STATISTIC: Final = re.compile(r"(s\.?d|st\.?d?\.? ?dev|std|se|sem|median|min|max|count|n|var(iance)?)\.?:?", re.I)
+SUBTOTAL: Final = re.compile(r"(.* |sub)total|.* ergebnis|zwischensumme", re.I)
 FOOTNOTE: Final = re.compile(
     r"[*\u2020\u2021\xb9\xb2\xb3]+( |[^\W\d_]+ )|\(?\d\) |(notes?|sources?|quelle|anmerkung|hinweis)\s*:", re.I
 )
@@ -55,6 +57,10 @@ def jobs_of(table: TableFile, has_header: bool, strings: Collection[str], note: 
     skipped = set[int]() if header.cells[places[0]] in strings else _not_jobs(table, sample, places[0], note)
     if len(places) == 1 and (same := next((line for line in table.lines if line.cells == header.cells), None)):
         note(f"line {same.number} of {table.name} equals the header, and gives a job like any other row")
+    _note_odd_rows(table, note)
+    first = sample[0].cells
+    if places[0] and not any(first[places[0] :]) and not any(map(is_number, first)):
+        raise InvalidArgument(f"{where}: the header has several rows", "give each column one name, in a single row")
     rows = table.lines
     if skipped:
         table = table._replace(lines=Lines(lambda: (line for line in rows if line.number not in skipped)))
@@ -117,15 +123,52 @@ def _not_jobs(table: TableFile, sample: list[Line], place: int, note: Note) -> s
     if marked:
         note(f"line {_listed(marked)} of {table.name} starts with #, and gives a job like any other row")
     _check_footnotes(table, sample, [*tail], keep, note)
-    summaries = [*takewhile(is_summary, [*tail][:0:-1])][::-1]
-    for line in summaries:
-        above = Lines(lambda: islice((it for it in table.lines if it.number not in skipped), count - len(summaries)))
-        if _sums_up(line, above):
-            skipped.add(line.number)
-            note(f"line {line.number} of {table.name} sums up the other rows, and is skipped; to keep it, give {keep}")
-        else:
-            note(f"line {line.number} of {table.name} does not sum up the other rows, so it gives a job")
-    return skipped
+
+    def without_last(last: int) -> Lines:
+        return Lines(lambda: islice((line for line in table.lines if line.number not in skipped), count - last))
+
+    return skipped | _totals(table, [*tail], without_last, keep, note)
+
+
+def _totals(
+    table: TableFile, tail: list[Line], without_last: Callable[[int], Lines], keep: str, note: Note
+) -> set[int]:
+    """Return the line numbers of the totals among the last rows. `without_last(n)` has all but the last n rows."""
+    last = [*takewhile(lambda it: is_summary(it) or STATISTIC.fullmatch(next(filter(None, it.cells))), tail[:0:-1])]
+    totals = {line.number for line in last if is_summary(line) and _sums_up(line, without_last(len(last)))}
+    for line in reversed(last):
+        where = f"line {line.number} of {table.name}"
+        if line.number in totals:
+            note(f"{where} sums up the other rows, and is skipped; to keep it, give {keep}")
+        elif is_summary(line):
+            note(f"{where} is not known to sum up the other rows, so it gives a job")
+        elif totals:
+            raise InvalidArgument(
+                f"{where} looks like a statistic", f"delete the line, or give {keep} to make it a job"
+            )
+    line, place = tail[-1], int(len(tail[-1].cells) > 2 and not table.header.cells[0])
+    if not last and line.cells[place].lower() in ("", "all") and len(line.cells) > 1:
+        named = Line(line.number, [*[""] * place, "total", *line.cells[place + 1 :]])
+        if _sums_up(named, without_last(1)):
+            note(f"line {line.number} of {table.name} has the sums of the other rows, but it gives a job too")
+    return totals
+
+
+def _note_odd_rows(table: TableFile, note: Note) -> None:
+    """Point out subtotals, and cells into which a stray quotation mark may have merged rows."""
+    subtotals, merged, before = list[int](), list[int](), table.header
+    for line in chain(table.lines, [Line(2**62, [""])]):
+        if line.cells[0][-5:].lower() in ("total", "ebnis", "summe") and SUBTOTAL.fullmatch(line.cells[0]):
+            subtotals += [line.number] * (not is_summary(line))
+        if line.number > before.number + 1 and table.delimiter and len(before.cells) > 1:
+            firsts = (getattr(it, "whole", it).partition("\n") for it in before.cells)
+            counts = (table.delimiter in text for text, end, _ in firsts if end)
+            merged += [before.number] * any(counts)
+        before = line
+    if subtotals:
+        note(f"line {_listed(subtotals)} of {table.name} looks like a subtotal, but gives a job like any other row")
+    if merged:
+        note(f"line {_listed(merged)} of {table.name} has a quoted cell that may have swallowed the next rows")
 
 
 def _check_footnotes(table: TableFile, sample: list[Line], tail: list[Line], keep: str, note: Note) -> None:

@@ -23,6 +23,7 @@ NOTHING: Final = "\x1f"
 SAMPLE_CHARS: Final = 20_000  # The number of characters from which the delimiter is guessed.
 SAYS: Final = re.compile(r"sep=(.)\r?\n")  # The optional first line with which Excel declares the delimiter.
 OF_WRITE_TABLE: Final = re.compile(r'"[^"]*"( "[^"]*")+\s*')  # The header that R's write.table writes by default.
+ESCAPED: Final = re.compile(r'"[^"\\]*(\\"[^"\\]*)+"')  # It also escapes quotation marks with backslashes.
 BOM: Final = "\ufeff"
 CELL_CHARS_MAX: Final = 2**31 - 1
 
@@ -106,7 +107,8 @@ class CsvRows:
                     f"{self._name}, line {number}: a quotation mark is not closed",
                     'write a " within a cell as "", in a quoted cell',
                 )
-            return [(plain or inner.replace('""', '"')).strip() for inner, plain in self._fields.findall(raw)]
+            typed = [(plain or inner.replace('""', '"')).strip() for inner, plain in self._fields.findall(raw)]
+            return [it[1:-1].replace('\\"', '"') if ESCAPED.fullmatch(it) else it for it in typed]
         for place, cell in enumerate(row if cells != row else ()):
             if cell != cells[place] and '"{}"'.format(cell.replace('"', '""')) in raw:
                 cells[place] = padded = Padded(cells[place])

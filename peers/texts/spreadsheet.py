@@ -99,7 +99,7 @@ class Spreadsheet:
             contents, is_cut = _cell(value)
             self.shortened += is_cut
             text = str(contents)
-            if "," in text or '"' in text or "\n" in text or "\r" in text:
+            if "," in text or '"' in text or "\n" in text or "\r" in text or text != text.strip():
                 text = '"' + text.replace('"', '""') + '"'
             texts.append(text)
         return ",".join(texts).encode(errors="backslashreplace")  # File names may not be valid UTF-8.

@@ -75,10 +75,10 @@ class TableFile(NamedTuple):
         if not sure and COMMA not in perhaps and not (perhaps and self.delimiter in (";", "\t")):
             return POINT
         doubts = sorted(sure.values()) or [min(perhaps.values())]
+        numbers = " and ".join(dict.fromkeys(str(each[0]) for each in doubts))
         raise InvalidArgument(
-            f"{self.name}, line {' and '.join(str(each[0]) for each in doubts)}: a comma or point there could be a "
-            f"decimal mark or a thousands separator, as in {doubts[-1][2]!r} in the column "
-            f"{self.header.cells[doubts[-1][1]]!r}",
+            f"{self.name}, line {numbers}: a comma or point there could be a decimal mark or a thousands separator, "
+            "as in " + " and ".join(f"{text!r} in the column {self.header.cells[at]!r}" for _, at, text in doubts),
             hint,
         )
 
@@ -236,6 +236,8 @@ def _header(name: str, lines: list[Line]) -> int:
     filled = [sum(map(bool, line.cells)) for line in lines]
     plain = [at for at, line in enumerate(lines) if line.cells[0][:1] != "#"]
     width = max((filled[at] for at in plain), default=0)
+    if not plain and len(lines) > 1 and len({*filled}) == 1 < filled[0]:  # The data starts with # too.
+        return 0
     for at, (line, below) in enumerate(pairwise(lines)):
         has_values_below = any(map(is_number, below.cells)) and not below.cells[0].startswith("#")
         if line.cells[0].startswith("#") and line.cells[0] != "#":

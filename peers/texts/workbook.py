@@ -28,6 +28,7 @@ from .spreadsheet import Text
 UNPACKED_MAX: Final = 2 << 30
 # A program that writes formulas without calculating them asks the spreadsheet to do so. XlsxWriter then stores 0.
 UNCALCULATED: Final = re.compile(rb"""fullCalcOnLoad=["'](1|true)""")
+CONTROL: Final = re.compile(r"_x(00[01][0-9A-F])_")  # A workbook stores a carriage return like this.
 
 
 class Sheet(NamedTuple):
@@ -145,4 +146,6 @@ def _text(cell: Any) -> str:
         value = value.date()
     if isinstance(value, (date, time)):
         return value.isoformat()
-    return "" if value is None else Text(value.strip()) if isinstance(value, str) else str(value)
+    if isinstance(value, str):
+        return Text(CONTROL.sub(lambda found: chr(int(found[1], 16)), value).strip())
+    return "" if value is None else str(value)

@@ -22,6 +22,7 @@ from penstock.cli.jobs.run import run
 from penstock.cli.jobs.submit import submit
 from penstock.compute.tasks.signature import Signature
 from penstock.peers.errors import InvalidArgument
+from penstock.peers.texts.spreadsheet import Spreadsheet
 from penstock.peers.texts.table_file import read_table
 
 JOBS = [{"sample": "007", "sigma": 0.1, "paths": 1000}, {"sample": "Ä 2", "sigma": 1250.5, "paths": 20}]
@@ -286,6 +287,13 @@ def test_a_quoted_string_keeps_its_spaces(read):
         ("x,y\n#ff0000,1\n#00ff00,2\n", ["#ff0000", "#00ff00"], ""),
         ("x,y\nred,1\n#00ff00,2\n", ["red", "#00ff00"], "starts with #"),
         ("#x\tsite\n#q2:types\tcategorical\nA\tgut\nB\tskin\n", ["A", "B"], "has a comment in line 2"),
+        ("x,y\na,1\nb,2\nAll,3\n", ["a", "b", "All"], "has the sums of the other rows"),
+        ("x,y\na,1\nb,2\n,3\n", ["a", "b", None], "has the sums of the other rows"),
+        ("x,y\na,1\na Total,1\nb,2\n", ["a", "a Total", "b"], "line 3 of"),
+        ('x\ty\na\tp\n"\tq\n"\tr\n', ["a", "\tq\n"], "may have swallowed"),
+        ('x\ty\n"5\\" disk"\t2\n', ['5" disk'], ""),
+        ("x,y\n2E3,1\n", [2000.0], "is read as the number"),
+        ("#x,y\n#ff0000,1\n#00ff00,2\n", ["#ff0000", "#00ff00"], ""),
         ("x,y\na,1\nb,\n", ["a", "b"], "has only its first cell"),
         ('x\ty\n"big" one\t1\n', ['"big" one'], ""),
         pytest.param("x,y\n" + "a" * 200_000 + ",1\n", ["a" * 200_000], "", id="a long cell"),
@@ -303,6 +311,8 @@ def test_a_cell_keeps_its_value_or_the_user_is_told(read, capsys, text, values, 
         ("x,y\n1,1\n#2,2\n", "line 3 starts with '#2', so it could be a comment"),
         ("x,y\na,1\n* measured twice,\n", "line 3 looks like a footnote"),
         ("x,y\na,1\n\nAll values were measured twice,\n", "line 4 looks like a footnote"),
+        ("x,y\na,1\nb,2\nMean,1.5\nSD,0.7\n", "line 5 of .* looks like a statistic"),
+        (",min,max\nbatch,,\na,1,2\n", "the header has several rows"),
         ("x y\n1 2\n", "separated by spaces.*--delimiter"),
         ("x,y\na,b\ny,x\nc,d\n", "line 3 repeats the header with its columns in another order"),
         ("# x,y\na,b\nc,d\n", "could be a comment or the header"),
@@ -380,3 +390,12 @@ def test_a_column_that_is_spelled_differently_gets_a_warning():
     said = []
     check_columns(["train", "{n}", "{learning-rate}"], ["n", "learning_rate"], said.append)
     assert said == ["{learning-rate} is passed as it is; for the column, write {learning_rate}"]
+
+
+def test_strings_survive_our_own_csv_and_a_workbook(read):
+    strings = [" p ", "007", "=1+1", "'a", "1.10", "TRUE", "l1\r\nl2"]
+    with Spreadsheet() as sheet:
+        for each in strings:
+            sheet.add({"id": "q/0", "status": "done", "x": each})
+        assert [row["x"] for row in read(b"".join(sheet.lines()).decode())] == strings
+    assert read(workbook(["x"], ["l1_x000D_\nl2"]), name="p.xlsx") == [{"x": "l1\r\nl2"}]

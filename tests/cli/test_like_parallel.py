@@ -100,6 +100,12 @@ def test_a_long_output_needs_little_memory(desk):
     assert (size, peak_kb < 200_000) == (300_000_000, True), peak_kb
 
 
+def test_an_output_arrives_while_later_jobs_are_still_running(files):
+    script = "echo $1; test $1 = 1 || until test -e seen; do sleep 0.1; done"
+    line = f"{job_run(files, '--wait')} sh -c '{script}' sh {{}} ::: 1 2 | {{ read first; touch seen; cat; }}"
+    assert shell(files, line)[:2] == (0, b"2\n")
+
+
 def test_a_forgotten_list_gets_a_warning(files):
     assert b"--each-line -" in shell(files, f"ls | {job_run(files, '--dry-run')} touch {{}}.done")[2]
     assert b"warning" not in shell(files, f"ls | {job_run(files, '--dry-run')} grep 'a{{1}}' a.txt")[2]
