@@ -52,6 +52,8 @@ __version__ = VERSION
 # checks that both branches agree.
 if _typing.TYPE_CHECKING:
     from penstock.client import *  # noqa: F403
+    from penstock.client.jobs.context import NewJob as NewJob
+    from penstock.client.jobs.context import on_enqueue as on_enqueue
     from penstock.client.login.keys import change_password as change_password
     from penstock.client.login.keys import login as login
     from penstock.compute.tasks.current_job import CurrentJob as CurrentJob
@@ -68,6 +70,7 @@ else:
         ".client": " ".join(_client.__all__),
         ".client.login.keys": "change_password login",
         ".compute.tasks.current_job": "CurrentJob JobLogHandler current_job current_jobs",
+        ".client.jobs.context": "NewJob on_enqueue",
         ".compute.tasks.hooks": "around_job around_worker",
         ".compute.tasks.retry_later": "RetryLater",
         ".compute.tasks.task": "task",

@@ -910,7 +910,7 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
             after: The `next` attribute of the previous page.
             arguments: Whether to include the arguments of each job, up to the queue's `max_kept_arguments`.
             consistency: With `"local"`, any node answers from its own copy.
-            **wanted: A `JobFilter`: `status`, `task`, `submitter`, `since`, `until` and `text`.
+            **wanted: A `JobFilter`: `status`, `task`, `submitter`, `since`, `until`, `text` and `tenant`.
 
         Raises:
             NotFound: The queue does not exist.
@@ -939,7 +939,7 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
             limit: The maximum number of jobs. If you pass only `after`, the limit is 100.
             after: Return only jobs after this offset.
             consistency: With `"local"`, any node answers from its own copy.
-            **wanted: The other keys of `JobFilter`: `task`, `submitter`, `since`, `until` and `text`.
+            **wanted: The other keys of `JobFilter`: `task`, `submitter`, `since`, `until`, `text` and `tenant`.
 
         Raises:
             NotFound: The queue does not exist.

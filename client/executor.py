@@ -39,6 +39,7 @@ from .connection.operations import describe
 from .connection.steps import Deadline
 from .factory import connect
 from .jobs import namesakes
+from .jobs.context import with_context
 from .jobs.functions import FUNCTIONS_QUEUE
 from .jobs.futures import Begun, FutureReader, JobFuture, as_future
 from .jobs.inputs import Handle, check_broker, contains, with_references
@@ -413,7 +414,7 @@ class Executor(futures.Executor):
     def _staged(self, given: Any) -> tuple[JobSpec, Any]:
         """Return the spec and the function for some calls. A stage wraps its function."""
         if type(given) is not WithOptions:
-            return self._spec_of(given), given
+            return with_context(self._spec_of(given)), given
         (function, stage), own = given, self._spec_of(given.function)
         if (latest := stage._latest) is None or latest[0] is not own:
             options = {**own.options, **stage._options}
@@ -427,7 +428,7 @@ class Executor(futures.Executor):
             if version and own.source is not None and self._broker is None:
                 warn_once(f"the version of a stage does not apply to the task {own}")
             latest = stage._latest = own, spec if self._broker is None else self._broker.fitted(spec)
-        return latest[1], function
+        return with_context(latest[1]), function
 
     def __repr__(self) -> str:
         broker, pending = self._broker, sum(len(it._waiting) + len(it._sent) for it in [*self._readers.values()])

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 from ..peers.errors import InvalidArgument, PenstockError
 from .base_client import BaseClient
 from .client import Client
-from .connection.forks import after_fork_in_child
+from .connection.forks import after_fork_in_child, notice_fork
 from .factory import connect, connect_async
 
 if TYPE_CHECKING:
@@ -39,11 +39,11 @@ Connecting: TypeAlias = tuple[object, Future[Client]]  # (the settings, a future
 class Outbox(Protocol):
     """An interface for holding jobs back until a database transaction commits.
 
-    Both methods return None if no transaction is active.
+    `store` returns None if no transaction is active. `astore` also returns the spec after the `on_enqueue` hooks.
     """
 
     def store(self, spec: JobSpec, args: Any) -> Any: ...
-    async def astore(self, spec: JobSpec, args: Any) -> Any: ...
+    async def astore(self, spec: JobSpec, args: Any) -> tuple[JobSpec, Any]: ...
 
 
 class Defaults:
@@ -55,6 +55,7 @@ class Defaults:
     def __init__(self) -> None:
         self.settings: Mapping[str, Any] | Client = {}
         self.outbox: Outbox | None = None
+        self.test_clocks: list[Callable[[], float]] = []  # The clocks of the open test brokers, in seconds.
         self._forget()
         after_fork_in_child(self._forget)
         atexit.register(self.close)
@@ -72,6 +73,7 @@ class Defaults:
 
         Threads that call this while the client is connecting wait for the same attempt, and get the same error.
         """
+        notice_fork()
         settings, key = self.settings, self._key()
         if isinstance(settings, Client):
             return settings
@@ -97,6 +99,7 @@ class Defaults:
         """Return the default AsyncClient of the running event loop, connecting if needed."""
         import asyncio
 
+        notice_fork()
         loop, key = asyncio.get_running_loop(), self._key()
         known = self._of_loops.get(loop)
         if known is None or known[0] != key or _is_broken(known[1]):
@@ -119,6 +122,7 @@ class Defaults:
         return restore
 
     def close(self) -> None:
+        notice_fork()
         with self._lock:
             old, self._client = self._client, None
         if old is not None:

@@ -235,6 +235,7 @@ SOURCES = ListOf(Row(queue=NAME, group=Name(empty=True), tasks=Nullable(WANTED))
 FILTER: dict[str, Any] = {  # The arguments that select jobs in a search.
     "queue": NAME, "status": Optional(OneOf(*SEARCHED)), "task": Optional(Text()), "submitter": Optional(Text(), ""),
     "since_ms": Optional(MOMENT), "until_ms": Optional(MOMENT), "text": Optional(Text(), ""),
+    "tenant": Optional(PROPERTIES["tenant"].kind),
     "after": Optional(Integer(-1, limits.OFFSET_MAX), -1),
 }  # fmt: skip
 MESSAGE: dict[str, Any] = {property.name: Optional(property.kind) for property in PROPERTIES.values()}

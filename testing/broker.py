@@ -11,6 +11,7 @@ is unanswered.
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import logging
 import shutil
@@ -21,6 +22,7 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 from contextvars import copy_context
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from types import ModuleType, TracebackType
 from typing import Any, Self
@@ -29,6 +31,7 @@ import zmq
 
 from ..broker.node.turn_context import Limits
 from ..client import Client, connect
+from ..client.process_client import defaults
 from ..compute.dispatch.putting_back import PuttingBack
 from ..compute.pool.task_queues import declare_tasks
 from ..compute.tasks.task import Task
@@ -37,7 +40,7 @@ from ..peers.reuse import TESTING_WORKER
 from ..peers.units import Duration, duration_ms
 from .node_thread import NodeThread
 from .nodes import NEVER_MS
-from .run_tasks import Ran, ReadySource, Worker, origin_of, tasks_for
+from .run_tasks import Ran, ReadySource, Tasks, Worker, origin_of, tasks_for, test_loop
 
 NODES = (1, 3, 5)
 # The most `status` requests that are sent through one client while waiting for its other requests to arrive.
@@ -88,6 +91,7 @@ class Broker:
         self._putting_back = PuttingBack()
         self._thread = NodeThread(self._endpoints, Limits(session_timeout_ms=timeout_ms), start_ms, seed)
         self.restart()
+        defaults.test_clocks.append(self._now_s)
 
     def __enter__(self) -> Self:
         return self
@@ -107,6 +111,7 @@ class Broker:
         """
         if self._thread.closed:
             return
+        defaults.test_clocks.remove(self._now_s)
         if self._thread.error is None:
             self.restart()  # Restart any crashed nodes first, or closing the clients would wait for them.
         clients = [*self._clients] if self._worker is None else [*self._clients, self._worker]
@@ -153,6 +158,9 @@ class Broker:
     @property
     def _now_ms(self) -> int:
         return self._thread.nodes.now_ms
+
+    def _now_s(self) -> float:
+        return self._now_ms / 1000
 
     def advance(self, duration: Duration) -> None:
         """Move the clock forward. Everything that falls due on the way happens at its own time, in order.
@@ -254,7 +262,7 @@ class Broker:
         Because the tasks run in the test's thread, debuggers and mocks work. An exception in a task fails its job and
         is logged with its traceback, and `job.result()` raises `JobFailed` once the job is dead. Hooks run too,
         `around_worker` once for each call of this method. Time limits do not apply, and cancelled jobs are not killed.
-        In an async test with async tasks, write `await asyncio.to_thread(broker.run_tasks, ...)`.
+        In an async test with async tasks, use `arun_tasks`.
 
         Args:
             queue: The name of the queue.
@@ -281,6 +289,18 @@ class Broker:
         # The hooks may set context variables, and the test must not see them.
         return copy_context().run(self._run_tasks, chosen, namespace, limit, until_empty, lease, comm, ending)
 
+    async def arun_tasks(self, queue: str, tasks: Tasks = (), **options: Any) -> Ran:
+        """Do the same as `run_tasks` in an async test. The arguments, result and errors are the same.
+
+        Coroutines and async hooks run in the test's own event loop, so they can use its connections, such as an asyncpg
+        engine. Other tasks run in another thread.
+        """
+        return await self._beside_loop(partial(self.run_tasks, queue, tasks, **options))
+
+    async def _beside_loop(self, run: Callable[[], Ran]) -> Ran:
+        (context := copy_context()).run(test_loop.set, asyncio.get_running_loop())
+        return await asyncio.to_thread(context.run, run)
+
     def _run_tasks(
         self,
         tasks: dict[str, dict[str, Task[..., Any]]],
@@ -297,7 +317,7 @@ class Broker:
         for queue, some in tasks.items():
             declare_tasks(client, queue, some)
         origin = origin_of(client, self.endpoints, ending)
-        with Worker(client, origin, tasks, lambda: self._now_ms / 1000, comm, self._putting_back, namespace) as worker:
+        with Worker(client, origin, tasks, self._now_s, comm, self._putting_back, namespace) as worker:
             while True:
                 before = ran
                 for queue in tasks:

@@ -8,13 +8,13 @@ answers at once.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Sequence
 from typing import Any
 
 import zmq
 
 from ..broker.node.outbox import Frames, Message
+from ..client.connection.clock import monotonic
 from ..peers import wire
 from ..peers.errors import ProtocolError
 from ..peers.limits import WAIT_MAX_MS
@@ -98,7 +98,7 @@ class WaitingRequests:
         self._waits.pop((route, request.sequence), None)
         if type(wait_ms) is not int or not 0 < wait_ms <= WAIT_MAX_MS:
             return frames
-        wait = self._waits[route, request.sequence] = _Wait(request, time.monotonic() + wait_ms / 1000)
+        wait = self._waits[route, request.sequence] = _Wait(request, monotonic() + wait_ms / 1000)
         return wait.with_wait
 
     def answered(self, route: bytes, frames: Frames) -> None:

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import logging
 import threading
-import time
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future, wait
@@ -19,6 +18,7 @@ import zmq
 
 from ..broker.node.outbox import Message
 from ..broker.node.turn_context import Limits
+from ..client.connection.clock import monotonic
 from ..client.connection.polling import new_wakeup
 from ..peers.errors import Closed, InvalidArgument, PenstockError
 from ..peers.limits import WAIT_MAX_MS
@@ -143,11 +143,11 @@ class NodeThread:
             (at for client_socket in self._sockets.values() if (at := client_socket.waiting.next_s()) is not None),
             default=None,
         )
-        poller.poll(None if due_s is None else max(0, round((due_s - time.monotonic()) * 1000)))
+        poller.poll(None if due_s is None else max(0, round((due_s - monotonic()) * 1000)))
         self._wakeup.clear()
 
     def _serve(self) -> None:
-        now_s = time.monotonic()
+        now_s = monotonic()
         for number, client_socket in self._sockets.items():
             # Pass on the timed-out requests before the new ones. A new request may cancel the same pull, and repeating
             # the pull after that would lease messages that nobody receives.

@@ -9,8 +9,9 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import suppress
+from contextvars import Context, ContextVar
 from copy import copy
 from functools import partial
 from operator import add
@@ -57,6 +58,9 @@ BATCH_MAX = 1_000  # The most jobs that are passed to one call of a batch task.
 CONFIRM_S = 30.0
 ENDING_S = 60.0  # The seconds of `time_left` that tasks see when `run_tasks` is called with `ending=True`.
 
+# The event loop of the async test that is waiting for the jobs, if there is one.
+test_loop = ContextVar[asyncio.AbstractEventLoop | None]("penstock test loop", default=None)
+
 Tasks = ModuleType | str | Task[..., Any] | Iterable[Task[..., Any]]
 
 
@@ -85,6 +89,21 @@ class Ran(NamedTuple):
         return Ran(*map(add, self, other))
 
 
+class _LoopOfTest(NamedTuple):
+    """A stand-in for `asyncio.Runner`, whose loop the thread of an async test is running."""
+
+    loop: asyncio.AbstractEventLoop
+
+    def get_loop(self) -> asyncio.AbstractEventLoop:
+        return self.loop
+
+    def run(self, coroutine: Coroutine[Any, Any, Any], context: Context) -> Any:
+        return context.run(asyncio.run_coroutine_threadsafe, coroutine, self.loop).result()
+
+    def close(self) -> None:
+        """Do nothing, because the loop belongs to the test."""
+
+
 class Worker:
     """A stand-in for a worker process. The `around_worker` hooks run around its `with` statement.
 
@@ -106,7 +125,8 @@ class Worker:
         self._putting_back = putting_back or PuttingBack()
         every = {name: task for some in tasks.values() for name, task in some.items()}
         applies = hooks_for([namespace or {}, *(namespace_of(task.function) for task in every.values())])
-        hooks = Hooks() if namespace is None else Hooks(applies)
+        runner = None if (loop := test_loop.get()) is None else _LoopOfTest(loop)
+        hooks = Hooks(runner=runner) if namespace is None else Hooks(applies, runner)
         self._calling = Calling(origin, hooks, FailureLog())
         self._caller = DirectCaller(every, self._calling, comm or LoneComm())
 
@@ -315,18 +335,19 @@ def _refuse_event_loop() -> None:
         asyncio.get_running_loop()
         raise InvalidArgument(
             "run_tasks cannot run an async task inside a running event loop",
-            "use a thread: await asyncio.to_thread(broker.run_tasks, ...)",
+            "write `await broker.arun_tasks(...)`, or call it through asyncio.to_thread",
         )
 
 
 def _by_task(
     source: QueueSource, messages: Sequence[Message], tasks: dict[str, Task[..., Any]]
 ) -> list[tuple[str | None, list[Message]]]:
-    """Group consecutive jobs of one batch task, and put every other job in a group of its own, in order."""
+    """Group consecutive jobs of one batch task and tenant, and put every other job in a group of its own."""
     groups: list[tuple[str | None, list[Message]]] = []
     for message in messages:
-        name = _task_for(message, source.spec_of(message), tasks)
-        if groups and groups[-1][0] == name and name in tasks and tasks[name].batch:
+        name = _task_for(message, spec := source.spec_of(message), tasks)
+        is_same = groups and groups[-1][0] == name and source.spec_of(groups[-1][1][0]).tenant == spec.tenant
+        if is_same and name in tasks and tasks[name].batch:
             groups[-1][1].append(message)
         else:
             groups.append((name, [message]))

@@ -15,8 +15,8 @@ class PenstockConfig(AppConfig):
         from ...client.process_client import defaults
         from ...compute.tasks.hooks import registered
         from . import outbox
-        from .connections import HOOK
+        from .connections import HOOKS
 
         defaults.outbox = outbox
-        if HOOK not in registered:
-            registered.insert(0, HOOK)  # Run this hook first, because the application's own hooks may use the database.
+        if HOOKS[0] not in registered:
+            registered[:0] = HOOKS  # These run first, because the application's own hooks may use the database.

@@ -11,24 +11,30 @@ from contextlib import suppress
 from dataclasses import dataclass
 from inspect import isawaitable
 from traceback import format_exception
-from typing import Any, Final
+from typing import Any, Final, cast
 
-from asgiref.sync import async_to_sync, iscoroutinefunction
+from asgiref.sync import iscoroutinefunction
 from django.apps import apps
 from django.core.exceptions import ImproperlyConfigured
 
 from ...client import default_client
+from ...client.connection.operations import job_message
+from ...client.jobs.context import with_context
 from ...client.jobs.spec import JobSpec
-from ...compute.tasks.current_job import cancellable, current_job, mark_returned, running_call
+from ...client.large.stubs import saved_whole, whole
+from ...client.types.job_ids import parse_id
+from ...compute.tasks.current_job import current_job, mark_returned, running_call
 from ...compute.tasks.parameters import Parameters, signature_of
 from ...compute.tasks.result_error import unsendable
 from ...compute.tasks.retry_later import OtherVersion
 from ...compute.tasks.task import Task as PoolTask
 from ...compute.tasks.task_mistakes import QUEUE
-from ...peers.errors import Interrupted, InvalidArgument, NotFound
+from ...peers.errors import Interrupted, InvalidArgument, NotFound, PenstockError
 from ...peers.job_status import JobStatus
 from ...peers.values import unpack
+from ...peers.wire import unpack_payload
 from .discovery import framework_task
+from .event_loop import run_in
 from .framework import BaseTaskBackend, InvalidTask, TaskResultDoesNotExist, base, normalize_json, signals
 from .results import add_details, body_of, change, moment, new_result
 
@@ -37,6 +43,9 @@ OPTIONS: Final = ("max_failures", "retry_delay", "retry_backoff", "retry_delay_m
 PRIORITY_STEPS: Final = (-50, -10, -1, 0, 1, 2, 10, 50, 100)
 # The longest queue name. A result id consists of the queue and a token, and must be under 64 characters.
 QUEUE_MAX: Final = 38
+# The name of the saved value with the class paths of a job's latest exceptions, by the numbers of its attempts.
+RAISED: Final = "penstock.raised"
+RAISED_MAX: Final = 100
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -54,9 +63,14 @@ class Task(base.Task):
         return _spec_of(self, self.get_backend(), options)
 
     def _prepare(
-        self, args: Sequence[Any], kwargs: Mapping[str, Any], is_written: bool
+        self, args: Sequence[Any], kwargs: Mapping[str, Any], is_written: bool, has_inputs: bool
     ) -> tuple[dict[str, Any], dict[str, Any]]:
         """Return the body and the headers of a job that does not come from `enqueue`."""
+        if has_inputs:
+            raise InvalidArgument(
+                f"an argument of {self.module_path} is a job, but Django's tasks take only JSON values",
+                "define the task with @penstock.task, or pass the job as `after`",
+            )
         _check_call(self, args, kwargs)
         return normalize_json({"args": args, "kwargs": kwargs} if args else {"kwargs": kwargs}), {}
 
@@ -92,10 +106,10 @@ class Backend(BaseTaskBackend):
         token, queue = outbox.new_token(), task.queue_name
         body = body_of(task, f"{queue}-{token}", normalize_json(args), normalize_json(kwargs), time.time())
         due_s = body["about"]["run_after"]
-        spec = _spec_of(task, self, {"id": token, "due": due_s})
+        spec = with_context(_spec_of(task, self, {"id": token, "due": due_s}))
         if outbox.store(spec, body, token) is None:
             client = default_client()
-            job = client.submit(queue, body, task=spec.task, **spec.options)
+            job = client.submit(queue, body, task=cast(str, spec._replace(unpack=None)), **spec.options)
             # Store the job's offset, because the broker may have forgotten the job's deduplication id by the time a
             # deferred job runs.
             if due_s is not None:
@@ -129,9 +143,10 @@ class Backend(BaseTaskBackend):
         if job.status == JobStatus.EXPIRED and not job.reason:  # The result has expired.
             raise TaskResultDoesNotExist(result_id)
         answer = client.job(job.id).result() if job.status == JobStatus.DONE else {}
-        body = answer.get("call") or job.arguments or {}
+        body = answer.get("call") or job.arguments or _large_body(*parse_id(job.id))
         result = self._new_result(job.task, body, queue, result_id)
-        add_details(result, job)
+        raised = client._run(saved_whole(*parse_id(job.id), RAISED)) if job.failures else None
+        add_details(result, job, {} if raised is None else unpack(raised))
         change(result, _return_value=answer.get("return_value"))
         return result
 
@@ -155,6 +170,14 @@ class Backend(BaseTaskBackend):
         made = PoolTask(run, queue=task.queue_name, name=task.module_path, **self.options_of(task))
         made._queues, made._shares_limit = queues, False
         return made
+
+
+def _large_body(queue: str, offset: int) -> Any:
+    """Return the body of a job whose details lack it, or an empty dictionary if the broker no longer has it."""
+    client = default_client()
+    if not (data := client._run(job_message(queue, offset)).data):
+        return {}
+    return unpack(client._run(whole(queue, offset, unpack_payload(data)[0][0])))
 
 
 def _spec_of(task: Any, backend: Backend, options: Mapping[str, Any]) -> JobSpec:
@@ -186,12 +209,12 @@ def _check_call(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> No
 
 def _value_of(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
     """Call the task, and return its result as a JSON value. Raises ResultError if it cannot be converted."""
-    if iscoroutinefunction(task.func):
-        value = async_to_sync(cancellable)(task.acall(*args, **kwargs))
-    else:
-        value = task.call(*args, **kwargs)
-        if isawaitable(value):
-            value = async_to_sync(cancellable)(value)
+    value = task.acall(*args, **kwargs) if iscoroutinefunction(task.func) else task.call(*args, **kwargs)
+    if isawaitable(value):
+        running = running_call()
+        assert running is not None
+        assert running.origin.event_loop is not None
+        value = run_in(running.origin.event_loop(), value)
     mark_returned()
     try:
         return normalize_json(value)
@@ -223,6 +246,10 @@ def _run(task: Any, body: dict[str, Any]) -> dict[str, Any]:
             raise
         path, trace = f"{type(error).__module__}.{type(error).__qualname__}", "".join(format_exception(error))
         result.errors.append(base.TaskError(exception_class_path=path, traceback=trace))
+        with suppress(PenstockError):  # The task's own error matters more. Its class is then guessed from its name.
+            earlier = job._saved.find(RAISED)
+            raised = {**(job._saved.value_of(earlier) if earlier else {}), str(job.attempt): path}
+            job._saved.save(RAISED, lambda: dict([*raised.items()][-RAISED_MAX:]))
         change(result, status=base.TaskResultStatus.FAILED, finished_at=moment(time.time()))
         signals.task_finished.send_robust(Backend, task_result=result)
         raise

@@ -1,10 +1,11 @@
-"""The hook that closes stale database connections around each job, as Django does around each request."""
+"""The hooks that give each job usable database connections, as Django does for each request."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import ExitStack, asynccontextmanager, contextmanager
+from contextvars import ContextVar
 from typing import Any, Final
 
 from asgiref.sync import ThreadSensitiveContext, sync_to_async
@@ -13,13 +14,39 @@ from django.db import connections
 from ...compute.tasks.current_job import CurrentJob
 from ...compute.tasks.hooks import Hook
 
+# The connections of a `TestCase`, whose rows no other connection can see.
+_of_test: Final = ContextVar[Sequence[Any]]("penstock test connections", default=())
+
+
+def is_allowed(alias: str) -> bool:
+    """Return False if the running test has not named this database, so that Django refuses its queries."""
+    return not hasattr(connections[alias].cursor, "wrapped")
+
 
 def close_stale_connections() -> None:
     """Close this thread's broken or expired database connections, unless they are in a transaction, as in tests."""
     for connection in connections.all(initialized_only=True):
-        if not connection.in_atomic_block:
+        if not connection.in_atomic_block and is_allowed(connection.alias):
             connection.queries_log.clear()
             connection.close_if_unusable_or_obsolete()
+
+
+@contextmanager
+def using(lent: Sequence[Any]) -> Iterator[None]:
+    """Let this thread or asyncio task use connections that another one has opened."""
+    before = {each.alias: each for each in connections.all(initialized_only=True)}
+    for connection in lent:
+        connection.inc_thread_sharing()
+        connections[connection.alias] = connection
+    try:
+        yield
+    finally:
+        for connection in lent:
+            connection.dec_thread_sharing()
+            if connection.alias in before:
+                connections[connection.alias] = before[connection.alias]
+            else:
+                del connections[connection.alias]
 
 
 @contextmanager
@@ -33,12 +60,21 @@ def _in_thread() -> Iterator[None]:
 
 @asynccontextmanager
 async def _in_loop() -> AsyncIterator[None]:
-    """Give the job a thread of its own for the asynchronous ORM, as Django gives one to each ASGI request."""
+    """Give the job a thread of its own for the asynchronous ORM, as Django gives one to each ASGI request.
+
+    The event loop gets the same connection objects, so that what a hook sets on them, such as a schema, applies.
+    """
+    of_test = {each.alias: each for each in _of_test.get()}
+    own = [connections.create_connection(alias) for alias in connections if alias not in of_test]
     async with ThreadSensitiveContext():
-        try:
-            yield
-        finally:
-            await sync_to_async(connections.close_all)()
+        with using(lent := [*of_test.values(), *own]):
+            await sync_to_async((in_thread := ExitStack()).enter_context)(using(lent))
+            for connection in own:
+                in_thread.callback(connection.close)
+            try:
+                yield
+            finally:
+                await sync_to_async(in_thread.close)()
 
 
 def fresh_connections(job: CurrentJob) -> Any:
@@ -49,4 +85,10 @@ def fresh_connections(job: CurrentJob) -> Any:
     return _in_loop()
 
 
-HOOK: Final = Hook(fresh_connections, fresh_connections)
+@contextmanager
+def test_connections() -> Iterator[None]:
+    _of_test.set([each for each in connections.all(initialized_only=True) if each.in_atomic_block])
+    yield
+
+
+HOOKS: Final = Hook(test_connections, test_connections, True), Hook(fresh_connections, fresh_connections)

@@ -11,18 +11,28 @@ from django.db import connections
 
 from ...client import AsyncJob, Job, default_client
 from ...client.connection.steps import Deadline
+from ...client.jobs.inputs import Handle, Source
 from ...client.jobs.outcomes import Unpacker
 from ...client.process_client import defaults
+from ...client.types.job_ids import array_id
 from ...peers.errors import InvalidArgument, NotFound, Timeout
 from ...peers.job_status import JobStatus
 from ...peers.units import Duration
 from .models import OutboxJob
-from .relay import offset_of
+from .relay import STAND_IN, offset_of
 
 LOOK_S: Final = 0.1
 
 
-class PendingJob:
+def _is_in_loop() -> bool:
+    """Return whether this thread runs an event loop, where Django refuses queries."""
+    try:
+        return bool(asyncio.get_running_loop())
+    except RuntimeError:
+        return False
+
+
+class PendingJob(Handle):
     """A job that is still in the outbox table of the database.
 
     Once the job has been submitted to the broker, this object has all attributes and methods of `Job`.
@@ -42,6 +52,17 @@ class PendingJob:
         if (job := self._find()) is None:
             raise NotFound(f"the job has no {name} yet, because it is still in the outbox", "use it after the commit")
         return getattr(job, name)
+
+    @property
+    def job_id(self) -> str:
+        """The id for the option `after`, which is a stand-in while the job is in the outbox."""
+        return array_id(*self._source()[1:3])
+
+    def _source(self) -> Source:
+        """Describe this job as a parent. While it is in the outbox, the child gets a stand-in for its id."""
+        if (job := self._job if _is_in_loop() else self._find()) is not None:
+            return job._source()
+        return Source(None, f"{STAND_IN}{self.queue}.{self._token}", [(0, 1)])
 
     def status(self, **options: Any) -> str:
         """Return the status of the job, which is "waiting" while it is in the outbox."""
@@ -63,7 +84,7 @@ class PendingJob:
 
     def _find_in_time(self, deadline: Deadline) -> Job | None:
         job = self._find()
-        if job is None and connections[self._alias].in_atomic_block:
+        if job is None and any(each.in_atomic_block for each in connections.all(initialized_only=True)):
             raise InvalidArgument("the job cannot run before its transaction has committed", "wait after the commit")
         if job is None and deadline.over:
             raise Timeout("the job is still in the outbox", "is `manage.py penstock_pool` running?")
@@ -85,11 +106,18 @@ class PendingJob:
         return self._job
 
 
-class AsyncPendingJob:
+class AsyncPendingJob(Handle):
     """A job in the outbox, with the methods of `AsyncJob`. `id` and `offset` are known once a method was awaited."""
 
     def __init__(self, pending: PendingJob) -> None:
         self.queue, self._pending = pending.queue, pending
+
+    @property
+    def job_id(self) -> str:
+        return self._pending.job_id
+
+    def _source(self) -> Source:
+        return self._pending._source()
 
     def __getattr__(self, name: str) -> Any:
         if name.startswith("_") or not hasattr(AsyncJob, name):

@@ -9,18 +9,21 @@ from functools import partial
 from typing import Any, Final
 
 from asgiref.sync import sync_to_async
-from django.db import DEFAULT_DB_ALIAS, connections
+from django.core.exceptions import ImproperlyConfigured
+from django.db import DEFAULT_DB_ALIAS, connections, router
 from django.utils import timezone
 
-from ...client.jobs.spec import JobSpec, job_for
+from ...client.jobs.context import with_context
+from ...client.jobs.spec import JobSpec, ids_of_parents, job_for
 from ...client.jobs.submit import REPLACE, if_exists_of
 from ...client.jobs.support import OUTBOX
+from ...client.process_client import defaults
 from ...client.types.headers import with_headers
 from ...client.types.job_ids import array_id
-from ...peers import values
+from .commits import Commits
 from .handles import AsyncPendingJob, PendingJob
 from .models import OutboxJob
-from .relay import Call, relay_after_commit
+from .relay import Call, databases, is_stand_in, relay_after_commit
 
 TOKEN_LENGTH: Final = 24
 # The background thread that submits leftover jobs waits this long, because the committing process usually submits a job
@@ -33,39 +36,69 @@ def new_token() -> str:
 
 
 def store(spec: JobSpec, args: Any, token: str = "") -> PendingJob | None:
-    """Store a job in the current transaction, and return its handle. Return None outside a transaction."""
-    connection = _in_transaction()
-    if connection is None:
+    """Store a job in the current transactions, and return its handle. Return None if it can be submitted at once.
+
+    That is so outside a transaction, unless a parent of the job is still in the outbox.
+    """
+    around = _in_transactions()
+    if not around and not (spec.options.get("after") and any(map(is_stand_in, ids_of_parents(spec.options["after"])))):
         return None
-    call = _call_of(spec, args)
-    row = OutboxJob.objects.using(connection.alias).create(
+    call, usable = _call_of(spec, args), databases()
+    preferred = router.db_for_write(OutboxJob)
+    if not usable:
+        raise ImproperlyConfigured("The database routers must let one database migrate the application 'penstock'.")
+    own = min((it for it in around if it.alias in usable), key=lambda it: it.alias != preferred, default=None)
+    alias = own.alias if own is not None else preferred if preferred in usable else usable[0]
+    # Without autocommit, Django has no on_commit hook, so `manage.py penstock_pool` submits the job later.
+    waiting = [it for it in around if _has_hooks(it)] if own is None or _has_hooks(own) else []
+    if others := [it.alias for it in waiting if it is not own]:
+        call = call._replace(waits=others, is_ahead=own is None)
+    elif own is None and around:
+        raise ImproperlyConfigured(f"The database {around[0].alias!r} has no autocommit, so it needs the outbox table.")
+    row = OutboxJob.objects.using(alias).create(
         token=token or new_token(),
         queue=spec.queue,
-        call=values.pack(call._asdict()),
+        call=call.pack(),
         replaces=call.options["id"] if if_exists_of(call.options) == REPLACE else "",
         sweep_at=timezone.now() + FIRST_SWEEP,
     )
-    # Without `atomic`, Django has no on_commit hook, so `manage.py penstock_pool` submits the job later.
-    if connection.in_atomic_block:
-        connection.on_commit(partial(relay_after_commit, row))
+    if others:
+        Commits(row, waiting)
+    elif own is not None and own.in_atomic_block:
+        own.on_commit(partial(relay_after_commit, row))
     return PendingJob(row, spec.unpack)
 
 
-async def astore(spec: JobSpec, args: Any) -> AsyncPendingJob | None:
-    """Call `store` from a coroutine. A coroutine is in a transaction if synchronous code called it from one."""
-    pending = await sync_to_async(store)(spec, args)
-    return None if pending is None else AsyncPendingJob(pending)
+async def astore(spec: JobSpec, args: Any) -> tuple[JobSpec, AsyncPendingJob | None]:
+    """Call `store` from a coroutine. A coroutine is in a transaction if synchronous code called it from one.
+
+    The `on_enqueue` hooks run in the same thread, where they see the database connections of the request.
+    """
+
+    def hooked() -> tuple[JobSpec, AsyncPendingJob | None]:
+        pending = store(made := with_context(spec), args)
+        return made, None if pending is None else AsyncPendingJob(pending)
+
+    stored: tuple[JobSpec, AsyncPendingJob | None] = await sync_to_async(hooked)()
+    return stored
 
 
-def _in_transaction() -> Any:
-    """Return the connection that has an open transaction, if any. The transaction of a `TestCase` does not count."""
-    for connection in sorted(connections.all(initialized_only=True), key=lambda each: each.alias != DEFAULT_DB_ALIAS):
-        if connection.in_atomic_block:
-            if not all(block._from_testcase for block in connection.atomic_blocks):
-                return connection
-        elif connection.connection is not None and not connection.autocommit:
-            return connection
-    return None
+def _in_transactions() -> list[Any]:
+    """Return the connections that have an open transaction. The transaction of a `TestCase` does not count."""
+    return [
+        each
+        for each in sorted(connections.all(initialized_only=True), key=lambda each: each.alias != DEFAULT_DB_ALIAS)
+        if (
+            not all(block._from_testcase for block in each.atomic_blocks)
+            if each.in_atomic_block
+            else each.connection is not None and not each.autocommit
+        )
+    ]
+
+
+def _has_hooks(connection: Any) -> bool:
+    """Return whether an `atomic` block will commit the transaction of this connection."""
+    return bool(connection.in_atomic_block and connection.commit_on_exit)
 
 
 def _call_of(spec: JobSpec, args: Any) -> Call:
@@ -79,7 +112,8 @@ def _call_of(spec: JobSpec, args: Any) -> Call:
         given["tenant"] = properties["tenant"]
     given.pop("delay", None)
     if "delay_ms" in properties or "due_ms" in properties:
-        given["due"] = properties.get("due_ms", 1000 * time.time() + properties.get("delay_ms", 0)) / 1000
+        now_s = defaults.test_clocks[-1]() if defaults.test_clocks else time.time()
+        given["due"] = properties.get("due_ms", 1000 * now_s + properties.get("delay_ms", 0)) / 1000
     if "after" in properties:
         given["after"] = [array_id(name, [(first, count)]) for name, first, count in properties["after"]]
     return Call(str(spec.task), args, given)

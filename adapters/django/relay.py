@@ -10,6 +10,7 @@ from __future__ import annotations
 import logging
 import threading
 import time
+from collections.abc import Sequence
 from contextlib import suppress
 from datetime import timedelta
 from typing import Any, Final, NamedTuple
@@ -19,21 +20,31 @@ from django.db import Error as DatabaseError
 from django.utils import timezone
 
 from ...client import Client, default_client
+from ...client.connection.clock import monotonic
 from ...client.connection.operations import find_jobs
+from ...client.jobs.inputs import replaced
+from ...client.jobs.spec import JobSpec
 from ...client.types.job_ids import parse_id
 from ...peers import values
+from ...peers.access import OUTBOX_TABLE
 from ...peers.errors import AlreadyExists, Conflict, NoQuorum, NotFound, PenstockError, SessionExpired, Timeout
-from .connections import close_stale_connections
+from ...peers.values import ParentValue
+from .connections import close_stale_connections, is_allowed
 from .models import OutboxJob
 
 log = logging.getLogger("penstock")
 
-TABLE: Final = "django.outbox"
+TABLE: Final = OUTBOX_TABLE
+# Until a parent is submitted, its children name the only job of a queue whose name is this prefix and its token.
+STAND_IN: Final = "still-in-the-outbox."
 # Seconds for which the broker remembers that an outbox job was submitted, counted from the job's due time.
 KEPT_S: Final = 30 * 86_400
 SWEEP_S: Final = 1.0
 SWEEP_ROWS: Final = 200
 REFUSED: Final = timedelta(seconds=30)  # The delay before retrying a job that the broker has refused.
+# The process that waits for further commits before it submits a row counts as dead after this time. See `commits.py`.
+SILENT: Final = timedelta(seconds=10)
+WAITING: Final = "it waits for the commit of another database"
 # After the broker was unreachable, web requests do not contact it for this many seconds. Their jobs stay in the outbox
 # for `manage.py penstock_pool` to submit.
 DOWN_S: Final = 10.0
@@ -43,11 +54,23 @@ _down_until_s = 0.0
 
 
 class Call(NamedTuple):
-    """A job in the outbox. `options` are those of `Client.submit`."""
+    """A job in the outbox. `options` are those of `Client.submit`.
+
+    `waits` names other databases that had not committed yet. `is_ahead` says that the row was committed before them.
+    """
 
     task: str
     args: Any
     options: dict[str, Any]
+    waits: Sequence[str] = ()
+    is_ahead: bool = False
+
+    def pack(self) -> bytes:
+        return values.pack(dict([*self._asdict().items()][: None if self.waits else 3]))  # 0.4.0 knows three fields.
+
+
+def is_stand_in(id: str) -> bool:
+    return id.startswith(STAND_IN)
 
 
 def call_of(row: OutboxJob) -> Call:
@@ -57,7 +80,7 @@ def call_of(row: OutboxJob) -> Call:
 def relay_after_commit(row: OutboxJob) -> None:
     """Submit a job right after the commit. Errors are only logged, because the transaction has already committed."""
     global _down_until_s
-    if time.monotonic() < _down_until_s:
+    if monotonic() < _down_until_s:
         return
     try:
         rows = OutboxJob.objects.using(row._state.db)
@@ -71,13 +94,19 @@ def relay_after_commit(row: OutboxJob) -> None:
         relay(row)
     except (PenstockError, DatabaseError) as error:
         if isinstance(error, _UNREACHABLE):
-            _down_until_s = time.monotonic() + DOWN_S
+            _down_until_s = monotonic() + DOWN_S
         log.warning("%s stays in the outbox, from where `manage.py penstock_pool` will submit it: %s", row, error)
 
 
 def relay(row: OutboxJob) -> None:
     """Submit a job unless it has already been submitted, and delete it from the outbox."""
     client, call = default_client(), call_of(row)
+    if any(map(is_stand_in, call.options.get("after") or ())):
+        if (linked := _with_parents(client, call)) is None:
+            log.error("%s is dropped, because the transaction of a job that it waits for was rolled back", row)
+            OutboxJob.objects.using(row._state.db).filter(token=row.token).delete()
+            return
+        call = linked
     try:
         found = _submit(client, row, call)
     except NotFound:
@@ -91,15 +120,36 @@ def relay(row: OutboxJob) -> None:
     remember(client, row.token, found, call.options.get("due"))
 
 
+def _with_parents(client: Client, call: Call) -> Call | None:
+    """Replace the stand-ins among a job's parents with ids. Return None if one of these parents will never exist."""
+    ids = {}
+    for stand_in in filter(is_stand_in, call.options["after"]):
+        queue, _, token = stand_in.removeprefix(STAND_IN).partition("/")[0].rpartition(".")
+        for parent in filter(None, (waiting_row(alias, queue, token) for alias in databases())):
+            if call_of(parent).waits:
+                raise Conflict(f"its parent, {parent}, is not committed yet")
+            relay(parent)
+        if (offset := offset_of(client, queue, token)) is None:
+            return None
+        ids[stand_in] = f"{queue}/{offset}"
+
+    def renamed(it: ParentValue) -> ParentValue:
+        return ParentValue.of(ids.get(it.id, it.id), it.place, it.number, it.is_pickled)
+
+    after = [ids.get(id, id) for id in call.options["after"]]
+    return call._replace(args=replaced(call.args, ParentValue, renamed), options={**call.options, "after": after})
+
+
 def _submit(client: Client, row: OutboxJob, call: Call) -> int | str:
     """Submit the job at most once and return its offset, or its id if the broker no longer knows the offset."""
     options = {name: value for name, value in call.options.items() if name not in ("create", "if_exists", "once")}
     id = options["id"] = options.get("id") or row.token
+    task: Any = JobSpec(row.queue, call.task, {}, has_context=True)  # The hooks ran when the job was enqueued.
     if call.options.get("once") is None and call.options.get("if_exists", "error") in ("error", "return"):
         try:
             with client.transaction() as transaction:
                 transaction.put(TABLE, row.token, id, version=0)
-                transaction.send(row.queue, call.args, task=call.task, **options)
+                transaction.send(row.queue, call.args, task=task, **options)
             return parse_id(transaction.sent[0])[1]
         except Conflict:
             pass
@@ -114,7 +164,7 @@ def _submit(client: Client, row: OutboxJob, call: Call) -> int | str:
                 client.table(TABLE).put(row.token, parse_id(error.job)[1], version=0)
     # A broker transaction cannot replace or join a job, so submit it separately.
     elif client.table(TABLE).get(row.token) is None:
-        job = client.submit(row.queue, call.args, task=call.task, **{"once": row.token, **call.options})
+        job = client.submit(row.queue, call.args, task=task, **{"once": row.token, **call.options})
         client.table(TABLE).put(row.token, job.offset)
     offset = offset_of(client, row.queue, row.token)
     return id if offset is None else offset
@@ -145,7 +195,7 @@ def databases() -> list[str]:
     """Return the aliases of the databases that may have an outbox."""
     engines = {alias: connections.settings[alias]["ENGINE"] for alias in connections}
     real = [alias for alias, engine in engines.items() if engine != "django.db.backends.dummy"]
-    return [alias for alias in real if router.allow_migrate_model(alias, OutboxJob)]
+    return [alias for alias in real if router.allow_migrate_model(alias, OutboxJob) and is_allowed(alias)]
 
 
 def has_outbox(alias: str) -> bool:
@@ -169,14 +219,33 @@ def sweep(alias: str, is_eager: bool = False) -> int:
     rows, count = OutboxJob.objects.using(alias), 0
     for row in (rows.all() if is_eager else rows.filter(sweep_at__lte=timezone.now())).order_by("pk")[:SWEEP_ROWS]:
         try:
-            relay(row)
-            count += 1
+            if is_eager or _is_ready(row):
+                relay(row)
+                count += 1
         except PenstockError as error:
             if is_eager or isinstance(error, _UNREACHABLE):
                 raise
             if rows.filter(pk=row.pk).update(sweep_at=timezone.now() + REFUSED, error=str(error)) and not row.error:
                 log.error("%s stays in the outbox, because the broker has refused it: %s", row, error)
     return count
+
+
+def _is_ready(row: OutboxJob) -> bool:
+    """Return whether a row may be submitted. A row that waits for other databases is left to its process."""
+    call, same = call_of(row), OutboxJob.objects.using(row._state.db).filter(pk=row.pk)
+    if not call.waits:
+        return True
+    if row.error != WAITING:
+        same.update(error=WAITING, sweep_at=timezone.now() + SILENT)
+        return False
+    died = f"its process has died before it had seen the commit of {', '.join(map(repr, call.waits))}"
+    if call.is_ahead:
+        log.error("%s with the task %s is dropped, because %s", row, call.task, died)
+        same.filter(error=WAITING).delete()
+        return False
+    if is_taken := bool(same.filter(error=WAITING).update(call=Call(*call[:3]).pack(), error="")):
+        log.warning("%s is submitted, although %s", row, died)
+    return is_taken
 
 
 class Sweeper:

@@ -58,16 +58,19 @@ def moment(seconds: float | None) -> datetime | None:
     return None if seconds is None else datetime.fromtimestamp(seconds, UTC if settings.USE_TZ else None)
 
 
-def add_details(result: Any, job: JobDetails) -> None:
-    """Update a Django `TaskResult` with the status, times and errors that the broker has for its job."""
+def add_details(result: Any, job: JobDetails, raised: Mapping[str, str]) -> None:
+    """Update a Django `TaskResult` with the status, times and errors that the broker has for its job.
+
+    `raised` has the class path of the exception of each attempt that has recorded one.
+    """
     statuses = base.TaskResultStatus
     status = statuses.RUNNING if job.status in IN_HAND else statuses.READY
     if job.status not in UNFINISHED:
         status = statuses.SUCCESSFUL if job.status == JobStatus.DONE else statuses.FAILED
     leases = [step for step in job.history if step.what == "leased"]
-    failures = [step.reason or step.what for step in job.history if step.what in _FAILURES and step.attempt]
+    failures = [step for step in job.history if step.what in _FAILURES and step.attempt]
     last = job.error or {}
-    errors = [_error(reason, last, is_last=number == len(failures)) for number, reason in enumerate(failures, 1)]
+    errors = [_error(it.reason or it.what, last, it is failures[-1], raised.get(str(it.attempt))) for it in failures]
     if status == statuses.FAILED and job.status != JobStatus.DEAD:
         errors.append(base.TaskError(exception_class_path=_NO_EXCEPTION, traceback=job.reason or job.status))
     change(
@@ -82,13 +85,13 @@ def add_details(result: Any, job: JobDetails) -> None:
     )
 
 
-def _error(reason: str, last: Mapping[str, Any], is_last: bool) -> Any:
+def _error(reason: str, last: Mapping[str, Any], is_last: bool, known: str | None) -> Any:
     """Return the `TaskError` of a failed attempt.
 
-    The broker keeps only the last attempt's traceback, which is also where the exception's full class path comes from.
+    The broker keeps only the last attempt's traceback. Unless the class path is `known`, it is sought there.
     """
     name, trace = reason.partition(":")[0], str(last.get("traceback") or "")
     paths = re.findall(rf"(?m)^([\w.]+\.{re.escape(name)})(?::|$)", trace)
     is_builtin = isinstance(kind := getattr(builtins, name, None), type) and issubclass(kind, BaseException)
     path = paths[-1] if paths else f"builtins.{name}" if is_builtin else _NO_EXCEPTION
-    return base.TaskError(exception_class_path=path, traceback=trace if is_last and trace else reason)
+    return base.TaskError(exception_class_path=known or path, traceback=trace if is_last and trace else reason)

@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from contextlib import suppress
 from contextvars import copy_context
+from functools import partial
 from typing import Any
 
+from asgiref.sync import sync_to_async
+from django.core.exceptions import SynchronousOnlyOperation
 from django.db import connections
 
 from ... import testing
@@ -12,6 +17,7 @@ from ...client import set_default_client
 from ...compute.tasks.task import Task
 from ...compute.tasks.task_module import serves
 from ...peers.access import DEAD_SUFFIX
+from .connections import using
 from .project import project_tasks
 from .relay import databases, has_outbox, sweep
 
@@ -40,6 +46,24 @@ class Broker(testing.Broker):
             ran = ran.plus(more)
             if not _sweep() and (not more.done or by_queue.keys() == self._by_queue(tasks).keys()):
                 return ran
+
+    async def arun_jobs(self, *, until_empty: bool = False) -> testing.Ran:
+        """Do the same as `run_jobs` in an async test. Coroutines run in the test's own event loop."""
+        return await self._beside_loop(partial(self.run_jobs, until_empty=until_empty))
+
+    async def _beside_loop(self, run: Callable[[], testing.Ran]) -> testing.Ran:
+        lent = await sync_to_async(connections.all)()
+
+        def with_connections() -> testing.Ran:
+            with using(lent):
+                return run()
+
+        return await super()._beside_loop(with_connections)
+
+    def _advance(self, end: Callable[[], int | None]) -> bool:
+        with suppress(SynchronousOnlyOperation):  # In an async test, the jobs keep their due times in the outbox.
+            _sweep()
+        return super()._advance(end)
 
     def _by_queue(self, tasks: dict[str, Task[..., Any]]) -> dict[str, dict[str, Task[..., Any]]]:
         client = self._worker_client()

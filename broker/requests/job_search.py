@@ -37,7 +37,7 @@ from ..state.job_status import Jobs, job_queue
 from ..state.state import State
 from .job_codes import code_of
 from .job_details import TIMES, place_of, run_of, to_wall_clock
-from .kept_messages import Labels, kept_arguments, small_values
+from .kept_messages import KeptOptions, kept_arguments, small_values
 from .payload_reader import PayloadReader, ReadResult
 from .permissions import only_of
 from .proposals import Args
@@ -101,7 +101,8 @@ class _Search:
         # Convert the requested range of submission times from wall-clock time to log time.
         self._since_ms = args["since_ms"] - offset_ms if "since_ms" in args else -FAR
         self._until_ms = args["until_ms"] - offset_ms if "until_ms" in args else FAR
-        self._labels = Labels(payloads)
+        self._kept = KeptOptions(payloads)
+        self._tenant: str | None = args.get("tenant")
         self._has_bodies: bool = args["bodies"]
         self._entry = (0, b"")  # The index and payload of the last log entry from which a body was read.
         self._may_match: dict[int, bool] = {}  # Whether the search string may be in a log entry, by log index.
@@ -207,7 +208,7 @@ class _Search:
             first, end = max(first, self._first), min(end, self._end)
             wanted = self._wanted_runs(first, end) if first < end else ()
             found = [stretch for some in wanted for stretch in self._known(*some)]
-        if self._text:
+        if self._text or self._tenant:
             found = [part for stretch in found for part in self._in_parts(*stretch)]
         if self._is_newest_first:
             found.reverse()
@@ -281,9 +282,23 @@ class _Search:
         if status == JobStatus.DEAD and not self._statuses >= {status, RETRIED}:
             is_retried = RETRIED in self._statuses
             offsets = [offset for offset in offsets if self._was_retried(offset) == is_retried]
-        if self._text:
+        if self._tenant:
+            offsets = self._of_tenant(offsets, outcome)
+        if self._text and offsets:
             offsets = self._with_text(self._text, offsets, status, outcome)
         return offsets[::-1] if self._is_newest_first else offsets
+
+    def _of_tenant(self, offsets: Sequence[int], outcome: Outcome | None) -> Sequence[int]:
+        """Return the offsets of the wanted tenant's jobs. Unfinished jobs must all belong to one extent."""
+
+        def is_wanted(offset: int) -> bool:
+            self._state.work += 1
+            place = None if outcome else (self._queue.extents.at(offset), 0)
+            if outcome is not None and outcome.dead_offset >= 0:
+                place = place_of(self._state, self._queue, offset, outcome.dead_offset + offset - outcome.first)
+            return self._kept.tenant(*self._holder(offset, place, outcome)) == self._tenant
+
+        return [*filter(is_wanted, offsets)] if outcome else offsets if offsets and is_wanted(offsets[0]) else ()
 
     def _was_retried(self, offset: int) -> bool:
         record = self._queue.job_records.at(offset)
@@ -367,7 +382,7 @@ class _Search:
             info["is_cut"] = None if is_whole else True
             self._state.work += len(info["body"] or b"") >> 9
             info["code"] = code_of(outcome, offset, place, self._payloads)
-            info["labels"] = self._labels.of(*self._holder(offset, place, outcome))
+            info["labels"] = self._kept.labels(*self._holder(offset, place, outcome))
         to_wall_clock(self._state, info)
         return {
             name: value for name, value in info.items() if value or (value is not None and name not in OMITTED_IF_EMPTY)

@@ -173,38 +173,53 @@ def kept_arguments(outcome: Outcome | None, offset: int, payloads: PayloadReader
     return header.get(ARGUMENTS, header.get(SOME_ARGUMENTS)), ARGUMENTS in header
 
 
-class Labels:
-    """Reads the labels of jobs from their messages, or from the copies in their results."""
+class KeptOptions:
+    """Reads the labels and tenants of jobs from their messages, or from the copies in their results.
+
+    In all methods, `place` is where the job's message is, if it still has one.
+    """
 
     def __init__(self, payloads: PayloadReader) -> None:
         self._payloads = payloads
-        self._entry = 0, b""  # The index of the last log entry, and its payload if it may have labels.
+        self._entries: dict[str, tuple[int, bytes]] = {}  # For each key, the last log entry, and its payload if needed.
 
-    def of(self, offset: int, place: tuple[Extent, int] | None, outcome: Outcome | None) -> bytes | None:
-        """Return the packed labels of a job, or None. `place` is where its message is, if it still has one."""
-        is_result = False
+    def labels(self, offset: int, place: tuple[Extent, int] | None, outcome: Outcome | None) -> bytes | None:
+        """Return the packed labels of a job, or None."""
         if place is not None:
-            entry_index, at = place[0].entry_index, place[1]
+            header = self._header(LABELS, place[0].entry_index, place[1])[0]
         elif outcome is not None and outcome.message is not None:
-            entry_index, at = outcome.message[0], outcome.message[1] + offset - outcome.first
-        elif outcome is not None and outcome.start >= 0 and outcome.each:
-            entry_index, at, is_result = outcome.entry_index, outcome.start + offset - outcome.first, True
+            header = self._header(LABELS, outcome.message[0], outcome.message[1] + offset - outcome.first)[0]
         else:
-            return None
-        if self._entry[0] != entry_index:
+            header = self._of_result(LABELS, offset, outcome)[1] or {}
+        return labels if type(labels := header.get(LABELS)) is bytes else None
+
+    def tenant(self, offset: int, place: tuple[Extent, int] | None, outcome: Outcome | None) -> str | None:
+        """Return the tenant of a job, or None."""
+        if place is not None:
+            properties = place[0].properties
+        elif outcome is not None and outcome.message is not None:
+            properties = outcome.message[2]
+        else:
+            properties = self._of_result("tenant", offset, outcome)[0]
+        return None if properties is None else properties.get("tenant")
+
+    def _of_result(self, key: str, offset: int, outcome: Outcome | None) -> Any:
+        """Return the properties and the headers of a job that is done, if they may have this key."""
+        if outcome is None or outcome.start < 0 or not outcome.each:
+            return None, None
+        header, raw, places = self._header(key, outcome.entry_index, at := outcome.start + offset - outcome.first)
+        # The options of an earlier result apply only if the primary has copied from this job's message, too.
+        is_copied = ARGUMENTS in header or SOME_ARGUMENTS in header
+        return header.get(OPTIONS) or (is_copied and _options_before(raw, places, at)) or (None, None)
+
+    def _header(self, key: str, entry_index: int, at: int) -> tuple[dict[str, Any], bytes, Any]:
+        if self._entries.get(key, (0,))[0] != entry_index:
             raw = self._payloads(entry_index)
-            self._entry = entry_index, raw if LABELS.encode() in raw else b""
-        raw = self._entry[1]
+            self._entries[key] = entry_index, raw if key.encode() in raw else b""
+        raw = self._entries[key][1]
         if not raw or (places := self._payloads.bounds(entry_index, raw).headers) is None:
-            return None
-        header = _unpacked(raw[places[at] : places[at + 1]])
-        if is_result:
-            # The options of an earlier result apply only if the primary has copied from this job's message, too.
-            is_copied = ARGUMENTS in header or SOME_ARGUMENTS in header
-            options = header.get(OPTIONS) or (_options_before(raw, places, at) if is_copied else None)
-            header = (options and options[1]) or {}
-        labels = header.get(LABELS)
-        return labels if type(labels) is bytes else None
+            return {}, raw, None
+        return _unpacked(raw[places[at] : places[at + 1]]), raw, places
 
 
 def stored_messages(

@@ -114,6 +114,9 @@ def _cut(part: Part, bounds: Bounds) -> tuple[bytes, bytes | None]:
     payload, start, end, extra = part.payload, part.start, part.end, part.extra
     packed, places = payload[bounds.bodies[start] : bounds.bodies[end]], bounds.headers
     if extra is not None:
+        first = b"" if places is None else payload[places[start] : places[start + 1]]
+        if places is None or first * (end - start) == payload[places[start] : places[end]]:
+            return packed, _with(payload, places, start, extra) * (end - start)
         return packed, b"".join([_with(payload, places, at, extra) for at in range(start, end)])
     return packed, None if places is None else payload[places[start] : places[end]]
 

@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple
 from msgpack import packb
 
 from ...peers.errors import NotFound
+from ...peers.headers import TENANT
 from ...peers.large_values import FILES, MARK, Ref, inline_size, is_stub, missing, name_of, pieces_of, refs_in
 from ...peers.limits import ANSWER_BYTES
 from ...peers.raft.core import Raft
@@ -132,7 +133,7 @@ class ReadResult(NamedTuple):
 
 
 def delivery(
-    pieces: list[Piece], payloads: PayloadReader, inline_max: int | None = None
+    pieces: list[Piece], payloads: PayloadReader, inline_max: int | None = None, with_tenants: bool = False
 ) -> tuple[list[list[int]], bytes | None]:
     """Build the list of offset ranges and the payload that deliver the messages in `pieces` to a client.
 
@@ -154,7 +155,10 @@ def delivery(
                 break
             raw = raws[entry_index] = payloads(entry_index)
             left_to_read -= len(raw)
-        cut = end - start < total or extent.extra_headers is not None or len(raw) > left
+        extra = extent.extra_headers
+        if with_tenants and extent.properties and "tenant" in extent.properties:
+            extra = {**(extra or {}), TENANT: extent.properties["tenant"]}
+        cut = end - start < total or extra is not None or len(raw) > left
         bounds = payloads.bounds(entry_index, raw) if cut else None
         count = end - start
         if extent.size > len(raw):  # The size of the messages includes their large values.
@@ -163,7 +167,7 @@ def delivery(
             left -= extent.size * count // extent.count
         if bounds is not None:
             # The size of the headers that the broker adds to each message, in bytes.
-            added = 0 if extent.extra_headers is None else len(packb(extent.extra_headers))
+            added = 0 if extra is None else len(packb(extra))
             count = _fitting(bounds, place, count, left, added) or (0 if ranges else 1)
             if not count:
                 break
@@ -171,11 +175,11 @@ def delivery(
         else:
             left -= len(raw)
         ranges.append([start, count, attempt, extent.stamp_ms + offset_ms, failures])
-        if extent.extra_headers is None:
-            parts.append(Part(raw, place, place + count, extent.plain, bounds))
+        if extent.extra_headers is None or extra is None:
+            parts.append(Part(raw, place, place + count, extent.plain, bounds, extra))
         else:
             for at in range(count):  # Each dead letter gets its own headers, which say where it came from.
-                headers = headers_at(extent.extra_headers, start + at - extent.first)
+                headers = headers_at(extra, start + at - extent.first)
                 parts.append(Part(raw, place + at, place + at + 1, extent.plain, bounds, headers))
         if count < end - start:
             break

@@ -18,6 +18,7 @@ from ...peers.access import (
     ADMIN,
     EVERYTHING,
     MANAGE,
+    OUTBOX_TABLE,
     PASSWORD,
     PULL,
     PUSH,
@@ -79,7 +80,7 @@ def _is_exempt(state: State, caller: Caller, op: str, args: Args, queue: NamedQu
     """Return whether the request is allowed even though the caller lacks the required right on this queue."""
     on = caller.on(queue.name)
     if op == "create" and queue.name == args["name"]:
-        if _is_table_of_bundles(args):
+        if _is_table_of_bundles(args) or _is_table_of_outbox(args):
             return PUSH in on
         exists = queue.name in state.queues or queue.name in state.tables
         # A pool tries to create its queue at startup, and may be told that it exists. A request with a lease is not
@@ -92,6 +93,11 @@ def _is_table_of_bundles(args: Args) -> bool:
     """Return whether a request creates the table for the code of a queue's jobs, with the usual options."""
     is_usual = args["kind"] == TABLE and args.get("options") == TABLE_OPTIONS and args.get("lease") is None
     return is_usual and args["name"].endswith(TABLE_SUFFIX)
+
+
+def _is_table_of_outbox(args: Args) -> bool:
+    is_plain = args["kind"] == TABLE and not args.get("options") and args.get("lease") is None
+    return is_plain and args["name"] == OUTBOX_TABLE
 
 
 # -- ownership -------------------------------------------------------------------------------------------------------

@@ -182,8 +182,10 @@ def up(
     from ...client.jobs.functions import FUNCTIONS_QUEUE
     from ...client.login.coming_daemon import starts_after
     from ...compute.pool.config import PoolConfig
+    from ..local.first_process import leave_process_one
     from ..local.supervisor import refuse_second
 
+    leave_process_one()
     end_with_parent(parent_pid)
     source, settings = configured(config, data, listen, advertise)
     # Check the setup first. Otherwise the supervisor would keep restarting a pool that cannot run.

@@ -196,7 +196,9 @@ def start(
     from ...compute.pool.config import PoolConfig
     from ...compute.pool.pool import run_pool
     from ...compute.tasks.task_module import search_here
+    from ..local.first_process import leave_process_one
 
+    leave_process_one()
     end_with_parent(parent_pid)
     if parent_pid is not None:
         search_here(first=True)

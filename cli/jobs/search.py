@@ -44,6 +44,7 @@ def filter_options(function: Decorated) -> Decorated:
         click.option("--since", type=moment, metavar="TIME", help=since),
         click.option("--until", type=moment, metavar="TIME", help="Only jobs submitted before this time."),
         click.option("--text", help="Only jobs with this text in their arguments or in their error."),
+        click.option("--tenant", help="Only jobs of this tenant."),
     ]
     return decorated(function, flags)
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 import logging
 import random
 import threading
-import time
 import weakref
 from abc import ABC, abstractmethod
 from collections import Counter
@@ -23,8 +22,9 @@ from ...peers.transport.open_files import check_free_files
 from ..session.request import PatientRequest, Request
 from ..session.session import Session, State
 from ..types.info import Staleness
+from .clock import monotonic_ns
 from .credentials import Credentials
-from .forks import after_fork_in_child
+from .forks import after_fork_in_child, notice_fork
 from .io_loop import IoLoop
 from .steps import Steps, Wait
 
@@ -57,6 +57,7 @@ class BaseConnection(ABC):
         retry_for_ms: int,
         credentials: Credentials | None = None,
     ) -> None:
+        notice_fork()
         self.lock = threading.RLock()
         self.dead: PenstockError | None = None
         self.retry_for_ms = retry_for_ms
@@ -84,7 +85,7 @@ class BaseConnection(ABC):
     @staticmethod
     def now_ms() -> int:
         """Return the monotonic time in milliseconds, which all deadlines and timers use."""
-        return time.monotonic_ns() // NS_PER_MS
+        return monotonic_ns() // NS_PER_MS
 
     # -- requests --------------------------------------------------------------------------------------------------
 
@@ -139,6 +140,7 @@ class BaseConnection(ABC):
 
     def check(self) -> None:
         """Raise Closed if the client is closed, or was created before a fork."""
+        notice_fork()
         if self.dead is not None:
             raise self.dead
 

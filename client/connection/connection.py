@@ -18,14 +18,15 @@ import logging
 import math
 import threading
 from collections.abc import Callable, Mapping, Sequence
-from time import monotonic_ns
 from typing import Any, TypeVar
 
 from ...peers.errors import Closed, PenstockError
 from ..session.request import OneWayRequest, PatientRequest, Request
 from ..session.session import READY
 from .base_connection import NS_PER_MS, BaseConnection
+from .clock import monotonic_ns
 from .credentials import Credentials
+from .forks import notice_fork
 from .polling import Poll, new_poll, new_wakeup, watch
 from .socket import NodeSocket
 from .steps import AllOf, Step, Steps, Wait, raise_in
@@ -113,6 +114,7 @@ class Connection(BaseConnection):
 
     def run(self, steps: Steps[T]) -> T:
         """Run a generator of requests and waits in this thread, and return its result. The lock must not be held."""
+        notice_fork()
         try:
             step = next(steps)
             while True:

@@ -1,12 +1,35 @@
-"""A portable wrapper for `os.register_at_fork`, which Windows lacks."""
+"""Resets the state of clients in the child of a fork, even if a server such as uWSGI forks without telling Python."""
 
 from __future__ import annotations
 
 import os
+import threading
 from collections.abc import Callable
+from os import getpid  # A simulation replaces `os.getpid`, but has no forks.
+
+from ...peers.transport.shared_context import forget_context
+
+_handlers: list[Callable[[], object]] = [forget_context]
+_pid = getpid()
+_locks: dict[int, threading.Lock] = {}  # Each process has its own, because a thread of the parent may have held one.
 
 
 def after_fork_in_child(act: Callable[[], object]) -> None:
     """Register a function to run in the child after each fork."""
-    if hasattr(os, "register_at_fork"):
-        os.register_at_fork(after_in_child=act)
+    _handlers.append(act)
+
+
+def notice_fork() -> None:
+    """Run the registered functions if this process was forked since the last call."""
+    global _pid
+    if (pid := getpid()) != _pid:
+        with _locks.setdefault(pid, threading.Lock()):
+            if pid != _pid:
+                for act in _handlers:
+                    act()
+                _pid = pid
+        _locks.pop(pid, None)
+
+
+if hasattr(os, "register_at_fork"):  # Windows has no fork.
+    os.register_at_fork(after_in_child=notice_fork)

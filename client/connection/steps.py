@@ -12,7 +12,6 @@ the generator. `Connection.run` runs steps in a thread, and `AsyncConnection.run
 from __future__ import annotations
 
 import math
-import time
 from collections.abc import Callable, Generator, Sequence
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
@@ -21,6 +20,7 @@ from ...peers.kinds import Text
 from ...peers.limits import ONCE_MAX
 from ...peers.units import Duration, duration_ms
 from ..session.request import OneWayRequest, Request
+from .clock import monotonic
 
 T = TypeVar("T")
 
@@ -58,7 +58,7 @@ class Deadline:
 
     def __init__(self, timeout: Duration | None, what: str = "timeout") -> None:
         self.timeout_s = None if timeout is None else duration_ms(timeout, what) / 1000
-        self._end_s = None if self.timeout_s is None else time.monotonic() + self.timeout_s
+        self._end_s = None if self.timeout_s is None else monotonic() + self.timeout_s
 
     def bound(self, request: Request) -> None:
         """Make the request fail with Timeout if it is still unanswered shortly after the deadline.
@@ -70,12 +70,12 @@ class Deadline:
 
     @property
     def over(self) -> bool:
-        return self._end_s is not None and time.monotonic() >= self._end_s
+        return self._end_s is not None and monotonic() >= self._end_s
 
     @property
     def left_s(self) -> float | None:
         """The remaining seconds, or None if there is no deadline."""
-        return None if self._end_s is None else max(0.0, self._end_s - time.monotonic())
+        return None if self._end_s is None else max(0.0, self._end_s - monotonic())
 
     def wait_ms(self, longest_ms: int) -> int:
         """Return how long a request may wait at the broker: until the deadline, but at most `longest_ms`."""

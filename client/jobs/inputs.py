@@ -34,9 +34,10 @@ class Source(NamedTuple):
     """The jobs behind an argument. `classes` are those of the script that their pickled results may refer to.
 
     `versioned` has the functions and classes whose code a `version` has left out of the keys of these jobs.
+    `connection` is None for a job that is still in an outbox.
     """
 
-    connection: BaseConnection
+    connection: BaseConnection | None
     queue: str
     spans: Sequence[Span]
     is_array: bool = False
@@ -194,6 +195,8 @@ def is_same_broker(one: BaseConnection, other: BaseConnection) -> bool:
 def check_broker(connection: BaseConnection, sources: Iterable[Source]) -> None:
     """Raise InvalidArgument if one of these parents belongs to another broker, where its id means another job."""
     for other, source in {source.connection: source for source in sources}.items():
+        if other is None:
+            raise InvalidArgument("an argument is a job that is still in the outbox", "use enqueue for this job, too")
         if not is_same_broker(connection, other):
             raise InvalidArgument(
                 f"the argument {array_id(source.queue, source.spans)} belongs to another executor or broker",

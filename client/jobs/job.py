@@ -15,7 +15,6 @@ from __future__ import annotations
 from contextlib import suppress
 from copy import copy
 from importlib import import_module
-from time import monotonic
 from typing import TYPE_CHECKING, Any, Generic, Self
 
 from ...peers.errors import Closed, InvalidArgument, NoQuorum, NotFound, Timeout
@@ -24,6 +23,7 @@ from ...peers.reuse import SAVED_TYPES
 from ...peers.units import Duration
 from ..connection import operations
 from ..connection.base_connection import BaseConnection, Consistency
+from ..connection.clock import monotonic
 from ..connection.steps import Deadline, Steps, once_each, within
 from ..connection.sync_methods import SyncMethods
 from ..large.stubs import saved_whole

@@ -7,7 +7,6 @@ because a job can be forgotten or purged.
 from __future__ import annotations
 
 from contextlib import suppress
-from time import monotonic
 from typing import Final
 from weakref import WeakKeyDictionary
 
@@ -16,6 +15,7 @@ from ...peers.errors import InvalidArgument, NotFound, PermissionDenied, Protoco
 from ...peers.job_status import JobStatus
 from ...peers.large_values import is_stub
 from ..connection.base_connection import BaseConnection
+from ..connection.clock import monotonic
 from ..connection.steps import Steps
 from ..session.request import Request
 from . import other_code

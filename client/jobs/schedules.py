@@ -20,6 +20,7 @@ from ..large.stubs import with_stubs
 from ..types.headers import Header
 from ..types.info import ScheduleInfo
 from ..types.message_options import PoolOptions, RepeatableOptions
+from .context import with_context
 from .job import BaseJob, Job
 from .spec import TaskLike, is_task, job_for
 from .submit import with_queue
@@ -123,6 +124,7 @@ class Schedules(SyncMethods, BaseSchedules[Job]):
         if body is not None and (args is not None or task is not None or is_task(queue)):
             raise InvalidArgument("body and args are both given", "give a body, or a task and its arguments")
         spec, packed = job_for(SCHEDULE, queue, args, task, options)
+        spec = with_context(spec) if body is None else spec
         spec = spec._replace(headers=_strict(spec.headers))
         packed, header, asked = spec.pack(packed if body is None else body, is_checked=False)
         asked |= {"name": name, "queue": spec.queue, "tz": tz, "missed": missed, "overlap": overlap, "replace": replace}

@@ -27,8 +27,9 @@ from ..types.checks import is_frame, several
 from ..types.headers import Header, one_header, with_own
 from ..types.job_ids import array_id
 from ..types.message_options import EACH, pack_after, pack_batch
+from .context import hooks, with_context
 from .inputs import Handle, Inputs, Source, contains, with_references
-from .support import JOB, SCHEDULE, check_support, warn_once
+from .support import ARRAY, CALL, JOB, OUTBOX, SCHEDULE, check_support, warn_once
 
 OF_POOL: Final = ("time_limit", *NEED_OPTIONS)  # the options that say what a job needs from its pool
 OF_ARRAYS: Final = ("afters", "needs", "labels")  # options with a value for each job, which the client distributes
@@ -69,7 +70,8 @@ class JobSpec(NamedTuple):
 
     `options` are the user's job options, and `headers` are Penstock's own. `unpack` turns the bytes of a result into
     its value. `source` is the task object, which checks arguments, and `features` names its options that some
-    destinations lack. `inputs` has the jobs whose results are arguments.
+    destinations lack. `inputs` has the jobs whose results are arguments. `has_context` says that the `on_enqueue`
+    hooks have run.
     """
 
     queue: str
@@ -81,6 +83,7 @@ class JobSpec(NamedTuple):
     source: Any = None
     features: Sequence[str] = ()
     inputs: Sequence[Source] = ()
+    has_context: bool = False
 
     def __eq__(self, other: object) -> bool:
         """Compare equal to the task's name, which a mock of the client expects as `task` from `Task.submit`."""
@@ -219,7 +222,8 @@ def spec_for(
         given = [name for name, value in spec.options.items() if value is not None]
         given += ["reuse"] if spec.reuse and not spec.reuse.is_forced else []
         check_support(destination, [*spec.features, *given], str(spec))
-    return spec
+    # Executors run the hooks for each call. Transactions and schedules run them unless they send a plain message.
+    return with_context(spec) if hooks and destination in (JOB, CALL, ARRAY, OUTBOX) else spec
 
 
 def job_for(destination: str, queue: Any, args: Any, task: Any, options: Mapping[str, Any]) -> tuple[JobSpec, bytes]:

@@ -15,7 +15,7 @@ from typing import Any, Protocol
 from ...peers.errors import PenstockError
 from ..connection.base_connection import BaseConnection
 from ..connection.connection import Connection
-from ..connection.forks import after_fork_in_child
+from ..connection.forks import after_fork_in_child, notice_fork
 
 WAIT_S = 10.0  # the total number of seconds to wait for replies at exit
 
@@ -64,6 +64,7 @@ def finish() -> None:
 
     Asyncio producers and consumers cannot wait, because their event loop has ended.
     """
+    notice_fork()
     deadline_s = time.monotonic() + WAIT_S
     for sender in list(unfinished):
         if isinstance(sender.connection, Connection):

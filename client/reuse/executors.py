@@ -98,7 +98,7 @@ class Reuser:
             spec = spec.with_headers({RECORDED: record_key(b"", "", True)})
             yield from (Planned(None, partial(make, *link(*each)), not is_lazy, why) for each in calls)
             return
-        parts = with_options(parts, spec.options)
+        parts = with_options(parts, spec)
         prefix, tally.changed = reader._run(stored.prepare(name, parts | newer, age_ms))
         earlier = stored.earlier_prefix(parts)
         # A pool that calls the function by its name may run its own files, so it has to compare the code.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import os
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass
 from hashlib import sha256
@@ -15,7 +15,7 @@ from weakref import WeakValueDictionary
 from ...peers import values, wire
 from ...peers.bundles import NO_USER, Reference
 from ...peers.errors import AlreadyExists, InvalidArgument, LimitReached, NotFound, PermissionDenied, TooLarge
-from ...peers.headers import NEEDS, TIME_LIMIT
+from ...peers.headers import NEEDS, OWN_TENANT, TIME_LIMIT
 from ...peers.job_needs import NOTHING
 from ...peers.reuse import FOUND_MAX, INPUTS, OTHER_CODE, Stored
 from ...peers.units import duration_text
@@ -23,7 +23,7 @@ from ..code import rows
 from ..connection.base_connection import BaseConnection
 from ..connection.steps import AllOf, Steps
 from ..jobs.other_code import accept_reused
-from ..jobs.spec import Reuse
+from ..jobs.spec import JobSpec, Reuse
 from ..jobs.submit import JOIN, Batch, check_revision
 from ..messages.in_order import args_of
 from ..messages.producer import BaseProducer
@@ -87,9 +87,11 @@ def missing(calls: Sequence[Wanted]) -> list[int]:
     return [index for index, call in enumerate(calls) if call.offset is None and call.first is None]
 
 
-def with_options(parts: Parts, options: Mapping[str, Any]) -> Parts:
+def with_options(parts: Parts, spec: JobSpec) -> Parts:
     """Add the options of a job that its function can read, and that may therefore change its result."""
+    options = spec.options
     seen = [options.get("ranks"), options.get("key"), sorted((options.get("headers") or {}).items())]
+    seen += [spec.headers[OWN_TENANT]] if OWN_TENANT in spec.headers else []
     return {**parts, OPTIONS: sha256(values.pack(seen)).digest()}
 
 

@@ -68,7 +68,7 @@ def identify(
         stored.warn(name, doubt)
         return spec, [], str(doubt)
     name = spec.source._job_name or name  # This tells different tasks with one name and `version` apart.
-    parts = with_options(fingerprint.parts, options) | {"the name": name.encode()}
+    parts = with_options(fingerprint.parts, spec) | {"the name": name.encode()}
     prefix, tally.changed = yield from stored.prepare(name, parts, spec.reuse.age_ms)
     earlier = b"" if spec.inputs else stored.earlier_prefix(parts)
     headers = {REUSE: check_of(fingerprint), RECORDED: record_key(prefix, spec.source._version)}

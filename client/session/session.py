@@ -508,6 +508,7 @@ def _explained(error: PenstockError) -> PenstockError:
         for name in ("tenant", "fair_by", "max_leased_per_tenant"):
             if error.message.endswith((f"unknown argument {name!r}", f"unknown option {name!r}")):
                 return InvalidArgument(
-                    f"the broker does not know the option {name}", "upgrade all its nodes to Penstock 0.4.0 or later"
+                    f"the broker does not know the option {name}",
+                    "upgrade all its nodes to Penstock 0.4.0 or later, or to 0.5.0 for a search",
                 )
     return error

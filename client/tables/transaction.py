@@ -24,6 +24,7 @@ from ..connection.operations import describe
 from ..connection.steps import Steps, Wait
 from ..connection.sync_methods import SyncMethods
 from ..connection.traced_steps import Pack, traced
+from ..jobs.context import with_context
 from ..jobs.inputs import check_broker
 from ..jobs.spec import JobSpec, TaskLike, job_for
 from ..jobs.submit import with_queue
@@ -135,6 +136,7 @@ class BaseTransaction:
         spec, packed = job_for(TRANSACTION, queue, body, task, options)
         check_broker(self._connection, spec.inputs)
         is_raw = isinstance(body, (bytes, bytearray, memoryview))
+        spec = spec if is_raw else with_context(spec)
         packed, header, properties = spec.pack(bytes(body) if is_raw else packed, not is_raw)
         self._check_open()
         name, last = checked_table(spec.queue), self._batches[-1] if self._batches else None

@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, TypedDict
+from uuid import UUID
 
 from ...peers.job_status import began_ms
+from ...peers.message_options import PROPERTIES
 from ...peers.units import Moment
 from .job_details import JobRun, masked, value_of
 from .job_ids import array_id, parse_id, spans_of
@@ -21,6 +23,7 @@ class JobTraits(TypedDict, total=False):
     since: Moment | None
     until: Moment | None
     text: str | None
+    tenant: str | int | UUID | None
 
 
 class JobFilter(JobTraits, total=False):
@@ -37,6 +40,7 @@ class JobFilter(JobTraits, total=False):
         text: A string to find, ignoring case, in the arguments, in the latest error, or in the reason why the job
             ended. A number also matches an argument with the same value. Of a job that is done or cancelled, only the
             arguments that the broker has kept are searched.
+        tenant: The job's tenant. Of a finished job, it is known only as long as some of its arguments are kept.
     """
 
     status: str | None
@@ -49,10 +53,12 @@ def filter_args(
     since: Moment | None = None,
     until: Moment | None = None,
     text: str | None = None,
+    tenant: str | int | UUID | None = None,
 ) -> dict[str, Any]:
     """Convert a `JobFilter` into the arguments of a request. Raises InvalidArgument."""
     wanted = {
         "status": status, "task": task, "submitter": submitter, "text": text,
+        "tenant": None if tenant is None else PROPERTIES["tenant"].of_one.pack(tenant, "tenant"),
         "since_ms": None if since is None else past_ms(since, "since"),
         "until_ms": None if until is None else past_ms(until, "until"),
     }  # fmt: skip

@@ -291,7 +291,8 @@ def _pack(options: Mapping[str, Any], known: Iterable[str]) -> dict[str, Any]:
 
 def pack_after(value: After, what: str = "after") -> list[list[Any]]:
     """Pack parent jobs as [[queue, first offset, count], ...]. Raises InvalidArgument."""
-    parents = [value] if isinstance(value, str) or hasattr(value, "id") or hasattr(type(value), "job_id") else value
+    is_one = isinstance(value, str) or hasattr(type(value), "job_id") or hasattr(value, "id")
+    parents: Any = [value] if is_one else value
     packed: list[list[Any]] = []
     if not isinstance(parents, Iterable):
         raise InvalidArgument(f"{what} is {shown(value)}", "give jobs, or ids of jobs")

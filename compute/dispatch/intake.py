@@ -70,6 +70,8 @@ class Intake:
         """Return the jobs that this pool will run, in groups. Reject or release the other jobs."""
         by_spec: dict[JobSpec, list[Any]] = {}
         for spec, same in groupby(messages, self._jobs.source.spec_of):
+            if spec.tenant is not None and not self._may_be_batch(spec):  # Other jobs keep their order of turns.
+                spec = spec._replace(tenant=None)
             by_spec.setdefault(spec, []).extend(same)
         groups = []
         for spec, found in by_spec.items():
@@ -98,6 +100,10 @@ class Intake:
             else:
                 groups.append(group)
         return groups
+
+    def _may_be_batch(self, spec: JobSpec) -> bool:
+        task = self._tasks[spec.queue].get(spec.task or self._defaults[spec.queue] or "")
+        return task is not None and (task.batch or bool(spec.target))
 
     def _process_for(self, spec: JobSpec, name: str) -> ProcessKind:
         tasks = self._tasks[spec.queue]

@@ -31,6 +31,7 @@ class JobSpec(NamedTuple):
     target: str = ""
     # True if the job was submitted through its `Task` object, so `needs` already includes the task's needs.
     is_from_task: bool = False
+    tenant: str | None = None  # Jobs that differ in this never share a call of a batch task.
 
 
 class JobSource(Protocol):

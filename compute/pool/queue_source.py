@@ -21,7 +21,7 @@ from ...client.large.files import FILE_BYTES, STUDY_BYTES, files_of
 from ...client.large.parts import PAYLOAD_BYTES
 from ...client.messages.message import places_of, runs_of
 from ...peers.errors import Timeout, TooLarge
-from ...peers.headers import CHECKED, FOR_POOLS, ONLY_TASK, TARGET, TASK, TIME_LIMIT, client_header
+from ...peers.headers import CHECKED, FOR_POOLS, ONLY_TASK, OWN_TENANT, TARGET, TASK, TENANT, TIME_LIMIT, client_header
 from ...peers.job_needs import Room
 from ...peers.large_values import INLINE_BYTES, MARK, MARK_AT
 from ...peers.runs import RUNS_REVISION, Run
@@ -36,7 +36,7 @@ from .kept_results import PoolConsumer, unstorable
 from .progress_sender import ProgressSender
 from .stand_ins import StandIns
 
-_ALIKE = FOR_POOLS | {TASK}
+_ALIKE = FOR_POOLS | {TASK, TENANT}
 _FIRST = itemgetter(0)
 _IS_STUB = methodcaller("startswith", MARK, MARK_AT)
 
@@ -278,4 +278,6 @@ def _spec(queue: str, headers: Mapping[str, Any] | None) -> JobSpec:
     limit_s = None if limit_ms is None else limit_ms / 1000
     task = client_header(headers, TASK)
     bundle, target = bundle_to_enter(task, headers), str(headers.get(TARGET, ""))
-    return JobSpec(queue, task, limit_s, needs_of(headers), bundle, target, CHECKED in headers or ONLY_TASK in headers)
+    tenant = str(headers.get(TENANT) or headers[OWN_TENANT]) if OWN_TENANT in headers else None
+    is_from_task = CHECKED in headers or ONLY_TASK in headers
+    return JobSpec(queue, task, limit_s, needs_of(headers), bundle, target, is_from_task, tenant)

@@ -13,7 +13,7 @@ import subprocess
 import sys
 import tempfile
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Final, NoReturn
 
@@ -71,17 +71,13 @@ class Reloader:
             os.execve(sys.executable, [sys.executable, *sys.orig_argv[1:]], environment)
 
     def _watch(self) -> None:
-        from watchfiles import watch  # Imported here because the import is slow.
-
         directories = sorted({os.path.dirname(source.path) for source in self._files.in_use})
         present = [each for each in directories if os.path.isdir(each)]
         if not present:
             log.warning("--reload has nothing to watch: this pool has no modules of its own")
             return
         checked = None
-        for _ in watch(
-            *present, recursive=False, stop_event=self._stopping, rust_timeout=POLL_MS, yield_on_timeout=True
-        ):
+        for _ in self._moments(present):
             stamps = {stamp_of(path) for each in directories for _, path in files_below(each, "in.", False)}
             stamps |= {stamp_of(path) for _, path in self._files.added()}
             if stamps != checked and (edited := self._edited()) and self._imports(edited):
@@ -89,6 +85,19 @@ class Reloader:
                 self._restart()
                 return
             checked = stamps
+
+    def _moments(self, directories: list[str]) -> Iterator[object]:
+        """Yield whenever a file in these directories may have changed, until the pool stops."""
+        from watchfiles import watch  # Imported here because the import is slow.
+
+        try:
+            yield from watch(
+                *directories, recursive=False, stop_event=self._stopping, rust_timeout=POLL_MS, yield_on_timeout=True
+            )
+        except (OSError, RuntimeError) as error:  # For example, an editor has used up the inotify watches.
+            log.info("--reload looks for changes only once a second: %s", error)
+        while not self._stopping.wait(POLL_MS / 1000):
+            yield None
 
     def _edited(self) -> list[str]:
         """Return the paths of the files that differ from the code that the pool runs."""

@@ -59,6 +59,7 @@ class Calling:
 
     def __init__(self, origin: JobOrigin, hooks: Hooks, failures: FailureLog | None) -> None:
         self.origin, self.hooks, self.failures = origin, hooks, failures
+        origin.event_loop = lambda: hooks.runner.get_loop()  # The runner is created on first use.
 
     def context_of(self, task: Task[..., Any]) -> Context | None:
         """Return the `contextvars` context to copy for each job of this task, or None to use the thread's context.

@@ -116,12 +116,14 @@ class Hooks:
     `context` has the context variables as they were after the import and the `around_worker` hooks.
     """
 
-    def __init__(self, applies: Callable[[Hook], bool] = lambda hook: True) -> None:
+    def __init__(self, applies: Callable[[Hook], bool] = lambda hook: True, runner: Any = None) -> None:
         self.of_job: list[Hook] = []
         self.context = copy_context()
         self._applies = applies
         self._adopted = 0
         self._thread = threading.get_ident()
+        if runner is not None:  # Another thread runs its loop.
+            self.runner, self._thread = runner, 0
         self._open = ExitStack()
 
     @cached_property

@@ -559,7 +559,7 @@ class TaskSubmitter(Generic[P, R]):
         from ...client.process_client import defaults
 
         spec, (sent,) = self._job_spec({}).for_calls([(values, arguments)])
-        held = None if defaults.outbox is None else await defaults.outbox.astore(spec, sent)
+        spec, held = (spec, None) if defaults.outbox is None else await defaults.outbox.astore(spec, sent)
         return held or await (await defaults.async_client()).submit(
             spec.queue, sent, task=typing.cast(str, spec), **spec.options
         )

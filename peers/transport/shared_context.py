@@ -5,7 +5,6 @@ A context has two threads and five file descriptors, whether it has one socket o
 
 from __future__ import annotations
 
-import os
 import threading
 
 import zmq
@@ -65,11 +64,7 @@ class ContextShare:
             shared.context.term()
 
 
-def _after_fork_in_child() -> None:
+def forget_context() -> None:
     """Forget the parent's context, whose threads do not exist in a forked child."""
     global _lock, _present
     _lock, _present = threading.Lock(), None
-
-
-if hasattr(os, "register_at_fork"):  # Windows has no fork.
-    os.register_at_fork(after_in_child=_after_fork_in_child)

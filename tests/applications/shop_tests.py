@@ -101,7 +101,7 @@ class Tests(TransactionTestCase):
                 enqueue(1)
         with mock.patch("penstock.adapters.django.testing.sweep", return_value=0):
             self.broker.run_jobs()
-        self.broker.advance("100d")
+            self.broker.advance("100d")
         self.assertEqual((len(ran), OutboxJob.objects.count()), (3, 3))
         self.broker.run_jobs()
         self.assertEqual((len(ran), OutboxJob.objects.count()), (3, 0))

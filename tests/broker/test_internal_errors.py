@@ -109,8 +109,8 @@ def test_a_message_that_cannot_be_delivered_becomes_a_dead_letter_and_blocks_no_
 ) -> None:
     right = leasing.delivery
 
-    def broken(*arguments: Any) -> Any:
-        found = right(*arguments)
+    def broken(*arguments: Any, **options: Any) -> Any:
+        found = right(*arguments, **options)
         if b"poison" in (found[1] or b""):
             raise ValueError("a bug")
         return found

@@ -15,6 +15,7 @@ from penstock.cli.live.screen import draw
 from penstock.cli.live.view import View
 from penstock.cli.local.node_folder import KEY_FILE, node_token
 from penstock.cli.local.private_daemon import PrivateDaemon
+from penstock.client.jobs.spec import JobSpec
 from penstock.client.reuse.stored import with_options
 from penstock.peers.operations import OPERATIONS
 from penstock.peers.queue_options import OPTIONS
@@ -74,7 +75,7 @@ def test_a_job_keeps_its_tenant_when_it_is_retried_or_moved(client: penstock.Cli
 
 
 def test_a_tenant_is_no_part_of_the_identity_of_a_reused_call() -> None:
-    assert with_options({}, {"tenant": "acme"}) == with_options({}, {})
+    assert with_options({}, JobSpec("q", "t", {"tenant": "acme"})) == with_options({}, JobSpec("q", "t", {}))
 
 
 def test_describe_waits_until_the_tenants_are_counted(client: penstock.Client, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -61,7 +61,8 @@ def test_the_properties_of_messages() -> None:
 
 def own_arguments(operation: Operation) -> dict[str, Kind]:
     """Without the properties of messages, which have a table of their own. Other arguments may have the same names."""
-    return {name: kind for name, kind in operation.kinds.items() if OF_MESSAGES.get(name) is not kind}
+    is_search = "since_ms" in operation.kinds
+    return {name: kind for name, kind in operation.kinds.items() if is_search or OF_MESSAGES.get(name) is not kind}
 
 
 def documented() -> dict[str, tuple[bool, dict[str, str]]]:

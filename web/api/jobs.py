@@ -31,7 +31,8 @@ OF_JOBS: Final = {
 
 
 FILTERS: Final = {
-    name: OPERATIONS["jobs"].kinds[name] for name in ("status", "task", "submitter", "since_ms", "until_ms", "text")
+    name: OPERATIONS["jobs"].kinds[name]
+    for name in ("status", "task", "submitter", "since_ms", "until_ms", "text", "tenant")
 }
 
 

@@ -15,6 +15,7 @@ from django.conf import settings
 from django.core.management.base import BaseCommand, CommandError
 from django.db import DEFAULT_DB_ALIAS, OperationalError, connections
 
+from .....cli.local.first_process import leave_process_one
 from .....cli.main import main
 from .....client import Client, set_default_client
 from .....client.process_client import defaults
@@ -44,6 +45,7 @@ class Command(BaseCommand):
                 raise CommandError(
                     f"penstock_pool has no option {name}: it runs the project's tasks in the foreground."
                 )
+        leave_process_one()
         _check_outbox()
         _load_tasks()
         endpoints = _share_connection(options["endpoint"])

@@ -1,0 +1,93 @@
+"""Holds back a job that is enqueued inside transactions of several databases until all of them have committed.
+
+The job's row is in one database, and names the others in `Call.waits`. Django tells of a commit through `on_commit`.
+It tells of a rollback only by dropping those callbacks, so a finalizer on the callback stands in for the missing hook.
+
+A sweeper must not submit a committed row while its process is still waiting for another database. So the sweeper first
+only marks the row, and a thread of the waiting process keeps removing that mark.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+import weakref
+from collections.abc import Sequence
+from functools import partial
+from typing import Any, Final
+
+from django.db import Error as DatabaseError
+from django.db import connections
+
+from .models import OutboxJob
+from .relay import SILENT, Call, call_of, relay_after_commit
+
+log = logging.getLogger("penstock")
+
+BEAT_S: Final = SILENT.total_seconds() / 5
+
+
+class Commits:
+    """Waits for the transactions of `waiting`, which may include that of the row's own database."""
+
+    def __init__(self, row: OutboxJob, waiting: Sequence[Any]) -> None:
+        self._row, self._alias = row, row._state.db
+        self._left = {connection.alias for connection in waiting}
+        self._is_over = threading.Event()
+        self._is_dropped = False
+        if self._alias not in self._left and not connections[self._alias].in_atomic_block:
+            self._start_beating()
+        for connection in waiting:
+            connection.on_commit(first := partial(self._committed, connection.alias))
+            weakref.finalize(first, self._dropped, connection.alias).atexit = False
+            # An exception in an earlier callback drops the later ones, which must not look like a rollback. In a
+            # `TestCase`, `captureOnCommitCallbacks` relies on the positions of the callbacks.
+            if not connection.atomic_blocks[0]._from_testcase:
+                connection.run_on_commit.insert(0, connection.run_on_commit.pop())
+            connection.on_commit(self._submit)
+
+    def _committed(self, alias: str) -> None:
+        self._left.discard(alias)
+        if not self._left:
+            self._is_over.set()
+        elif alias == self._alias and not self._is_dropped and not connections[alias].in_atomic_block:
+            self._start_beating()
+
+    def _dropped(self, alias: str) -> None:
+        if alias not in self._left or self._is_dropped:
+            return
+        self._is_dropped = True
+        self._is_over.set()
+        if alias != self._alias and not connections[self._alias].needs_rollback:
+            try:
+                self._rows().delete()
+            except DatabaseError as error:
+                log.error("%s was rolled back, but cannot be deleted from the outbox: %s", self._row, error)
+
+    def _submit(self) -> None:
+        if not self._left and not self._is_dropped:
+            self._is_dropped, row, call = True, self._row, call_of(self._row)
+            row.call = Call(*call[:3]).pack()
+            try:
+                # A sweeper may have given up a row that was committed ahead of the transactions.
+                if not self._rows().update(call=row.call, error="") and call.is_ahead:
+                    row.save(using=self._alias, force_insert=True)
+            except DatabaseError as error:
+                log.warning("%s stays in the outbox: %s", row, error)
+                return
+            relay_after_commit(row)
+
+    def _rows(self) -> Any:
+        return OutboxJob.objects.using(self._alias).filter(token=self._row.token)
+
+    def _start_beating(self) -> None:
+        threading.Thread(target=self._beat, name="penstock outbox", daemon=True).start()
+
+    def _beat(self) -> None:
+        while not self._is_over.wait(BEAT_S):
+            try:
+                self._rows().update(error="")
+            except DatabaseError as error:
+                log.warning("%s may be submitted before all its transactions have committed: %s", self._row, error)
+            finally:
+                connections.close_all()

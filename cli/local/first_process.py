@@ -1,0 +1,33 @@
+"""Lets a pool be process 1 of a container, where it inherits every orphan."""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+from typing import Final
+
+SI_KERNEL: Final = 0x80  # A terminal has sent the signal, to all processes of the group.
+
+
+def leave_process_one() -> None:
+    """If this is process 1, return only in a child. The parent reaps orphans and forwards signals.
+
+    Call this before any thread starts. The pool cannot reap orphans itself, because it would also take the exit codes
+    of its own children from `subprocess`.
+    """
+    if sys.platform != "linux" or os.getpid() != 1:
+        return
+    signals = {signal.SIGCHLD, signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT}
+    signals |= {signal.SIGUSR1, signal.SIGUSR2}
+    before = signal.pthread_sigmask(signal.SIG_BLOCK, signals)
+    if not (child := os.fork()):
+        signal.pthread_sigmask(signal.SIG_SETMASK, before)
+        return
+    while True:
+        if (sent := signal.sigwaitinfo(signals)).si_signo != signal.SIGCHLD and sent.si_code != SI_KERNEL:
+            os.kill(child, sent.si_signo)
+        while (ended := os.waitpid(-1, os.WNOHANG))[0]:
+            if ended[0] == child:
+                code = os.waitstatus_to_exitcode(ended[1])
+                os._exit(code if code >= 0 else 128 - code)

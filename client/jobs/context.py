@@ -1,0 +1,91 @@
+"""The hook `on_enqueue`, through which an application gives each new job the context of the code that submits it."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from ...peers.errors import InvalidArgument, shown
+from ...peers.headers import OWN_TENANT
+from ...peers.message_options import PROPERTIES
+from ..types.headers import one_header
+
+if TYPE_CHECKING:
+    from uuid import UUID
+
+    from .spec import JobSpec
+
+F = TypeVar("F", bound=Callable[["NewJob"], object])
+
+
+class NewJob:
+    """A job that is about to be submitted, as an `on_enqueue` hook sees it.
+
+    Attributes:
+        queue: The name of the job's queue.
+        task: The name of the task, or `None` if the job names none.
+        headers: The job's headers. The hook may add more.
+        tenant: The job's tenant, or `None`. The hook may set it.
+    """
+
+    __slots__ = ("headers", "queue", "task", "tenant")
+
+    def __init__(self, queue: str, task: str | None, headers: dict[str, Any], tenant: str | int | UUID | None) -> None:
+        self.queue, self.task, self.headers, self.tenant = queue, task, headers, tenant
+
+
+hooks: Final[list[Callable[[NewJob], object]]] = []
+
+
+def on_enqueue(function: F) -> F:
+    """Register a function that runs whenever this process submits jobs. It may set their headers and their tenant.
+
+    ```python
+    @penstock.on_enqueue
+    def add_context(job):
+        job.tenant = current_customer.get()
+        job.headers["request-id"] = request_id.get()
+    ```
+
+    The hook runs in the caller's thread and context, once for a whole array or `map`. A header or tenant that the
+    caller has given as an option wins. If the hook raises an exception, nothing is submitted.
+
+    In a process with such a hook, jobs of different tenants never share a stored result or a call of a batch task. The
+    headers that a hook adds have no effect on which results are reused.
+
+    Args:
+        function: A plain function that takes a `NewJob`.
+
+    Returns:
+        The function, unchanged.
+
+    Raises:
+        InvalidArgument: The function is a coroutine function or a generator function.
+    """
+    inner = inspect.unwrap(function) if callable(function) else None
+    kinds = inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction
+    if inner is None or any(is_kind(inner) for is_kind in kinds):
+        raise InvalidArgument(
+            f"on_enqueue got {shown(function)}, which is not a plain function",
+            "write `@penstock.on_enqueue` above `def add_context(job):`, without `async` or `yield`",
+        )
+    hooks.append(function)
+    return function
+
+
+def with_context(spec: JobSpec) -> JobSpec:
+    """Run the hooks for some jobs, unless they have run already. Raises InvalidArgument, or what a hook raises."""
+    if not hooks or spec.has_context:
+        return spec
+    given, tenant = one_header(spec.options.get("headers"), None) or {}, spec.options.get("tenant")
+    task = getattr(spec.source, "module_path", None) or getattr(spec.source, "name", spec.task)
+    job = NewJob(spec.queue, task, {**given}, tenant)
+    for hook in hooks:
+        hook(job)
+    added = {name: value for name, value in (one_header(job.headers, None) or {}).items() if name not in given}
+    options = spec.options
+    if (tenant := job.tenant if tenant is None else tenant) is not None:
+        added[OWN_TENANT] = tenant = PROPERTIES["tenant"].of_one.pack(tenant, "tenant")
+        options = {**options, "tenant": tenant}
+    return spec._replace(options=options, headers={**added, **spec.headers}, has_context=True)
