@@ -184,6 +184,8 @@ class Cells:
         word = first.get("word") or flag
         if "guarded" in first:
             self._note(first["guarded"], "which keeps its apostrophe")
+        if role is None and first.keys() == {"NA"}:
+            self._note(first["NA"], "which is passed as a string, because the column has nothing else")
         if flag and not first.keys() & {"number", "word", "code", "not finite"}:
             return "bool"
         if "untyped" not in first or "code" in first:
@@ -249,7 +251,7 @@ class Cells:
             whole = int(plain)
             return float(whole) if kind == REAL and float(whole) == whole else whole
         if kind != "int":
-            if not math.isfinite(real := float(plain)):
+            if not math.isfinite(real := float(plain)) or (not real and Decimal(plain)):
                 raise OverflowError(text)
             return real
         exact = Decimal(plain)

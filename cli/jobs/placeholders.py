@@ -152,11 +152,17 @@ def _warn_of_differences(
         warn(f"{shown(hidden)} has no extension to remove, whereas GNU parallel would remove its whole name")
 
 
+def placeholders_of_lists(words: Sequence[str]) -> list[str]:
+    """Return the placeholders that a command has for a list, without those that are likely to mean something else."""
+    pattern = r"(?<!\$)\{(?:[#%]|1?[./]+)\}" + r"|^\{1?\}" * {"find", "xargs", *PARALLEL}.isdisjoint(words)
+    return [*dict.fromkeys(text for word in words for text in re.findall(pattern, word))]
+
+
 def check_columns(words: Sequence[str], names: Collection[str], warn: Warn) -> None:
     """Raise InvalidArgument if the command uses no column, misspells a column, or would run a cell as code."""
     used, has_script = {}, any(map(WITH_BRACES.search, words))
     spelled = {re.sub(r"\W", "_", name.lower()): name for name in names}
-    for text in dict.fromkeys(text for word in words for text in re.findall(r"(?<!\$)\{(?:[#%]|1?[./]+)\}", word)):
+    for text in placeholders_of_lists(words):
         if text[1:-1] not in names:
             warn(f"{text} is passed as it is: with --from, only the names of columns are placeholders")
     for at, word in enumerate(words):
@@ -168,6 +174,8 @@ def check_columns(words: Sequence[str], names: Collection[str], warn: Warn) -> N
                     f"the command has {{{name}}}, but the columns are {', '.join(names)}",
                     f"correct the name, or write {{{{{name}}}}} to pass the braces to the command",
                 )
+            elif name.rstrip("./") in names:
+                warn(f"{{{name}}} is passed as it is: a cell is always used whole, as in {{{name.rstrip('./')}}}")
             elif similar := get_close_matches(re.sub(r"\W", "_", name.strip().lower()), [*spelled], 1, 0.8):
                 warn(f"{{{name}}} is passed as it is; for the column, write {{{spelled[similar[0]]}}}")
     if not used:

@@ -34,6 +34,7 @@ from .placeholders import (
     commands_for_lists,
     has_placeholder,
     listed_in,
+    placeholders_of_lists,
     split_lists,
 )
 from .results import wait_for_submitted
@@ -225,6 +226,8 @@ def _lists(
     is_piped, has_place = _is_piped(), has_placeholder(words)
     if local and is_piped and not lists and ((items := read("-")) or has_place):
         lists = [items]
+        if not has_place:
+            warn("each line of stdin is appended to the command; write {} if you mean that, and otherwise </dev/null")
     elif has_place and not lists and (is_piped or local) and not {*LISTS} & {*words}:
         warn("{} is passed to the command as it is. For a job per line of stdin, add --each-line -")
     if null and not lists:
@@ -255,6 +258,8 @@ def _commands(
     from ...client.types.job_details import INDEX_VARIABLE  # Imported late to keep startup fast.
 
     if array is not None:
+        for text in placeholders_of_lists(template):
+            warn(f"{text} is passed as it is: with --array, {INDEX} stands for the number")
         for number in map(str, array):
             yield [word.replace(INDEX, number) for word in template], {INDEX_VARIABLE: number}
     elif source is not None:

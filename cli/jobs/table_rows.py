@@ -50,6 +50,7 @@ def jobs_of(table: TableFile, has_header: bool, strings: Collection[str], note: 
     for numbers, text in (
         (table.repeats, "{} repeats its header in line {}, which gives no job"),
         (table.comments, "{} has a comment in line {}, which gives no job"),
+        (table.empty, "{} has only empty cells in line {}, which gives no job"),
         (table.hidden, "{} hides line {}, for example with a filter, but hidden rows give jobs too"),
     ):
         if numbers:
@@ -161,8 +162,8 @@ def _note_odd_rows(table: TableFile, note: Note) -> None:
         if line.cells[0][-5:].lower() in ("total", "ebnis", "summe") and SUBTOTAL.fullmatch(line.cells[0]):
             subtotals += [line.number] * (not is_summary(line))
         if line.number > before.number + 1 and table.delimiter and len(before.cells) > 1:
-            firsts = (getattr(it, "whole", it).partition("\n") for it in before.cells)
-            counts = (table.delimiter in text for text, end, _ in firsts if end)
+            texts = (getattr(it, "whole", it) for it in before.cells)
+            counts = (text.count(table.delimiter) >= len(before.cells) - 1 for text in texts if "\n" in text)
             merged += [before.number] * any(counts)
         before = line
     if subtotals:
@@ -211,7 +212,8 @@ def _sums_up(last: Line, above: Iterable[Line]) -> bool:
     has_gaps = any(not last.cells[place] for place in filled)
     if count < 2 or not fitting & varying or (is_method and not has_gaps):
         return False
-    return has_gaps or varying <= fitting or not word.startswith((*MEANS, "sum"))
+    # A table's total is usually capitalized, and may have a ratio or a mean beside its sums.
+    return has_gaps or varying <= fitting or not (word.startswith((*MEANS, "sum")) or last.cells[at].islower())
 
 
 def _unguarded(table: TableFile, note: Note) -> TableFile:

@@ -39,6 +39,8 @@ from contextlib import suppress
 from time import monotonic, sleep
 
 TERM_S = 2.0  # How long the command's processes get to exit after SIGTERM.
+READERS_S = 30.0  # How long the readers of a command's pipes, as in `tee >(gzip)`, may outlast the command.
+LEFT_BEHIND = b"penstock: the command's background processes were killed; end it with `wait` to let them finish\n"
 CANNOT_START = 126  # The exit code for a command that cannot be executed, as in shells.
 _KILL_S = 0.002  # The delay before checking again for processes that still have to be killed.
 _HAS_PRCTL = sys.platform == "linux"
@@ -151,7 +153,7 @@ def _run_order(data: bytearray, outputs: Sequence[int], events: _Events) -> byte
         error_number = error.errno or errno.EIO
     os.chdir("/")  # Do not keep the command's file system busy.
     if started:
-        code, peak = _finish(started, events, False)
+        code, peak = _finish(started, events, False, outputs[1])
     for each in outputs:  # The worker process reads until now, even if the command has closed its output.
         os.close(each)
     used = resource.getrusage(resource.RUSAGE_CHILDREN)
@@ -171,12 +173,16 @@ def _spawn(program: str, words: list[str], environment: Mapping[str, str], outpu
     )
 
 
-def _finish(started: int, events: _Events, patient: bool) -> tuple[int, int]:
+def _finish(started: int, events: _Events, patient: bool, stderr: int | None = None) -> tuple[int, int]:
     """Wait for the command, kill what it leaves behind, and return its exit code and its largest `ru_maxrss`."""
     ended: Ended = {}
     _wait(started, events, ended, patient)
     if _HAS_PRCTL:
+        is_cut = started in ended and ended[started][0] == 0 and _collect(ended)
         kill_descendants(ended)
+        if is_cut and stderr is not None:
+            with suppress(BrokenPipeError):  # The worker process has exited.
+                os.write(stderr, LEFT_BEHIND)
     else:
         _kill_group(started, signal.SIGKILL)
         if started not in ended:
@@ -214,12 +220,24 @@ def _wait(program: int, events: _Events, ended: Ended, patient: bool) -> None:
             _kill_group(program, signal.SIGKILL)
         if not patient and (signal.SIGTERM in numbers or ASK in numbers):
             if signal.SIGTERM in numbers:
-                deadline_s = deadline_s or monotonic() + TERM_S
+                deadline_s = min(deadline_s or float("inf"), monotonic() + TERM_S)
             _kill_group(program, signal.SIGTERM)
-        if not _collect(ended) or (program in ended and deadline_s is None and not patient and not _has_mpi_daemon()):
+        if not _collect(ended):
             return
+        if program in ended and deadline_s is None and not patient and not _has_mpi_daemon():
+            if not (_HAS_PRCTL and all(map(_reads_pipe, _children()))):
+                return
+            deadline_s = monotonic() + READERS_S
         if program in ended or KILL in numbers:
             deadline_s = deadline_s or monotonic() + TERM_S
+
+
+def _reads_pipe(pid: int) -> bool:
+    """Return whether a process has a pipe as its stdin, or has just exited."""
+    try:
+        return os.readlink(f"/proc/{pid}/fd/0").startswith("pipe:")
+    except OSError as error:
+        return error.errno == errno.ENOENT
 
 
 def _has_mpi_daemon() -> bool:

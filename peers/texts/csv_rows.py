@@ -46,10 +46,12 @@ class CsvRows:
 
     `starts` has the numbers of the lines that start with a byte order mark, and so were the first line of a file.
     `quoted` has the numbers of the first lines that start with a quotation mark.
+    `empty` has the numbers of the rows whose cells are all empty, except those that a spreadsheet leaves at the end.
     """
 
     def __init__(self, data: bytes, name: str, delimiter: str | None) -> None:
         self._data, self._name = data, name
+        self.empty: set[int] = set()
         self._encoding = "utf-16" if data.startswith(WIDE) else "utf-8"
         self.starts, self.quoted = set[int](), set[int]()
         csv.field_size_limit(max(CELL_CHARS_MAX, csv.field_size_limit()))
@@ -76,7 +78,7 @@ class CsvRows:
         return io.TextIOWrapper(io.BytesIO(self._data), self._encoding, newline="")
 
     def __iter__(self) -> Iterator[Line]:
-        written: list[str] = []
+        written, empty = list[str](), list[int]()
 
         def lines() -> Iterator[str]:
             for number, line in enumerate(self._opened(), 1):
@@ -93,6 +95,10 @@ class CsvRows:
                 cells = self._quoted(start, written, row, cells)
             if any(cells) and not (start == 1 and self._has_sep):
                 yield Line(start, cells)
+                self.empty.update(empty)
+                empty.clear()
+            elif not any(cells) and written[0].strip(" \r\n"):
+                (self.empty.add if '"' in written[0] else empty.append)(start)
             start = rows.line_num + 1
             written.clear()
 

@@ -44,7 +44,7 @@ class TableFile(NamedTuple):
 
     `delimiter` is empty for a workbook, and `titles` has the rows above the header. `repeats` and `comments` have the
     numbers of the lines that were skipped, and `hidden` those of the rows that a workbook hides. `is_marked` says that
-    the file starts with a byte order mark.
+    the file starts with a byte order mark. `empty` has the numbers of the lines whose cells are all empty.
     """
 
     name: str
@@ -56,6 +56,7 @@ class TableFile(NamedTuple):
     comments: list[int]
     hidden: list[int]
     is_marked: bool
+    empty: list[int]
 
     def column(self, place: int) -> list[str]:
         return [line.cells[place] for line in self.lines]
@@ -152,7 +153,8 @@ def table_of(
                 yield line if len(line.cells) == width else Line(line.number, [line.cells[place] for place in used])
 
     named = Line(header.number, [" ".join(names[place].split()) for place in used])
-    return TableFile(name, named, Lines(lines), delimiter, titles, repeats, comments, hidden, 1 in starts)
+    empty = sorted(number for number in text.empty if number > header.number) if delimiter else []
+    return TableFile(name, named, Lines(lines), delimiter, titles, repeats, comments, hidden, 1 in starts, empty)
 
 
 def _below(header: Line, rows: Iterable[Line]) -> Iterator[Line]:

@@ -131,3 +131,21 @@ def test_a_table_of_the_largest_size_is_submitted_in_little_memory(desk):
         preexec_fn=lambda: resource.setrlimit(resource.RLIMIT_AS, (1_500_000_000,) * 2),
     )  # fmt: skip
     os.remove(desk.directory / "big.csv")
+
+
+def test_a_process_substitution_finishes_and_a_killed_background_process_is_reported(files):
+    run = job_run(files, "--wait")
+    assert shell(files, f"{run} bash -c 'seq 300000 | tee >(sort -nr | sed -n 1p >&2) >/dev/null'")[2] == b"300000\n"
+    assert b"background processes were killed" in shell(files, f"{run} sh -c 'sleep 600 &'")[2]
+
+
+@pytest.mark.parametrize(
+    ("option", "words", "warning"),
+    [
+        ("--local", "echo", b"is appended"),
+        ("--array=1-2", "echo {#}", b"{index}"),
+        ("--from=-", "cp {f} {f.}", b"whole"),
+    ],
+)
+def test_a_command_that_probably_means_something_else_gets_a_warning(files, option, words, warning):
+    assert warning in shell(files, f"printf 'f\\na\\n' | {job_run(files, f'--dry-run {option}')} {words}")[2]
