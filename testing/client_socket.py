@@ -40,9 +40,13 @@ class ClientSocket:
             self.socket.set(option, value)
         self.socket.bind(endpoint)
 
+    @property
+    def is_readable(self) -> bool:
+        return bool(int(self.socket.get(zmq.EVENTS)) & zmq.POLLIN)
+
     def receive(self) -> list[Message]:
         received: list[Message] = []
-        while len(received) < RECEIVED_MAX and self.socket.poll(0):
+        while len(received) < RECEIVED_MAX and self.is_readable:
             route, *frames = self.socket.recv_multipart()
             received.append((route, self.waiting.add(route, frames)))
         self.received += len(received)

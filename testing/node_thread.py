@@ -14,12 +14,10 @@ from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future, wait
 from typing import TypeVar
 
-import zmq
-
 from ..broker.node.outbox import Message
 from ..broker.node.turn_context import Limits
 from ..client.connection.clock import monotonic
-from ..client.connection.polling import new_wakeup
+from ..client.connection.polling import new_poll, new_wakeup, watch
 from ..peers.errors import Closed, InvalidArgument, PenstockError
 from ..peers.limits import WAIT_MAX_MS
 from .client_socket import ClientSocket
@@ -135,15 +133,14 @@ class NodeThread:
 
     def _wait(self) -> None:
         """Block until a client request arrives, `call` passes a function, or a long-polling request times out."""
-        poller = zmq.Poller()
-        poller.register(self._wakeup.fd, zmq.POLLIN)
-        for client_socket in self._sockets.values():
-            poller.register(client_socket.socket, zmq.POLLIN)
+        # The poller of pyzmq fails if freezegun has set a date after 2038.
+        watch(poller := new_poll(), self._wakeup.fd, *(each.socket.fileno() for each in self._sockets.values()))
         due_s = min(
             (at for client_socket in self._sockets.values() if (at := client_socket.waiting.next_s()) is not None),
             default=None,
         )
-        poller.poll(None if due_s is None else max(0, round((due_s - monotonic()) * 1000)))
+        if not any(each.is_readable for each in self._sockets.values()):  # The descriptors are edge-triggered.
+            poller.poll(None if due_s is None else max(0, round((due_s - monotonic()) * 1000)))
         self._wakeup.clear()
 
     def _serve(self) -> None:

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import logging
+
 from django.apps import AppConfig
+from django.conf import settings
 
 
 class PenstockConfig(AppConfig):
@@ -18,5 +21,9 @@ class PenstockConfig(AppConfig):
         from .connections import HOOKS
 
         defaults.outbox = outbox
+        if any(app.startswith(self.name) for app in getattr(settings, "TENANT_APPS", ())):
+            logging.getLogger("penstock").warning(
+                "%s must be only in SHARED_APPS: no pool submits the jobs that are left in a tenant's outbox", self.name
+            )
         if HOOKS[0] not in registered:
             registered[:0] = HOOKS  # These run first, because the application's own hooks may use the database.

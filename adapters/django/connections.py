@@ -87,6 +87,7 @@ def fresh_connections(job: CurrentJob) -> Any:
 
 @contextmanager
 def test_connections() -> Iterator[None]:
+    """Remember the connections of a running `TestCase` for the coroutines of this worker."""
     _of_test.set([each for each in connections.all(initialized_only=True) if each.in_atomic_block])
     yield
 

@@ -195,11 +195,19 @@ def databases() -> list[str]:
     """Return the aliases of the databases that may have an outbox."""
     engines = {alias: connections.settings[alias]["ENGINE"] for alias in connections}
     real = [alias for alias, engine in engines.items() if engine != "django.db.backends.dummy"]
-    return [alias for alias in real if router.allow_migrate_model(alias, OutboxJob) and is_allowed(alias)]
+    routed = [alias for alias in real if router.allow_migrate_model(alias, OutboxJob)]
+    # In the schema of a tenant, the router of django-tenants allows no shared table, although queries reach it.
+    routed = routed or [alias for alias in real if alias == router.db_for_write(OutboxJob)]
+    return [*filter(is_allowed, routed)]
 
 
 def has_outbox(alias: str) -> bool:
-    return OutboxJob._meta.db_table in connections[alias].introspection.table_names()
+    connection, table = connections[alias], OutboxJob._meta.db_table
+    if connection.vendor != "postgresql":
+        return table in connection.introspection.table_names()
+    with connection.cursor() as cursor:  # With django-tenants, introspection sees only the first schema of the path.
+        cursor.execute("select to_regclass(%s)", [table])
+        return cursor.fetchone()[0] is not None
 
 
 def waiting_row(alias: str, queue: str, token: str) -> OutboxJob | None:

@@ -44,6 +44,7 @@ VALUE_BYTES: Final = 256  # The largest small value, including its key.
 VALUES_BYTES: Final = 2 << 10  # The most bytes of small values that are kept of one body.
 KEYS_MAX: Final = 256  # The most keys of a body that are examined.
 _ARGUMENTS_KEY, _SOME_KEY, _OPTIONS_KEY = map(packb, (ARGUMENTS, SOME_ARGUMENTS, OPTIONS))
+_NO_ARGUMENTS: Final = b"\x81" + _SOME_KEY + NIL  # This header only says that the latest OPTIONS apply to the job.
 
 
 class Message(NamedTuple):
@@ -95,8 +96,13 @@ class _Copier:
         self._left -= average * (stop - start)
         task = self._queue.submitters.run_at(start)[0].task if average > 2 * self._limit else None
         is_pickle = task is not None and task.startswith((CALL, PICKLED))  # Pickles have no values to show.
+        properties = b"\x92" + (NIL if extent.properties is None else packb(shared_properties(extent)))
+        has_tenant = "tenant" in (extent.properties or ())
         if self._left < 0 or average > self._limit + SEARCHED_BYTES or (is_pickle and average > 16 * self._limit):
-            return [NIL] * (stop - start)
+            if not has_tenant:
+                return [NIL] * (stop - start)
+            self._options = properties + NIL
+            return [_with_key(_NO_ARGUMENTS, _OPTIONS_KEY + self._options), *[_NO_ARGUMENTS] * (stop - start - 1)]
         raw, at = self._payloads(extent.entry_index), extent.start - extent.first
         bounds, limit, lead = self._payloads.bounds(extent.entry_index, raw), self._limit, b"\x81" + _ARGUMENTS_KEY
         found = [
@@ -107,7 +113,8 @@ class _Copier:
             found = self._weighed(extent, start, found, named.ids)
         elif named.ids and any(each.startswith(lead) for each in found):
             self._held |= dict.fromkeys(named.ids)
-        properties = b"\x92" + (NIL if extent.properties is None else packb(shared_properties(extent)))
+        if has_tenant:
+            found = [_NO_ARGUMENTS if each == NIL else each for each in found]
         places = None if bounds.headers is None else bounds.headers[start + at : stop + at + 1]
         own = [NIL] if places is None else [raw[places[0] : places[1]]]
         if places is not None and own[0] * (stop - start) != raw[places[0] : places[-1]]:

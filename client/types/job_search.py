@@ -40,7 +40,7 @@ class JobFilter(JobTraits, total=False):
         text: A string to find, ignoring case, in the arguments, in the latest error, or in the reason why the job
             ended. A number also matches an argument with the same value. Of a job that is done or cancelled, only the
             arguments that the broker has kept are searched.
-        tenant: The job's tenant. Of a finished job, it is known only as long as some of its arguments are kept.
+        tenant: The job's tenant. A cancelled job loses it if its arguments exceed `max_kept_arguments`.
     """
 
     status: str | None

@@ -18,8 +18,8 @@ from pathlib import Path
 
 import psutil
 import pytest
-from kit.desk import Desk, restartable_daemon
-from kit.examples import commands, write_files
+from kit.django_project import MANAGE, start_pool
+from kit.examples import commands
 from kit.postgres import postgres
 from kit.waiting import wait_for_log, wait_until
 
@@ -29,31 +29,6 @@ pytestmark = [
     pytest.mark.slow,
     pytest.mark.skipif(find_spec("django") is None, reason="`make check` installs Django"),
 ]
-MANAGE = (sys.executable, "manage.py")
-
-
-@pytest.fixture
-def project(tmp_path):
-    """Follow the page up to its first migration, with a broker of its own."""
-    with restartable_daemon() as daemon:
-        desk = Desk(tmp_path, daemon)
-        desk.environment["PYTHONUNBUFFERED"] = "1"
-        start_project, start_app = (shlex.split(command)[1:] for command in commands("recipes/django.md")[:2])
-        desk.run(sys.executable, "-m", "django", *start_project)
-        desk.run(sys.executable, *start_app)
-        write_files("recipes/django.md", tmp_path)
-        yield desk
-        desk.close()
-
-
-def start_pool(project, *options):
-    log = project.directory / f"pool-{len(project.pools)}.log"
-    with log.open("wb") as file:
-        command = [*MANAGE, "penstock_pool", *options]
-        project.pools.append(
-            subprocess.Popen(command, cwd=project.directory, env=project.environment, stdout=file, stderr=file)
-        )
-    return log
 
 
 def test_the_tests_of_the_page_and_of_the_adapter_pass(project):

@@ -1,0 +1,154 @@
+"""Tests that `test_requests.py` copies into a project with two PostgreSQL databases. Django's runner runs them."""
+
+import asyncio
+import json
+from contextlib import suppress
+from datetime import date
+from itertools import permutations, product
+
+from django.contrib.auth.models import User
+from django.db import transaction
+from django.test import TestCase, TransactionTestCase, override_settings
+from freezegun import freeze_time
+from shop.tasks import task
+
+import penstock
+from penstock.adapters.django.models import OutboxJob
+from penstock.adapters.django.testing import Broker
+
+BOTH = ("default", "other")
+
+
+@penstock.task(queue="native")
+def add(numbers: list[int]) -> int:
+    return sum(numbers)
+
+
+@penstock.task(queue="native")
+async def count_natively():
+    return [await User.objects.acount(), id(asyncio.get_running_loop())]
+
+
+@task
+async def count():
+    return [await User.objects.acount(), id(asyncio.get_running_loop())]
+
+
+@task
+def today():
+    return str(date.today())
+
+
+@task(max_failures=1)
+def parse(text):
+    return json.loads(text)
+
+
+class OutboxInOther:
+    def allow_migrate(self, alias, application, **hints):
+        return alias == "other" if application == "penstock" else None
+
+
+class Transactions(TransactionTestCase):
+    databases = frozenset(BOTH)
+
+    def setUp(self):
+        self.broker = self.enterContext(Broker())
+        self.jobs = self.broker.connect()
+        self.jobs.create_queue("native")
+
+    def check_nesting(self, outer, inner, undoes_outer, undoes_inner):
+        """Compare a job with the control, which is one `on_commit` callback for each block."""
+        committed = []
+        with transaction.atomic(outer):
+            with transaction.atomic(inner):
+                add.enqueue([1])
+                for alias in outer, inner:
+                    transaction.on_commit(lambda: committed.append(True), alias)
+                transaction.set_rollback(undoes_inner, inner)
+            self.assertEqual(len(self.jobs.jobs("native", "queued")), 0)
+            transaction.set_rollback(undoes_outer, outer)
+        self.assertEqual([OutboxJob.objects.using(alias).count() for alias in BOTH], [0, 0])
+        self.assertEqual(self.broker.run_jobs().done, len(committed) == 2)
+
+    def test_a_job_exists_if_and_only_if_all_its_blocks_commit(self):
+        for routers, *case in product([[], [OutboxInOther()]], BOTH, BOTH, [False, True], [False, True]):
+            with self.subTest([routers, *case]), override_settings(DATABASE_ROUTERS=routers):
+                self.check_nesting(*case)
+
+    def test_a_job_does_not_survive_a_savepoint_of_either_database(self):
+        for (outer, inner), undone in product(permutations(BOTH), BOTH):
+            with transaction.atomic(outer), transaction.atomic(inner):
+                kept = add.enqueue([1])
+                with suppress(KeyError), transaction.atomic(undone):
+                    add.enqueue([2])
+                    raise KeyError
+            self.assertEqual((self.broker.run_jobs().done, kept.result(0)), (1, 1))
+
+    def test_jobs_are_chained_inside_a_transaction(self):
+        for outer, inner in product(BOTH, BOTH):
+            with transaction.atomic(outer), transaction.atomic(inner):
+                first = add.options(delay="1h").enqueue([1, 2])
+                second, third = add.enqueue([first, first]), add.options(after=first).enqueue([7])
+            self.assertEqual(self.broker.run_jobs().done, 0)
+            self.broker.run_jobs(until_empty=True)
+            self.assertEqual((second.result(0), third.result(0)), (6, 7))
+
+    def test_the_child_of_a_job_that_was_rolled_back_is_dropped_with_an_error(self):
+        with self.assertLogs("penstock", "ERROR"), transaction.atomic():
+            with transaction.atomic():
+                lost = add.enqueue([1])
+                add.options(after=lost.job_id).enqueue([2])
+                stand_in = lost.job_id
+                transaction.set_rollback(True)
+            add.options(after=stand_in).enqueue([3])
+        self.assertEqual(self.broker.run_jobs().done, 0)
+
+    def test_a_task_of_django_refuses_a_job_as_its_argument(self):
+        with self.assertRaisesRegex(penstock.InvalidArgument, "only JSON values"):
+            self.jobs.submit(parse, {"text": add.enqueue([1])})
+
+
+class OnlyTheDefaultDatabase(TestCase):
+    def setUp(self):
+        self.broker = self.enterContext(Broker())
+
+    def test_advance_applies_to_a_job_from_an_atomic_block(self):
+        self.broker.advance("30d")
+        with transaction.atomic():
+            add.options(delay="1h").enqueue([1])
+        self.broker.advance("59m")
+        self.assertEqual(self.broker.run_jobs().done, 0)
+        self.broker.advance("1m")
+        self.assertEqual(self.broker.run_jobs().done, 1)
+
+    def test_jobs_see_a_frozen_date_and_timeouts_still_pass(self):
+        for day in "2001-02-03", "2101-02-03":
+            with freeze_time(day), transaction.atomic():
+                result = today.enqueue()
+                self.broker.run_jobs()
+                self.assertEqual(today.get_result(result.id).return_value, day)
+            with freeze_time(day):
+                self.assertRaises(penstock.Timeout, add.enqueue([1]).result, 0.05)
+
+    def test_async_tasks_see_the_rows_of_the_test_and_share_a_loop(self):
+        User.objects.create(username="ana")
+        job, results = count_natively.enqueue(), [count.enqueue(), count.enqueue()]
+        self.broker.run_jobs()
+        self.assertEqual([count.get_result(it.id).return_value for it in results], [[1, job.result(0)[1]]] * 2)
+        self.assertEqual(job.result(0)[0], 1)
+
+    async def test_an_async_test_runs_tasks_in_its_own_loop(self):
+        await User.objects.acreate(username="ana")
+        job, result = await count_natively.aenqueue(), await count.aenqueue()
+        await self.broker.arun_jobs()
+        await result.arefresh()
+        self.assertEqual([await job.result(0), result.return_value], [[1, id(asyncio.get_running_loop())]] * 2)
+
+    def test_a_failed_task_keeps_its_arguments_and_the_class_of_its_exception(self):
+        for text in "x", "x" * 5_000, "x" * 3_000_000:
+            result = parse.enqueue(text)
+            with self.assertLogs():
+                self.broker.run_jobs()
+            found = parse.get_result(result.id)
+            self.assertEqual((found.args == [text], found.errors[0].exception_class), (True, json.JSONDecodeError))
