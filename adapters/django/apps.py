@@ -15,12 +15,14 @@ class PenstockConfig(AppConfig):
     default_auto_field = "django.db.models.BigAutoField"
 
     def ready(self) -> None:
+        from ...client.jobs import context
         from ...client.process_client import defaults
         from ...compute.tasks.hooks import registered
         from . import outbox
         from .connections import HOOKS
+        from .event_loop import in_request
 
-        defaults.outbox = outbox
+        defaults.outbox, context.call_hook = outbox, in_request
         if any(app.startswith(self.name) for app in getattr(settings, "TENANT_APPS", ())):
             logging.getLogger("penstock").warning(
                 "%s must be only in SHARED_APPS: no pool submits the jobs that are left in a tenant's outbox", self.name

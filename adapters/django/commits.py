@@ -48,8 +48,9 @@ class Commits:
 
     def _committed(self, alias: str) -> None:
         self._left.discard(alias)
-        if not self._left:
+        if not self._left and not self._is_dropped:
             self._is_over.set()
+            self._release()
         elif alias == self._alias and not self._is_dropped and not connections[alias].in_atomic_block:
             self._start_beating()
 
@@ -64,18 +65,21 @@ class Commits:
             except DatabaseError as error:
                 log.error("%s was rolled back, but cannot be deleted from the outbox: %s", self._row, error)
 
+    def _release(self) -> None:
+        """Let a sweeper submit the row, in case another callback fails before `_submit`."""
+        row, call = self._row, call_of(self._row)
+        row.call = Call(*call[:3]).pack()
+        try:
+            # A sweeper may have given up a row that was committed ahead of the transactions.
+            if not self._rows().update(call=row.call, error="") and call.is_ahead:
+                row.save(using=self._alias, force_insert=True)
+        except DatabaseError as error:
+            log.warning("%s cannot be updated in the outbox: %s", row, error)
+
     def _submit(self) -> None:
         if not self._left and not self._is_dropped:
-            self._is_dropped, row, call = True, self._row, call_of(self._row)
-            row.call = Call(*call[:3]).pack()
-            try:
-                # A sweeper may have given up a row that was committed ahead of the transactions.
-                if not self._rows().update(call=row.call, error="") and call.is_ahead:
-                    row.save(using=self._alias, force_insert=True)
-            except DatabaseError as error:
-                log.warning("%s stays in the outbox: %s", row, error)
-                return
-            relay_after_commit(row)
+            self._is_dropped = True
+            relay_after_commit(self._row)
 
     def _rows(self) -> Any:
         return OutboxJob.objects.using(self._alias).filter(token=self._row.token)

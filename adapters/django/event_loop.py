@@ -1,20 +1,56 @@
-"""Runs the coroutine of a Django task in its worker's event loop, so that connections to services outlive the job."""
+"""Passes work between an event loop and the thread in which Django runs the queries of its coroutines."""
 
 from __future__ import annotations
 
 import asyncio
 import os
 import threading
-from collections.abc import Awaitable
-from typing import Any
+from collections.abc import Awaitable, Callable
+from concurrent.futures import wait
+from contextvars import copy_context
+from typing import Any, Final, TypeVar
 
-from asgiref.sync import SyncToAsync, async_to_sync
+from asgiref.sync import AsyncToSync, SyncToAsync, async_to_sync
 
 from ...compute.tasks.current_job import cancellable
+from ...peers.errors import Timeout
+
+T = TypeVar("T")
+BUSY_S: Final = 5.0
+
+
+def is_in_loop() -> bool:
+    """Return whether this thread runs an event loop, where Django refuses queries."""
+    return asyncio._get_running_loop() is not None
+
+
+def has_sync_caller() -> bool:
+    """Return whether this is a coroutine that synchronous code has called, perhaps inside a transaction."""
+    return is_in_loop() and getattr(AsyncToSync.executors, "current", None) is not None
+
+
+def in_request(function: Callable[[], T]) -> T:
+    """Call a function where the caller's database connections are, which for a coroutine is another thread.
+
+    This is `sync_to_async` for code that cannot await. Raises Timeout, because that thread may be waiting for the loop.
+    """
+    thread = AsyncToSync.executors.current if has_sync_caller() else None
+    if thread is None and is_in_loop() and (request := SyncToAsync.thread_sensitive_context.get(None)):
+        thread = SyncToAsync.context_to_thread_executor.get(request)
+    try:
+        future = None if thread is None else thread.submit(copy_context().run, function)
+    except RuntimeError:  # The request is over.
+        future = None
+    if future is not None and not wait([future], BUSY_S).done and future.cancel():
+        raise Timeout("the thread with the database connections is busy", "write `await task.aenqueue(...)`")
+    return function() if future is None else future.result()
 
 
 def run_in(loop: asyncio.AbstractEventLoop, awaitable: Awaitable[Any]) -> Any:
-    """Return the value of an awaitable. Its `sync_to_async` calls, and so its queries, run in the calling thread."""
+    """Await a task in its worker's event loop, so that its connections to services outlive the job.
+
+    Its `sync_to_async` calls, and so its queries, run in the calling thread.
+    """
     over = threading.Event()
     thread = None if loop.is_running() else threading.Thread(target=_drive, args=[loop, over], daemon=True)
     # `async_to_sync` uses the loop that has called this thread, and otherwise creates a loop for this call alone.

@@ -18,18 +18,11 @@ from ...client.types.job_ids import array_id
 from ...peers.errors import InvalidArgument, NotFound, Timeout
 from ...peers.job_status import JobStatus
 from ...peers.units import Duration
+from .event_loop import in_request, is_in_loop
 from .models import OutboxJob
 from .relay import STAND_IN, offset_of
 
 LOOK_S: Final = 0.1
-
-
-def _is_in_loop() -> bool:
-    """Return whether this thread runs an event loop, where Django refuses queries."""
-    try:
-        return bool(asyncio.get_running_loop())
-    except RuntimeError:
-        return False
 
 
 class PendingJob(Handle):
@@ -60,7 +53,7 @@ class PendingJob(Handle):
 
     def _source(self) -> Source:
         """Describe this job as a parent. While it is in the outbox, the child gets a stand-in for its id."""
-        if (job := self._job if _is_in_loop() else self._find()) is not None:
+        if (job := self._job or in_request(lambda: None if is_in_loop() else self._find())) is not None:
             return job._source()
         return Source(None, f"{STAND_IN}{self.queue}.{self._token}", [(0, 1)])
 

@@ -21,6 +21,7 @@ from ...client.process_client import defaults
 from ...client.types.headers import with_headers
 from ...client.types.job_ids import array_id
 from .commits import Commits
+from .event_loop import has_sync_caller, in_request
 from .handles import AsyncPendingJob, PendingJob
 from .models import OutboxJob
 from .relay import Call, databases, is_stand_in, relay_after_commit
@@ -40,6 +41,10 @@ def store(spec: JobSpec, args: Any, token: str = "") -> PendingJob | None:
 
     That is so outside a transaction, unless a parent of the job is still in the outbox.
     """
+    return in_request(partial(_store, spec, args, token)) if has_sync_caller() else _store(spec, args, token)
+
+
+def _store(spec: JobSpec, args: Any, token: str) -> PendingJob | None:
     around = _in_transactions()
     if not around and not (spec.options.get("after") and any(map(is_stand_in, ids_of_parents(spec.options["after"])))):
         return None

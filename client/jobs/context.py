@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import inspect
+import operator
+import re
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from ...peers.errors import InvalidArgument, shown
 from ...peers.headers import OWN_TENANT
 from ...peers.message_options import PROPERTIES
 from ..types.headers import one_header
+from .support import warn_once
 
 if TYPE_CHECKING:
     from uuid import UUID
@@ -36,6 +40,8 @@ class NewJob:
 
 
 hooks: Final[list[Callable[[NewJob], object]]] = []
+call_hook: Callable[[Callable[[], object]], object] = operator.call  # Django's adapter chooses the thread.
+RANDOM: Final = re.compile(r"[0-9a-f-]{24}")  # An id with such a part, as in a UUID, is unique among all tenants.
 
 
 def on_enqueue(function: F) -> F:
@@ -48,7 +54,7 @@ def on_enqueue(function: F) -> F:
         job.headers["request-id"] = request_id.get()
     ```
 
-    The hook runs in the caller's thread and context, once for a whole array or `map`. A header or tenant that the
+    The hook runs in the caller's context, once for a whole array or `map`. A header or tenant that the
     caller has given as an option wins. If the hook raises an exception, nothing is submitted.
 
     In a process with such a hook, jobs of different tenants never share a stored result or a call of a batch task. The
@@ -82,10 +88,14 @@ def with_context(spec: JobSpec) -> JobSpec:
     task = getattr(spec.source, "module_path", None) or getattr(spec.source, "name", spec.task)
     job = NewJob(spec.queue, task, {**given}, tenant)
     for hook in hooks:
-        hook(job)
+        call_hook(partial(hook, job))
     added = {name: value for name, value in (one_header(job.headers, None) or {}).items() if name not in given}
     options = spec.options
     if (tenant := job.tenant if tenant is None else tenant) is not None:
         added[OWN_TENANT] = tenant = PROPERTIES["tenant"].of_one.pack(tenant, "tenant")
         options = {**options, "tenant": tenant}
+        ids = options["ids"][:1] if isinstance(options.get("ids"), list | tuple) else ()
+        for id in map(str, filter(None, [options.get("id"), options.get("once"), *ids])):
+            if str(tenant) not in id and not RANDOM.search(id):
+                warn_once(f"all tenants share the ids of {task or spec.queue}, so put the tenant into `id` and `once`")
     return spec._replace(options=options, headers={**added, **spec.headers}, has_context=True)

@@ -93,6 +93,13 @@ def test_jobs_are_listed_and_cancelled_by_tenant(broker, client, size):
     assert client.jobs("work", tenant="bolt").wait(0) == {"done": 2}
 
 
+def test_an_id_that_another_tenant_could_have_gets_a_warning(caplog):
+    whose.options(id="acme-1").enqueue()
+    assert not caplog.text
+    whose.options(id="invoice-1").enqueue()
+    assert "all tenants share the ids" in caplog.text
+
+
 def test_a_wrong_hook_or_tenant_submits_nothing(client):
     with pytest.raises(penstock.InvalidArgument, match="not a plain function"):
         penstock.on_enqueue(asyncio.sleep)

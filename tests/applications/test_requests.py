@@ -62,7 +62,7 @@ def uwsgi(project):
 def test_the_tests_of_a_project_with_two_databases_pass(project, new_database):
     configure(project, DATABASES={"default": new_database(), "other": new_database()})
     project.write("shop/test_two.py", Path(__file__).with_name("two_databases_tests.py").read_text())
-    assert "Ran 10 tests" in project.run(*MANAGE, "test", "shop.test_two").stderr
+    assert "Ran 12 tests" in project.run(*MANAGE, "test", "shop.test_two").stderr
 
 
 ORDERS = """
@@ -172,8 +172,11 @@ TENANTS = {
             return HttpResponse(str([each.enqueue() for each in TASKS]))
         async def async_view(request):
             return HttpResponse(str([await each.aenqueue() for each in TASKS]))
+        async def careless_view(request):
+            return view(request)
 
-        urlpatterns = [path("plain", view), path("atomic", transaction.atomic(view)), path("async", async_view)]
+        urlpatterns = [path("careless", careless_view)]
+        urlpatterns += [path("plain", view), path("atomic", transaction.atomic(view)), path("async", async_view)]
     """,
     "prepare.py": """
         from django.contrib.auth.models import User
@@ -202,14 +205,14 @@ def test_a_job_runs_in_the_schema_of_its_request(project, new_database):
         project.write(name, text)
     project.run(*MANAGE, "shell", "-c", "import prepare")
     with uwsgi(project) as get:
-        for page in "plain", "atomic", "async":
+        for page in "plain", "atomic", "async", "careless":
             get(page, "acme"), get(page, "bolt")
     last = project.client.submit("default", {}, task="mysite.urls.plain")
     start_pool(project, "--ranks=1")
     assert last.result(60)["return_value"] == "public"
     for tenant in "acme", "bolt":
         results = project.client.jobs("default", tenant=tenant).results(60)
-        assert [it["return_value"] if isinstance(it, dict) else it for it in results] == [tenant] * 15
+        assert [it["return_value"] if isinstance(it, dict) else it for it in results] == [tenant] * 20
     configure(project, TENANT_APPS=shared)
     assert "must be only in SHARED_APPS" in project.run(*MANAGE, "check").stderr
 

@@ -6,14 +6,17 @@ from contextlib import suppress
 from datetime import date
 from itertools import permutations, product
 
+from asgiref.sync import async_to_sync
 from django.contrib.auth.models import User
 from django.db import transaction
 from django.test import TestCase, TransactionTestCase, override_settings
+from django.utils import timezone
 from freezegun import freeze_time
 from shop.tasks import task
 
 import penstock
 from penstock.adapters.django.models import OutboxJob
+from penstock.adapters.django.relay import sweep
 from penstock.adapters.django.testing import Broker
 
 BOTH = ("default", "other")
@@ -103,6 +106,24 @@ class Transactions(TransactionTestCase):
                 transaction.set_rollback(True)
             add.options(after=stand_in).enqueue([3])
         self.assertEqual(self.broker.run_jobs().done, 0)
+
+    def test_enqueue_in_a_coroutine_belongs_to_the_transaction_of_its_caller(self):
+        async def enqueue():
+            add.enqueue([add.enqueue([1])]), today.enqueue()
+
+        for is_undone in True, False:
+            with transaction.atomic():
+                async_to_sync(enqueue)()
+                transaction.set_rollback(is_undone)
+            self.assertEqual(self.broker.run_jobs().done, 0 if is_undone else 3)
+
+    @override_settings(DATABASE_ROUTERS=[OutboxInOther()])
+    def test_a_committed_job_survives_a_failing_callback(self):
+        with self.assertRaises(ZeroDivisionError), transaction.atomic():
+            transaction.on_commit(lambda: 1 / 0)
+            add.enqueue([1])
+        OutboxJob.objects.using("other").update(sweep_at=timezone.now())
+        self.assertEqual(sweep("other"), 1)
 
     def test_a_task_of_django_refuses_a_job_as_its_argument(self):
         with self.assertRaisesRegex(penstock.InvalidArgument, "only JSON values"):
