@@ -720,6 +720,14 @@ class Restore(NamedTuple):
     groups: tuple[StoredGroup, ...]
     total: int  # The number of bodies in the payload.
     plain: bool  # Whether the payload has no headers.
+    # The arguments `runs`, `attempts`, `kept` and `acked` of the operation. This is empty before protocol 5.
+    details: tuple[Any, ...] = ()
+
+
+class RestorePool(NamedTuple):
+    """Add a finished period from another broker to the history of pools. `period` has the fields of a `Period`."""
+
+    period: tuple[Any, ...]
 
 
 class RestoreAnswers(NamedTuple):
@@ -845,8 +853,11 @@ KINDS: dict[int, type[Any]] = {
     104: PutValue,
     105: ReleaseValues,
     106: FreeValue,
+    107: RestorePool,
     80: AddRecord,
 }
 CODES: dict[type[Any], int] = {kind: code for code, kind in KINDS.items()}
 # The commands whose last field is not stored if it is empty, so that earlier releases can read them.
-WITH_LATE_FIELD = frozenset(CODES[kind] for kind in (Complete, Nack, Reject, Release, Progress, Pull, NotePool))
+WITH_LATE_FIELD = frozenset(
+    CODES[kind] for kind in (Complete, Nack, Reject, Release, Progress, Pull, NotePool, Restore)
+)

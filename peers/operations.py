@@ -495,7 +495,22 @@ OPERATIONS = {
                 limits.RANGES_MAX, 0,
             ),
         ),
+        runs=RUNS, kept=_stored(first_offset=PLACE, properties=MAP), acked=_stored(first_offset=PLACE, count=SOME),
+        attempts=_stored(
+            first_offset=PLACE, saved_ms=MOMENT, runs=Runs(),
+            holders=ListOf(Row(attempt=NUMBER, owner=Text(100), open_ms=MOMENT, saved_us=NUMBER), 100, 0),
+        ),
         payload=True,
+    ),
+    "restore_other": _counted(
+        ADMINS, queue=Optional(NAME), tasks=_stored(task=Text(), properties=MAP),
+        watch=Optional(Row(user=USER, fields=MAP)), notice=Optional(Row(id=Text(300, 1), value=BIN)),
+        pool=Optional(Row(
+            session=SESSION, owner=Text(), name=Text(), host=Text(), pid=COUNT,
+            queues=ListOf(OTHER_NAME, limits.SOURCES_MAX), ranks=COUNT, began_ms=MOMENT, ended_ms=MOMENT,
+            how=OneOf("stopped", "lost", "resized"),
+            defaults=ListOf(Row(queue=OTHER_NAME, task=Nullable(Text())), limits.SOURCES_MAX, 0),
+        )),
     ),
     "restore_answers": _counted(
         ADMINS, answers=ListOf(Row(user=USER, once=Text(limits.ONCE_MAX, 1), until_ms=MOMENT), limits.RESTORED_MAX),

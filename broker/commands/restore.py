@@ -19,15 +19,28 @@ from ...peers.headers import ORIGIN_GROUP, ORIGIN_OFFSET, ORIGIN_QUEUE
 from ...peers.job_needs import JobKind
 from ...peers.job_status import JobStatus
 from ...peers.queue_options import QUEUE
+from ...peers.runs import within
 from ...peers.wire import unpack_payload
 from ..queues.consumer_group import Group
 from ..queues.message_ids import KnownId
-from ..queues.message_ranges import NEVER, READY, Extent, Failure, JobRecord, Outcome, PendingRange, SavedValues, Span
+from ..queues.message_ranges import (
+    NEVER,
+    READY,
+    Extent,
+    Failure,
+    JobRecord,
+    Outcome,
+    PendingRange,
+    SavedValues,
+    Span,
+    StoredRun,
+)
 from ..queues.queue import Queue
 from ..queues.submitters import submitter_of
 from ..queues.wall_clock import MOMENT
 from ..state.job_status import job_queue
 from ..state.once import restore_answer
+from ..state.pool_history import Period
 from ..state.sessions import Body
 from ..state.state import State
 from . import publish
@@ -66,15 +79,20 @@ def restore(state: State, entry: Entry, command: cmd.Restore) -> Body:
     for stored in messages:
         _check_messages(state, queue, stored)
     _check_groups(queue, command, groups)
+    runs, attempts, kept, acked = command.details or ((),) * 4
+    kept, attempts = dict(kept), {first: rest for first, *rest in attempts}
     for part, start in placed:
         _skip_to(state, queue, part.first)
         if isinstance(part, cmd.StoredMessages):
-            _add_messages(state, queue, part, publish.Bodies(entry.index, start, command.total), command.plain, past)
+            bodies = publish.Bodies(entry.index, start, command.total)
+            _add_messages(state, queue, part, bodies, command.plain, past, kept.get(part.first, {}))
         else:
-            _add_outcome(state, queue, part, start, past)
+            _add_outcome(state, queue, part, start, past, runs, kept.get(part.first))
     _skip_to(state, queue, command.end)
     for fields in command.records:
-        _add_record(queue, fields, past)
+        _add_record(queue, fields, past, *attempts.get(fields[0], (0, (), ())))
+    for first, count in acked:
+        queue.outcomes.note_acked(first, first + count)
     values = unpack_payload(entry.payload)[0][starts[-1] :] if command.saved else []
     for (offset, name), value in zip(command.saved, values, strict=True):
         state.save_value(queue, SavedValues(offset, (name,)), name, value)
@@ -86,6 +104,11 @@ def restore(state: State, entry: Entry, command: cmd.Restore) -> Body:
     state.wake(queue)
     state.drop_unneeded(queue)
     return {"next": queue.next}
+
+
+def restore_pool(state: State, entry: Entry, command: cmd.RestorePool) -> Body:
+    state.pools.begin(entry.index, Period(*command.period))
+    return {}
 
 
 def restore_answers(state: State, entry: Entry, command: cmd.RestoreAnswers) -> Body:
@@ -115,7 +138,7 @@ def _check_parts(queue: Queue, command: cmd.Restore, parts: list[Part]) -> None:
             f"the next message of {queue.name} gets offset {queue.next}, and not {command.first}",
             "messages were published to it in the meantime: delete it, and restart the import",
         )
-    of_jobs = command.ended, command.records, command.saved, command.ids
+    of_jobs = command.ended, command.records, command.saved, command.ids, command.details
     if queue.kind == QUEUE and command.groups:
         raise InvalidArgument(f"{queue.name} is a queue and has no groups", "leave groups out")
     if queue.kind != QUEUE and any(of_jobs):
@@ -195,10 +218,12 @@ def _skip_to(state: State, queue: Queue, end: int, status: str = JobStatus.DONE)
 
 
 def _add_messages(
-    state: State, queue: Queue, part: cmd.StoredMessages, bodies: publish.Bodies, plain: bool, past: _Translator
-) -> None:
+    state: State, queue: Queue, part: cmd.StoredMessages, bodies: publish.Bodies, plain: bool, past: _Translator,
+    more: dict[str, Any],
+) -> None:  # fmt: skip
+    """Add messages. `more` has properties that they only keep, such as parents that they no longer wait for."""
     first, end, asked = part.first, part.first + part.count, part.properties or {}
-    kept, expires_ms = publish.kept_properties(asked, state), past.expires_ms(part.expires_ms)
+    kept, expires_ms = more | publish.kept_properties(asked, state), past.expires_ms(part.expires_ms)
     if expires_ms != NEVER:
         kept["expires_ms"] = expires_ms
     stamp_ms, headers = past.stamp_ms(part.at_ms), part.headers or None
@@ -234,7 +259,16 @@ def _claim_keys(queue: Queue, group: Group, first: int, end: int) -> None:
             group.keys.claim(queue.extents.at(offset).key_of(offset), offset)
 
 
-def _add_outcome(state: State, queue: Queue, part: cmd.EndedJobs, start: int, past: _Translator) -> None:
+def _add_outcome(
+    state: State,
+    queue: Queue,
+    part: cmd.EndedJobs,
+    start: int,
+    past: _Translator,
+    runs: cmd.Runs,
+    kept: dict[str, Any] | None,
+) -> None:
+    """Add finished jobs. With the properties `kept`, the body is the message of a cancelled job."""
     submitter, kind = submitter_of(part.submitter, past.users.get(part.user, 0)), JobKind(part.task).text
     if (submitter, kind) != queue.submitters.latest:
         queue.submitters.begin_run(part.first, submitter, kind)
@@ -243,20 +277,30 @@ def _add_outcome(state: State, queue: Queue, part: cmd.EndedJobs, start: int, pa
             part.first, part.count, state.applied, start if part.bodies else -1, part.status == JobStatus.DONE,
             part.status, part.reason, part.attempt, part.failures, past.stamp_ms(part.ended_ms), part.dead_offset,
             past.stamp_ms(part.submitted_ms), past.stamp_ms(part.leased_ms), part.owner,
+            runs=within(runs, part.first, part.first + part.count),
         )  # fmt: skip
+        if kept is not None:
+            outcome = outcome._replace(start=-1, message=(state.applied, start, kept or None))
+            state.references.add(state.applied, state.applied)
         if queue.outcomes.add(outcome):
             state.references.add(state.applied, state.applied)
     _skip_to(state, queue, part.first + part.count, part.status or JobStatus.DONE)
 
 
-def _add_record(queue: Queue, fields: Iterable[Any], past: _Translator) -> None:
+def _add_record(
+    queue: Queue, fields: Iterable[Any], past: _Translator, saved_ms: int, runs: cmd.Runs, holders: Iterable[Any]
+) -> None:
     first, count, failures, error, progress, lines, dropped, again, start, saved, interruptions = fields
     stored = JobRecord(
         first, first + count,
         tuple([Failure(past.stamp_ms(at_ms), past.stamp_ms(since_ms), *rest) for at_ms, since_ms, *rest in failures]),
         error, None if progress is None else (*progress[:2], past.stamp_ms(progress[2])), lines, dropped, again,
-        None if start is None else (start[0], past.stamp_ms(start[1])), None if saved is None else SavedValues(*saved),
-        interruptions,
+        None if start is None else (start[0], past.stamp_ms(start[1])),
+        None if saved is None else SavedValues(saved[0], saved[1], past.stamp_ms(saved_ms)), interruptions,
+        tuple([
+            StoredRun(attempt, owner, run, past.stamp_ms(open_ms), saved_us)
+            for run, (attempt, owner, open_ms, saved_us) in zip(runs, holders, strict=True)
+        ]),
     )  # fmt: skip
     queue.job_records.change(first, first + count, lambda part: stored._replace(first=part.first, end=part.end))
 

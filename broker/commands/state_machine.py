@@ -100,6 +100,7 @@ HANDLERS: dict[type[Any], Handler] = {
     cmd.CreateBound: admin.create_bound,
     # Commands that import data from another broker.
     cmd.Restore: restore.restore,
+    cmd.RestorePool: restore.restore_pool,
     cmd.RestoreAnswers: restore.restore_answers,
     # Commands for schedules.
     cmd.AddSchedule: schedules.add,

@@ -2,13 +2,21 @@
 
 from __future__ import annotations
 
+import logging
 import socket
+from pathlib import Path
+from typing import Final
 
 from ...peers.transport.curve import KeyPair, make_keys, read_keys
+from ...peers.users.addresses import Address
 from ..config import Config, key_path
 from ..config_values import ANY_HOST
 from ..state.state import State
 from ..storage.data_folder import StartError
+
+log = logging.getLogger("penstock.daemon")
+
+BACKUP_ADDRESS: Final = "address.backup"  # The file of a backup that has the public keys which clients expect.
 
 
 def keys_of_member(config: Config, source: str | None, state: State) -> KeyPair:
@@ -37,10 +45,21 @@ def keys_for_clients(config: Config, source: str | None, state: State) -> KeyPai
     """
     if not config.has_users and not state.access.realm:
         return None
-    if config.cluster.peers:
-        return keys_of_member(config, source, state)
-    path = key_path(config, source)
-    return read_keys(path) if path.exists() else make_keys(path)
+    path, earlier = key_path(config, source), Path(config.node.data, BACKUP_ADDRESS)
+    is_new = not path.exists()
+    keys = keys_of_member(config, source, state) if config.cluster.peers else (make_keys if is_new else read_keys)(path)
+    if not is_key_of(earlier, keys) if earlier.exists() else is_new and state.access.realm:
+        log.warning(
+            "this data belongs to another node key, so no existing login or token works: stop the broker and put the "
+            "saved key at %s, or let everybody log in with the new `penstock address`, and issue new tokens", path,
+        )  # fmt: skip
+    earlier.unlink(missing_ok=True)
+    return keys
+
+
+def is_key_of(address: Path, keys: KeyPair) -> bool:
+    """Return whether the address in a file names a node with these keys. Raises InvalidArgument."""
+    return keys.public in Address.parse(address.read_text()).nodes.values()
 
 
 def advertised(config: Config, endpoint: str) -> str:

@@ -29,6 +29,7 @@ from ...peers.operations import OPERATIONS, Operation, take_once
 from ...peers.raft.core import Raft
 from ...peers.version import RESULTS_PROTOCOL, TASKS_PROTOCOL
 from ..requests import free_ids, job_explain, key_rights, membership, named_values, notices, permissions, reads
+from ..requests.imports import IMPORTS
 from ..requests.kept_messages import with_arguments
 from ..requests.overview import Overview
 from ..requests.payload_reader import PayloadReader, ReadResult
@@ -101,6 +102,7 @@ class RequestHandler:
         }  # fmt: skip
         self._proposals: dict[str, MakeProposal] = {
             **PROPOSALS,
+            **IMPORTS,
             "schedule_add": lambda args, payload, bounds: self.schedule_runner.add(
                 args, payload, bounds, self.context.now_ms
             ),

@@ -11,8 +11,10 @@ from typing import NamedTuple
 
 import lmdb
 
-from ...peers.durable_file import make_folder, sync_folder
+from ...peers.durable_file import make_folder, sync_folder, writing_durably
 from ...peers.large_values import DIRECTORY
+from ...peers.users.addresses import ADDRESS_FILE
+from ..daemon.node_keys import BACKUP_ADDRESS
 from ..storage.data_file import RefusedBySystem, Unreadable, run_in_child
 from ..storage.data_folder import StartError, check_data, list_damage, refuse_other_host
 from ..storage.journal import JOURNAL_BYTES
@@ -35,12 +37,13 @@ class Backup(NamedTuple):
     damaged: list[Damaged]
 
 
-def back_up(data: Path, target: Path, with_files: bool = False) -> Backup:
+def back_up(data: Path, target: Path, with_files: bool = False, key: Path | None = None) -> Backup:
     """Copy the data directory `data` to the new directory `target`. Raises StartError.
 
     A broker may keep using `data`. Its data file then grows by everything that it writes until the copy is complete.
     The copy gets a new disk identity, so that the other nodes of a cluster refuse it, because it lacks the votes and
-    acknowledgements that the node gives after the backup. `with_files` also copies the large values of a study.
+    acknowledgements that the node gives after the backup. `with_files` also copies the large values of a study,
+    and `key` is the file with the node's secret key, if the backup should have it.
     """
     check_data(data)
     refuse_other_host(data)  # LMDB's locks protect a reader only on the broker's own machine.
@@ -57,6 +60,10 @@ def back_up(data: Path, target: Path, with_files: bool = False) -> Backup:
             report = _checked_copy(data, part)
             if files is not None:
                 files.copy_to(part)
+            copies = {BACKUP_ADDRESS: data / ADDRESS_FILE} if (data / ADDRESS_FILE).exists() else {}
+            for name, path in (copies | ({} if key is None else {key.name: key})).items():
+                with writing_durably(part / name) as file:
+                    file.write(path.read_bytes())
             sync_folder(part)
             part.replace(target)
         except BaseException:

@@ -24,20 +24,25 @@ from ...peers.errors import NotFound
 from ...peers.headers import RESERVED, SET_BY_CLIENTS
 from ...peers.large_values import PART_BYTES
 from ...peers.limits import MOMENT_MAX_MS, RANGES_MAX
+from ...peers.notices import NOTICES, OUTBOX, WATCHES
 from ...peers.queue_options import OPTIONS, QUEUE, TABLE, options_of
 from ...peers.raft.core import Timing
 from ...peers.raft.messages import Members
 from ...peers.reuse import SAVED_VALUES
+from ...peers.runs import within
+from ...peers.values import unpack
 from ...peers.version import VERSION
 from ..commands.dependencies import resolve_dependencies
 from ..queues.consumer_group import Group
 from ..queues.message_ranges import AWAITING_PARENTS, NEVER, READY, Extent, Outcome, PendingRange
 from ..queues.queue import Queue
 from ..queues.submitters import name_of, user_of
+from ..requests.kept_messages import whole_headers
 from ..requests.payload_reader import PayloadReader
 from ..requests.proposals import OWN_NAMES
 from ..state.default_tasks import DefaultTasks
 from ..state.headers import headers_at
+from ..state.pool_history import STOPPED
 from ..storage.data_folder import InUse, StartError, check_data, list_damage
 from ..storage.recovery import recover
 from ..storage.rows import CorruptRow
@@ -47,7 +52,7 @@ from ..tables.table import ONCE
 from .backup import back_up
 
 Record: TypeAlias = dict[str, Any]
-FORMAT: Final = 2  # An export with large values has the next number, because earlier releases cannot import it.
+FORMAT: Final = 3
 CACHE_BYTES: Final = 32 << 20
 # Stored message properties that are left out of the exported `options`, because the export has them in another form.
 NOT_ASKED: Final = ("ids", "expires_ms", "after", "on_failure", SAVED_VALUES)
@@ -112,8 +117,8 @@ class Reader:
 
     def _everything(self) -> Iterator[Record]:
         yield {
-            "penstock": "export", "format": FORMAT + bool(self.state.values.count), "version": VERSION,
-            "at_ms": self.at(self.now_ms), "id": token_hex(8),
+            "penstock": "export", "format": FORMAT, "version": VERSION,
+            "at_ms": self.at(self.now_ms), "id": token_hex(8), "left_behind": self._left_behind(),
         }  # fmt: skip
         yield from self._users()
         queues = [queue for _, queue in sorted(self.state.queues.items()) if queue.id not in self.state.bound_queues]
@@ -135,7 +140,45 @@ class Reader:
                 yield from self._topic(queue)
         yield from self._rows()
         yield from self._answers()
+        yield from self._pools(names := {queue.id: queue.name for queue in queues})
+        for queue in queues:
+            for task, options in queue.task_options.items():
+                yield {"task": task, "queue": queue.name, "options": options}
+        yield from self._notices(names)
         yield from self._schedules()
+
+    def _left_behind(self) -> list[str]:
+        """Describe what this broker has and an export lacks."""
+        state = self.state
+        groups = (group for _, queue in state.queues.items() if queue.kind != QUEUE for group in queue.groups.values())
+        found = {
+            "passwords, logins and tokens": state.access.keys,
+            "the audit log, and who owns queues, tables and schedules": state.access.realm,
+            "leases, so running jobs run again": state.leases,
+            "locks, and other rows and queues that end with a lease": state.bound,
+            f"a group's progress beyond {RANGES_MAX:,} gaps": any(len(it.ended) > RANGES_MAX for it in groups),
+            "the versions of rows": self._tables(),
+            "the counters of queues and schedules": True,
+        }
+        return [what for what, is_there in found.items() if is_there]
+
+    def _pools(self, names: Mapping[int, str]) -> Iterator[Record]:
+        """Yield the history of pools, in which running pools stop now. `names` has the queues by their ids."""
+        for it in self.state.pools.periods.values.values():
+            ended = it if it.how else it._replace(ended_ms=max(it.began_ms, self.at(self.now_ms)), how=STOPPED)
+            yield {"pool": [*ended[:-1], [(names[id], task) for id, task in it.defaults if id in names]]}
+
+    def _notices(self, names: Mapping[int, str]) -> Iterator[Record]:
+        """Yield the watches and the unsent notices, oldest first."""
+        table = self.state.tables.get(NOTICES)
+        for key, row in sorted(table.scan("", "") if table is not None else (), key=lambda it: it[1].created):
+            if key.startswith(OUTBOX):
+                yield {"notice": key.removeprefix(OUTBOX), "body": row.value}
+            elif key.startswith(WATCHES) and (fields := unpack(row.value)).pop("id") in names:
+                queue, owner = self.state.queues[fields.pop("queue")], key.split("/")[1]
+                if "dead" in fields:  # The new queue counts its dead jobs from 0.
+                    fields["dead"] -= queue.groups[""].dead
+                yield {"watch": queue.name, "user": self._user(int(owner)) if owner.isdecimal() else None, **fields}
 
     def _users(self) -> Iterator[Record]:
         access = self.state.access
@@ -187,6 +230,8 @@ class Reader:
                 at = part.end
         yield from self._forgotten(queue, at, queue.next)
         yield {"end_of": queue.name, "next": queue.next}
+        for first, end in queue.outcomes.acked:
+            yield {"acked": f"{queue.name}/{first}", "count": end - first}
         for record in queue.job_records.all():
             yield self._history(queue, record)
             for name in record.saved.names if record.saved is not None else ():
@@ -241,6 +286,8 @@ class Reader:
                 batch = queue.waiting_batches.values[(batches[bisect_right(batches, first) - 1],)]
                 due_ms = batch.due_ms
                 wait = {"after": self._known((extent.properties or {})["after"]), "on_failure": batch.on_failure}
+            else:  # The job still needs the results of its parents.
+                wait = _non_empty(parents=self._known((extent.properties or {}).get("after", [])))
             state = _non_empty(attempt=item.attempt, failures=item.failures, due_ms=self._due_ms(due_ms)) | wait
             for record in self._messages(queue, extent, first, end):
                 yield record | state
@@ -250,7 +297,7 @@ class Reader:
 
         A parent no longer exists if its queue has been deleted.
         """
-        ends = {name: queue.next for name, queue in self.state.queues.items()}
+        ends = {name: queue.next for name, _, _ in parents if (queue := self.state.queues.get(name)) is not None}
         return [
             (name, first, min(count, ends[name] - first)) for name, first, count in parents if first < ends.get(name, 0)
         ]
@@ -306,7 +353,7 @@ class Reader:
     def _ended(self, queue: Queue, outcome: Outcome, task: str | None) -> Iterator[Record]:
         """Yield the records of finished jobs. Each job with its own result gets a separate record.
 
-        `task` is exported for jobs that name no task, because an export lacks the history of pools.
+        `task` is exported for jobs that name no task, because the history of pools has a limited length.
         """
         shared = {"status": outcome.status} | _non_empty(
             reason=outcome.reason, attempt=outcome.attempt, failures=outcome.failures,
@@ -318,8 +365,17 @@ class Reader:
             count = 0 if part.start < 0 else part.count if part.each else 1
             bodies = self.payloads.messages(part.entry_index, part.start, count)[0] if count else []
             if part.each and bodies:
-                for offset, body in enumerate(bodies, first):
-                    yield {"ended": f"{queue.name}/{offset}", **shared, **origin, "body": body}
+                for at, body, header in zip(
+                    range(first, stop), bodies, whole_headers(part, self.payloads), strict=True
+                ):
+                    own = _non_empty(headers=header, runs=within(part.runs, at, at + 1))
+                    yield {"ended": f"{queue.name}/{at}", **shared, **origin, **own, "body": body}
+                continue
+            if part.message is not None:
+                bodies, headers = self.payloads.messages(*part.message[:2], part.count)
+                for at, body in enumerate(bodies):
+                    own = {"kept": part.message[2] or {}, "headers": _of_client(headers[at] if headers else None)}
+                    yield {"ended": f"{queue.name}/{first + at}", **shared, **origin, **own, "body": body}
                 continue
             record = {"ended": f"{queue.name}/{first}", "count": part.count, **shared, **origin}
             record |= {"dead_offset": part.dead_offset} if part.dead_offset >= 0 else {}
@@ -336,6 +392,8 @@ class Reader:
                 progress=None if progress is None else [*progress[:2], at(progress[2])], lines=list(record.lines),
                 dropped=record.dropped, again=record.again, start=None if start is None else [start[0], at(start[1])],
                 saved=record.saved and record.saved[:2], interruptions=record.interruptions,
+                saved_ms=record.saved and at(record.saved.stamp_ms), runs=[it.run for it in record.runs],
+                holders=[[it.attempt, it.owner, at(it.open_ms), it.saved_us] for it in record.runs],
             ),
         }  # fmt: skip
 

@@ -27,7 +27,7 @@ from msgpack import packb, unpackb
 
 from ...peers.bundles import code_of_owner
 from ...peers.commands import Complete
-from ...peers.headers import ARGUMENTS, CALL, LABELS, OPTIONS, PICKLED, SOME_ARGUMENTS
+from ...peers.headers import ARGUMENTS, CALL, LABELS, OPTIONS, PICKLED, SOME_ARGUMENTS, VALUES
 from ...peers.large_values import Ref, ids_in, inline_size, is_stub, listed_in, pieces_of
 from ...peers.queue_options import QUEUE
 from ..commands.endings import holder_of
@@ -216,7 +216,7 @@ class KeptOptions:
             return None, None
         header, raw, places = self._header(key, outcome.entry_index, at := outcome.start + offset - outcome.first)
         # The options of an earlier result apply only if the primary has copied from this job's message, too.
-        is_copied = ARGUMENTS in header or SOME_ARGUMENTS in header
+        is_copied = OPTIONS not in header and (ARGUMENTS in header or SOME_ARGUMENTS in header)
         return header.get(OPTIONS) or (is_copied and _options_before(raw, places, at)) or (None, None)
 
     def _header(self, key: str, entry_index: int, at: int) -> tuple[dict[str, Any], bytes, Any]:
@@ -257,6 +257,22 @@ def kept_messages(outcome: Outcome, payloads: PayloadReader) -> Iterator[Message
         options = header.get(OPTIONS, options)
         # The results of earlier releases lack the options.
         yield Message(header[ARGUMENTS], packb(options[1]), options[0]) if options and ARGUMENTS in header else None
+
+
+def whole_headers(outcome: Outcome, payloads: PayloadReader) -> Iterator[dict[str, Any]]:
+    """Yield the header of each result for an export, with the options and large values of the job that it keeps."""
+    raw = payloads(outcome.entry_index)
+    places = payloads.bounds(outcome.entry_index, raw).headers
+    options = None if places is None else _options_before(raw, places, outcome.start)
+    for at in range(outcome.start, outcome.start + outcome.count):
+        header = {} if places is None else _unpacked(raw[places[at] : places[at + 1]])
+        options = header.get(OPTIONS, options)
+        # Without options of its own, a result of an early release must not get those of its new neighbour.
+        if ARGUMENTS in header or SOME_ARGUMENTS in header:
+            header[OPTIONS] = options
+        if ARGUMENTS in header and (ids := ids_in(header[ARGUMENTS]) + listed_in(options and options[1])):
+            header[VALUES] = " ".join(ids)
+        yield header
 
 
 def _options_before(raw: bytes, places: Any, at: int) -> Any:

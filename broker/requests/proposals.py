@@ -16,7 +16,7 @@ from ...peers import commands as cmd
 from ...peers.bundles import DECLARED_CODE
 from ...peers.commands import Command, JobKinds
 from ...peers.errors import InvalidArgument, TooLarge, shown
-from ...peers.job_status import JobStatus
+from ...peers.kinds import Kind
 from ...peers.limits import (
     CHANGES_MAX,
     DIGESTS_MAX,
@@ -36,10 +36,9 @@ from ...peers.version import PROTOCOLS, RESULTS_PROTOCOL, RIGHTS_PROTOCOL, TASKS
 from ...peers.wire import Headers, pack_payload, unpack_payload
 from ..queues.queue import Queue
 from ..state.job_status import job_queue
-from ..state.once import check_answer
 from ..state.state import State
 from ..state.tenants import check_tenant
-from .message_properties import Range, check_added, check_headers, keys_of, kinds_of, properties_of
+from .message_properties import Range, check_headers, keys_of, kinds_of, properties_of
 
 Args = Mapping[str, Any]  # The arguments of a request, after they have been checked.
 NO_PAYLOAD = b""
@@ -201,7 +200,7 @@ def _batch(state: State, args: Args, some: list[bytes], headers: Headers, size: 
             "send smaller ones, or raise max_message of the queue",
         )
     size = sum(map(len, some)) if size < 0 else size
-    keys, kinds = (None, None) if headers is None else _keys_and_kinds(state, queue, headers)
+    keys, kinds = (None, None) if headers is None else keys_and_kinds(state, queue, headers)
     return cmd.AppendMessages(name, count, size, headers is None, properties, keys, kinds)
 
 
@@ -223,7 +222,7 @@ def _call(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
     return Proposal(cmd.Call(tuple(command)), raw)
 
 
-def _keys_and_kinds(state: State, queue: Queue | None, headers: Headers) -> tuple[cmd.Keys, JobKinds]:
+def keys_and_kinds(state: State, queue: Queue | None, headers: Headers) -> tuple[cmd.Keys, JobKinds]:
     """Extract the ordering keys and the job kinds (task and resource needs) from a batch's headers.
 
     Keys are kept only if the queue is ordered by key.
@@ -242,13 +241,13 @@ def bodies(
 
     `after` lists the parents of the jobs. Raises InvalidArgument or TooLarge.
     """
-    raw, bodies, headers = _unpacked(payload, count, bounds)
+    raw, bodies, headers = unpacked(payload, count, bounds)
     if headers is not None:
         check_headers(headers, after)
     return raw, bodies, headers
 
 
-def _unpacked(payload: bytes | None, count: int, bounds: Bounds) -> tuple[bytes, list[bytes], Headers]:
+def unpacked(payload: bytes | None, count: int, bounds: Bounds) -> tuple[bytes, list[bytes], Headers]:
     if payload is None:
         raise InvalidArgument("the payload is missing", "send a third frame: msgpack [bodies, headers]")
     if len(payload) > bounds.max_message:
@@ -285,7 +284,7 @@ def _transact(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
     completes, at = args["complete"], len(args["put"])
     results = [sum([count for _, count in ranges]) for _, ranges in completes]
     total = at + sum(results) + sum([count for _, count, _ in args["send"]])
-    raw, some, headers = _unpacked(payload, total, bounds)
+    raw, some, headers = unpacked(payload, total, bounds)
     if headers is not None:
         check_headers(headers[: at + sum(results)])
     for (name, key, *_), value in zip(args["put"], some, strict=False):
@@ -434,13 +433,17 @@ def _complete(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
     return Proposal(command, raw)
 
 
+def check_task_options(properties: Args, kinds: Mapping[str, Kind] = OF_TASKS) -> None:
+    for name, value in properties.items():
+        if name not in kinds:
+            raise InvalidArgument(f"tasks has the property {shown(name)}", f"give some of {', '.join(kinds)}")
+        if not kinds[name].fits(value):
+            raise kinds[name].wrong(value, f"{name} in tasks")
+
+
 def _tasks_declare(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
     for _, properties in args["tasks"]:
-        for name, value in properties.items():
-            if name not in OF_TASKS:
-                raise InvalidArgument(f"tasks has the property {shown(name)}", f"give some of {', '.join(OF_TASKS)}")
-            if not OF_TASKS[name].fits(value):
-                raise OF_TASKS[name].wrong(value, f"{name} in tasks")
+        check_task_options(properties)
     check_protocol(bounds.state, "stores the options of tasks", TASKS_PROTOCOL)
     rows = args["tasks"]
     if "code" in args and bounds.state.protocol >= RESULTS_PROTOCOL:
@@ -494,61 +497,6 @@ def _save(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
     return Proposal(cmd.SaveValue(args["queue"], args["offset"], args["lease"], args["name"]), raw)
 
 
-# -- imports from another broker -------------------------------------------------------------------------------------
-
-
-def _restore(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
-    """Build a `Restore` command. The payload holds the messages, then results and errors, then saved values."""
-    check_protocol(bounds.state, "can restore jobs")
-    counts, ended = [row[1] for row in args["messages"]], [cmd.EndedJobs(*row) for row in args["ended"]]
-    for some in ended:
-        if some.bodies not in (0, some.count if some.status == JobStatus.DONE else int(some.status is not None)):
-            raise InvalidArgument(
-                f"{some.count} jobs that are {some.status} have {some.bodies} bodies",
-                "give a result for each that is done, or one error, or none",
-            )
-        if (some.status == JobStatus.DEAD) != (some.dead_offset >= 0):
-            raise InvalidArgument(
-                f"dead_offset is {some.dead_offset} for a job that is {some.status}", "give it for dead jobs, else -1"
-            )
-    if any(again is not None and again[0] is None for *_, again, _, _, _ in args["records"]):
-        check_protocol(bounds.state, "can restore finished jobs that were run again", TASKS_PROTOCOL)
-    total = sum(counts) + sum([some.bodies for some in ended]) + len(args["saved"])
-    raw, some_bodies, headers = _unpacked(payload, total, bounds)
-    if headers is not None:
-        check_headers(headers, None)
-    messages, at, queue = [], 0, bounds.state.queues.get(args["queue"])
-    ranges = sum([len(done) + len(tried) for *_, done, tried in args["groups"]])
-    for row, count in zip(args["messages"], counts, strict=True):
-        added, properties = row[-2:]
-        check_added(added)
-        if unfit := {"ttl_ms", "delay_ms"} & properties.keys():
-            raise InvalidArgument(
-                f"{min(unfit)} is given for a stored message", "use absolute times: expires_ms, due_ms"
-            )
-        asked = properties_of(batch_args(args["queue"], count, properties), count, True) if properties else None
-        if "tenant" in properties:
-            check_protocol(bounds.state, "has tenants", TASKS_PROTOCOL)
-        ranges += len((asked or {}).get("after", ()))
-        size, header = sum(map(len, some_bodies[at : at + count])), headers and headers[at : at + count]
-        keys, kinds = _keys_and_kinds(bounds.state, queue, header)
-        messages.append(cmd.StoredMessages._make((*row[:-1], asked, size, keys, kinds)))
-        at += count
-    if ranges > PARENTS_MAX:
-        raise TooLarge(f"there are {ranges} parents and ranges of groups", f"give at most {PARENTS_MAX}")
-    stored = {**args, "messages": tuple(messages), "ended": tuple(ended)}
-    command = cmd.Restore(**stored, total=total, plain=headers is None)
-    return Proposal(command, raw)
-
-
-def _restore_answers(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
-    check_protocol(bounds.state, "can restore jobs")
-    raw, answers, _ = bodies(payload, len(args["answers"]), bounds)
-    for answer in answers:
-        check_answer(answer)
-    return Proposal(cmd.RestoreAnswers(args["answers"]), raw)
-
-
 MakeProposal = Callable[[Args, bytes | None, Bounds], Proposal]
 
 
@@ -563,6 +511,6 @@ PROPOSALS: Mapping[str, MakeProposal] = {
     "append": append, "call": _call, "nack": _nack, "reject": _reject, "extend": _extend, "complete": _complete,
     "job_progress": _progress, "job_log": _log, "job_save": _save, "transact": _transact, "hold": _hold,
     "job_keep": _keep, "value_release": _value_release,
-    "restore": _restore, "restore_answers": _restore_answers, "schedule_give": _schedule_give,
+    "schedule_give": _schedule_give,
     "tasks_declare": _tasks_declare, "release": _release,
 }  # fmt: skip

@@ -51,7 +51,8 @@ class PoolHistory:
 
     def begin(self, index: int, period: Period) -> None:
         self.periods.put((index,), period)
-        self.open[period.session] = index
+        if not period.how:  # An imported period has already ended.
+            self.open[period.session] = index
         if len(self.periods.values) > PERIODS_MAX:
             oldest = next((key for key, each in self.periods.values.items() if each.how), None)
             if oldest is not None:

@@ -8,6 +8,7 @@ from pathlib import Path
 import click
 
 from ...broker.config import Config
+from ...peers.errors import InvalidArgument
 from ..common import output
 from ..common.exit_codes import FAILED, OK, SIGNALLED
 from ..common.options import Command, Options, confirm
@@ -80,10 +81,11 @@ def _set_aside(options: Options, settings: Config) -> int:
 
 @click.command(cls=Command)
 @click.argument("folder", type=click.Path(path_type=Path))
+@click.option("--with-key", is_flag=True, help="Include the node's secret key, which gives full access to the broker.")
 @config_option
 @data_option
 @click.pass_obj
-def backup(options: Options, folder: Path, config: str | None, data: str | None) -> int:
+def backup(options: Options, folder: Path, with_key: bool, config: str | None, data: str | None) -> int:
     """Back up the data of a node on this machine.
 
     Copies the data to FOLDER, which must be a new directory. The copy is consistent even if the broker is running. The
@@ -97,10 +99,25 @@ def backup(options: Options, folder: Path, config: str | None, data: str | None)
     Example:
       penstock backup --data /var/lib/penstock /backup/2030-01-31
     """
+    from ...broker.config import key_path
+    from ...broker.daemon.node_keys import is_key_of
     from ...broker.offline.backup import back_up  # Imported late, so that --help does not load lmdb.
+    from ...peers.transport.curve import read_keys
+    from ...peers.users.addresses import ADDRESS_FILE
 
-    _, settings = of_existing_data(config, data)
-    made = back_up(Path(settings.node.data), folder, with_files=True)
+    source, settings = of_existing_data(config, data)
+    directory, key = Path(settings.node.data), key_path(settings, source).absolute()
+    has_users = (directory / ADDRESS_FILE).exists()
+    is_found = os.access(key, os.R_OK) and (not has_users or is_key_of(directory / ADDRESS_FILE, read_keys(key)))
+    if with_key and has_users and not is_found:
+        raise InvalidArgument(
+            f"the node's key cannot be read from {key}", "name the broker's daemon.toml with --config"
+        )
+    made = back_up(directory, folder, with_files=True, key=key if with_key and is_found else None)
+    if has_users and not with_key:
+        file = key if is_found else "the file in the setting security.key_file"
+        text = f"after a restore, logins and tokens need the node's key: save {file} too, or give --with-key"
+        output.warn(text, options.json)
     row = {"folder": str(folder), "bytes": made.bytes, "entries": made.entries, "rows": made.rows}
     output.one({**row, "damaged": len(made.damaged)}, options.json)
     for item in made.damaged:

@@ -11,6 +11,7 @@ from codecs import BOM_UTF8
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from io import SEEK_END
+from itertools import chain
 from pathlib import Path
 from typing import Any, BinaryIO, Final, TextIO
 
@@ -47,7 +48,7 @@ def export(options: Options, folder: Path | None, out: Path | None, config: str 
     """Export a backup or a node's data as JSON lines.
 
     FOLDER is a backup or a data directory. The export contains queues, topics and their groups, tables, jobs with their
-    results and failures, schedules, users and roles. It does not contain passwords, tokens, leases or sessions. It is a
+    results and records, schedules, notices, users and roles. The command prints what stays behind. The export is a
     consistent snapshot even if the broker is running. Load it with `penstock import`.
 
     The export includes the bodies of all messages, so prefer --out. Without --out it goes to stdout, and on most
@@ -60,10 +61,10 @@ def export(options: Options, folder: Path | None, out: Path | None, config: str 
     from ...broker.offline.export import read_all  # Imported late, so that --help does not load lmdb.
 
     _, settings = of_existing_data(config, data)
-    lines = (
-        output.json_text(as_json(record))
-        for record in read_all(folder or Path(settings.node.data), settings.storage.map_size_bytes)
-    )
+    records = read_all(folder or Path(settings.node.data), settings.storage.map_size_bytes)
+    first = next(records)
+    output.warn(f"the export lacks {'; '.join(first['left_behind'])}", options.json)
+    lines = (output.json_text(as_json(record)) for record in chain([first], records))
     if out is None:
         if _is_open_to_others(sys.stdout):
             output.note("Other users of this machine can read the exported file: run chmod 600 on it, or use --out")
@@ -108,7 +109,8 @@ def import_(options: Options, users: bool) -> None:
     count = _line_count(sys.stdin.buffer)
     with options.connect() as client, output.progress() as bar, _repeatable():
         lines = text_lines(sys.stdin.buffer, size_max=max(LINE_MAX, ESCAPED * client.max_message + (1 << 20)))
-        counts = Importer(client, users).run(bar.track(lines, total=count, description="lines"))
+        importer = Importer(client, users, lambda text: output.warn(text, options.json))
+        counts = importer.run(bar.track(lines, total=count, description="lines"))
     output.one(counts, options.json)
 
 

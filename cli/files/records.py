@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import json
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
+from functools import cache
 from hashlib import sha256
 from itertools import groupby
 from typing import TYPE_CHECKING, Final
@@ -18,9 +19,12 @@ from ...client.session.request import Request
 from ...peers import wire
 from ...peers.access import ADMIN
 from ...peers.errors import AlreadyExists, InvalidArgument, PenstockError, PermissionDenied, shown
+from ...peers.kinds import Name
 from ...peers.limits import ARRAY_RANGES_MAX, RESTORED_MAX
-from ...peers.queue_options import TABLE
+from ...peers.operations import OPERATIONS
+from ...peers.queue_options import BY_USER, QUEUE, TABLE, TOPIC, check_options
 from ...peers.version import PROTOCOLS, RESULTS_PROTOCOL
+from ..common import output
 from .first_format import from_first_format
 from .rows import parse_row, parts
 from .stored import Line, Record, body_of, headers_of, requests
@@ -30,18 +34,25 @@ if TYPE_CHECKING:
 
 FORMATS: Final = (1, 2, 3)
 RESTORE_REVISION: Final = 9  # The first protocol revision in which nodes can restore jobs with their original state.
-OF_QUEUES: Final = ("message", "ended", "end_of", "history", "saved", "id", "group")
+OF_QUEUES: Final = ("message", "ended", "end_of", "acked", "history", "saved", "id", "group")
+OTHERS: Final = ("task", "watch", "notice", "pool")
 # The record types of an export that `penstock import` counts, and the names under which it prints the counts.
 COUNTED: Final = {"message": "messages", "ended": "ended", "group": "groups"}
 OF_SCHEDULES: Final = ("queue", "cron", "tz", "every_ms", "missed", "overlap")
 ANY_QUEUE: Final = "import"  # A request for a value names a queue only for its rights, and an admin has all of them.
+KINDS: Final = (QUEUE, TOPIC, TABLE)  # These share their names.
 ROLE, USER, SCHEDULE = "role", "user", "schedule"
 
 
 class Importer:
-    """Imports one export through `client`. If `users` is true, it also imports users and roles."""
+    """Imports one export through `client`. If `users` is true, it also imports users and roles.
 
-    def __init__(self, client: Client, users: bool) -> None:
+    `warn` is called with everything that the new broker will lack.
+    """
+
+    def __init__(self, client: Client, users: bool, warn: Callable[[str], None] = output.note) -> None:
+        self._warn = cache(warn)  # Each warning is given once.
+        self._is_current = client._connection.session.revision >= PROTOCOLS[RESULTS_PROTOCOL].revision
         self._client = client
         self._users = users
         self._counts: Counter[str] = Counter()
@@ -100,6 +111,9 @@ class Importer:
                 case "schedule":
                     for line in some:
                         self._add_schedule(line.record)
+                case "task" | "watch" | "notice" | "pool":
+                    for line in some:
+                        self._add_other(line.record)
                 case _:
                     for args, payload, counts in requests(some):
                         self._change("restore", args, payload)
@@ -141,8 +155,21 @@ class Importer:
         self._id = sha256(f"{self._users}{first.rstrip()}\n".encode()).hexdigest()[:16]
         if self._is_made("end"):
             raise AlreadyExists("this file was imported already: nothing was imported", "import into an empty cluster")
-        rest = _until_end(lines)
+        if left := header.get("left_behind"):
+            self._warn(f"the export lacks {'; '.join(left)}")
+        rest = _until_end(lines) if self._is_current else self._for_older(_until_end(lines))
         return from_first_format(rest) if header["format"] == 1 else rest
+
+    def _for_older(self, lines: Iterator[Line]) -> Iterator[Line]:
+        """Leave out what a broker before 0.5.0 cannot import."""
+        for record, length in lines:
+            newer = {"runs", "holders", "saved_ms", "parents", *["headers"] * ("ended" in record)}
+            newer |= {"kept", "text", "base64"} if "kept" in record else set()
+            is_known = next(iter(record)) not in (*OTHERS, "acked")
+            if not is_known or newer & record.keys():
+                self._warn("a broker before 0.5.0 gets no notices, task options, or details of finished jobs")
+            if is_known:
+                yield Line({name: value for name, value in record.items() if name not in newer}, length)
 
     # -- names ---------------------------------------------------------------------------------------------------------
 
@@ -152,6 +179,7 @@ class Importer:
             for at, record in enumerate(records)
             if self._users or record["create"] not in (ROLE, USER)
         }
+        self._check_valid(records)
         self._check_free(wanted)
         for id, record in wanted.items():
             kind, name = record["create"], record["name"]
@@ -176,7 +204,7 @@ class Importer:
 
     def _keep_arrays(self, queue: str, arrays: list[Record], id: str) -> None:
         """Declare the job arrays of a new queue, unless the broker is too old to have arrays."""
-        if self._client._connection.session.revision < PROTOCOLS[RESULTS_PROTOCOL].revision:
+        if not self._is_current:
             return
         for number, array in enumerate(arrays):
             args: Record = {
@@ -186,6 +214,32 @@ class Importer:
             for at in range(0, len(array["jobs"]), ARRAY_RANGES_MAX):
                 args["jobs"] = array["jobs"][at : at + ARRAY_RANGES_MAX]
                 args["array"] = self._change("job_keep", args, id=f"{id}/{number}/{at}")["array"]
+
+    def _check_valid(self, records: list[Record]) -> None:
+        """Raise InvalidArgument if the broker would refuse a name, an option, a role or a user."""
+        client, has_users = self._client, self._users or self._client.whoami().kind is not None
+        users = {user.name for user in client.users.list()} if has_users else set()
+        roles = {role.name for role in client.users.roles()} if has_users else set()
+        roles |= {it["name"] for it in records if it["create"] == ROLE}
+        tables = {it.name for it in client.list_tables()} | {it["name"] for it in records if it["create"] == TABLE}
+        names = Counter((it["create"] in KINDS or it["create"], it["name"]) for it in records)
+        for record in records:
+            kind, name = record["create"], record["name"]
+            try:
+                if not Name().fits(name) or (kind in KINDS and name.startswith("penstock.")):
+                    raise InvalidArgument("the name is invalid or reserved", f"give {Name.words}")
+                if names[kind in KINDS or kind, name] > 1:
+                    raise InvalidArgument("the file has this name twice", "repeat the export")
+                if kind == ROLE and self._users:
+                    OPERATIONS["role_set"].check({"name": name, "grants": (*record["grants"],)})
+                elif kind == USER and self._users and (unknown := {*record["roles"]} - roles):
+                    raise InvalidArgument(f"there is no role {min(unknown)}", "create it with `penstock role set`")
+                elif kind not in (ROLE, USER, SCHEDULE):
+                    _check_options(kind, record["options"], tables, has_users)
+            except InvalidArgument as error:
+                raise InvalidArgument(f"{kind} {name}: {error.message}; nothing was imported", error.hint) from error
+        if not self._users and (absent := {it["name"] for it in records if it["create"] == USER} - users):
+            self._warn(f"without --users, the jobs and watches of {', '.join(sorted(absent))} belong to nobody")
 
     def _check_free(self, wanted: dict[str, Record]) -> None:
         """Raise AlreadyExists if a name in `wanted` is taken by an object that this import did not create."""
@@ -239,6 +293,21 @@ class Importer:
         payload = wire.pack_payload([body_of(record) for record in records])
         self._counts["answers"] += self._change("restore_answers", {"answers": answers}, payload)["restored"]
 
+    def _add_other(self, record: Record) -> None:
+        args: Record = record
+        match record:
+            case {"task": task}:
+                args = {"queue": record["queue"], "tasks": [[task, record["options"]]]}
+            case {"notice": id}:
+                args = {"notice": [id, body_of(record)]}
+                self._counts["notices"] += 1
+            case {"watch": queue, "user": user, **fields}:
+                args = {"queue": queue, "watch": [user, fields]}
+                self._counts["watches"] += 1
+                if fields["to"] not in self._client._run(_request("destinations", {}, None))["names"]:
+                    self._warn(f"notices for {fields['to']} wait until you add [notify.{fields['to']}] to daemon.toml")
+        self._change("restore_other", args)
+
     def _add_schedule(self, record: Record) -> None:
         name, header = record["schedule"], headers_of(record)
         args: Record = {name: record[name] for name in OF_SCHEDULES if name in record}
@@ -254,6 +323,16 @@ class Importer:
         self._counts["schedules"] += 1
 
 
+def _check_options(kind: str, given: Record, tables: Collection[str], has_users: bool) -> None:
+    if kind not in KINDS:
+        raise InvalidArgument("this kind of object is unknown", "repeat the export")
+    options = check_options({name: tuple(it) if type(it) is list else it for name, it in given.items()}, kind)
+    if options.get("fair_by") == BY_USER and not has_users:
+        raise InvalidArgument("fair_by is user, but this broker has no users", "set `auth = true` under [security]")
+    if options.get("result_queue") in tables:
+        raise InvalidArgument(f"its result_queue is the table {options['result_queue']}", "delete that table")
+
+
 def _until_end(lines: Iterator[str]) -> Iterator[Line]:
     """Yield the parsed lines of an export, up to its final `{"end": ...}` line.
 
@@ -265,7 +344,7 @@ def _until_end(lines: Iterator[str]) -> Iterator[Line]:
         kind = next(iter(record), "")
         if kind == "end" and record["end"] == number - 1:
             return
-        if kind not in ("create", "part", "table", "once", "schedule", *OF_QUEUES):
+        if kind not in ("create", "part", "table", "once", "schedule", *OF_QUEUES, *OTHERS):
             raise InvalidArgument(f"line {number} is {shown(line.strip())}", "repeat the export")
         for field in ("text", "base64"):
             if not isinstance(record.get(field, ""), str):

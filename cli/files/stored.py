@@ -23,6 +23,7 @@ BODIES_BYTES: Final = 4 << 20
 # MiB.
 ROWS_BYTES: Final = 512 << 10
 LISTS: Final = ("messages", "ended", "records", "saved", "ids", "groups")
+DETAILS: Final = ("runs", "attempts", "kept", "acked")  # Brokers before 0.5.0 do not know these lists.
 # Consecutive messages are restored as one entry of a request if they differ only in these fields.
 OWN: Final = ("message", "text", "base64", "headers", "id", "due_ms")
 
@@ -75,9 +76,9 @@ class _Part:
         self._begin()
 
     def _begin(self) -> None:
-        self._rows: dict[str, list[list[Any]]] = {name: [] for name in LISTS}
+        self._rows: dict[str, list[list[Any]]] = {name: [] for name in (*LISTS, *DETAILS)}
         self._bodies: dict[str, list[bytes]] = {"messages": [], "ended": [], "saved": []}
-        self._headers: list[dict[str, Any] | None] = []
+        self._headers: dict[str, list[dict[str, Any] | None]] = {name: [] for name in self._bodies}
         # The last message's properties, as JSON. The next message joins the same entry if its properties are equal.
         self._shape = ""
         self._bodies_bytes = self._rows_bytes = self._ranges = 0
@@ -96,8 +97,9 @@ class _Part:
         """Yield the collected request, unless it is empty, and start a new one."""
         if any(self._rows.values()) or self._end > self._first:
             bodies = [body for some in self._bodies.values() for body in some]
-            headers = self._headers + [None] * (len(bodies) - len(self._headers))
-            args = {"queue": self.queue, "first": self._first, "end": self._end, **self._rows}
+            headers = [header for some in self._headers.values() for header in some]
+            rows = {name: some for name, some in self._rows.items() if some or name in LISTS}
+            args = {"queue": self.queue, "first": self._first, "end": self._end, **rows}
             yield Stored(args, wire.pack_payload(bodies, headers if any(headers) else None), self._counts)
         self._first = self._end
         self._begin()
@@ -125,15 +127,24 @@ class _Part:
                         get("interruptions", 0),
                     ]
                 )  # fmt: skip
+                if "runs" in record or "saved_ms" in record:
+                    attempts = [_offset(record), get("saved_ms", 0), get("runs", []), get("holders", [])]
+                    self._rows["attempts"].append(attempts)
+            case "acked":
+                self._rows["acked"].append([_offset(record), record["count"]])
             case "saved":
                 self._rows["saved"].append([_offset(record), record["name"]])
-                self._bodies["saved"].append(body_of(record))
+                self._add_body("saved", record)
             case "id":
                 offset = int(record["job"].rpartition("/")[2])
                 self._rows["ids"].append([record["id"], offset, record["until_ms"]])
             case "group":
                 tried = record.get("done", []), record.get("tried", [])
                 self._rows["groups"].append([record["group"], record.get("user"), record["next"], *tried])
+
+    def _add_body(self, name: str, record: Record) -> None:
+        self._bodies[name].append(body_of(record))
+        self._headers[name].append(headers_of(record))
 
     def _add_message(self, record: Record) -> None:
         offset, get, waits = _offset(record), record.get, bool(record.get("after"))
@@ -144,8 +155,7 @@ class _Part:
                 record.get("due_ms") if waits else "due_ms" in record,
             ]
         )
-        self._bodies["messages"].append(body_of(record))
-        self._headers.append(headers_of(record))
+        self._add_body("messages", record)
         rows = self._rows["messages"]
         if not rows or shape != self._shape or offset != rows[-1][0] + rows[-1][1] or "added" in record:
             properties = get("options", {}) | {name: record[name] for name in ("after", "on_failure") if get(name)}
@@ -156,6 +166,8 @@ class _Part:
                 ]
             )  # fmt: skip
             self._shape = shape
+            if "parents" in record:
+                self._rows["kept"].append([offset, {"after": record["parents"]}])
         row = rows[-1]
         row[1] += 1
         if "id" in record:
@@ -177,7 +189,10 @@ class _Part:
             ]
         )  # fmt: skip
         if has_body:
-            self._bodies["ended"].append(body_of(record))
+            self._add_body("ended", record)
+        if "kept" in record:
+            self._rows["kept"].append([offset, record["kept"]])
+        self._rows["runs"] += get("runs", [])
         self._end = offset + count
 
 
@@ -187,7 +202,7 @@ def _offset(record: Record) -> int:
 
 def _ranges_of(record: Record) -> int:
     """Return how many parent jobs and consumer-group offset ranges an export line lists."""
-    return sum(len(record.get(name, ())) for name in ("after", "done", "tried"))
+    return sum(len(record.get(name, ())) for name in ("after", "parents", "done", "tried"))
 
 
 def _body_size(record: Record) -> int:
@@ -204,5 +219,5 @@ def headers_of(record: Record) -> dict[str, Any] | None:
     """Return a message's headers, unpacking them if needed, or None if it has none."""
     headers = record.get("headers")
     if headers and headers.keys() == {"packed"}:
-        headers = msgpack.unpackb(b64decode(headers["packed"]))
+        headers = msgpack.unpackb(b64decode(headers["packed"]), strict_map_key=False)
     return headers or None

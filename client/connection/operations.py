@@ -493,7 +493,12 @@ def transfer(to: int) -> Steps[int | None]:
     The old primary holds back all replies until the transfer has succeeded or failed, so the `cluster` request that
     follows sees the outcome.
     """
-    yield _request("cluster_transfer", to=to)
+    before = (yield from cluster()).primary
+    try:
+        yield _request("cluster_transfer", to=to)
+    except InvalidArgument:  # If the reply was lost, the new primary has refused the repeated request.
+        if before == to or (yield from cluster()).primary != to:
+            raise
     return (yield from cluster()).primary
 
 

@@ -828,7 +828,7 @@ ELSEWHERE = {
     "Noop", "RecordRefusal", "UseSequence", "SetMembers", "DiscardEntries", "SkipEntries", "SetProtocol",
     "ResolveDependencies",
     "Secure", "SetUser", "RemoveUser", "SetRole", "RemoveRole", "AddKey", "RemoveKey", "AllowPasswords",
-    "AddRecord", "SaveValue", "Restore", "RestoreAnswers", "Replace", "DeclareTasks", "Rerun",
+    "AddRecord", "SaveValue", "Restore", "RestoreAnswers", "RestorePool", "Replace", "DeclareTasks", "Rerun",
     "NotePool", "LosePool", "SetWatch", "Reclaim", "KeepArray", "ForgetArrays",
 }  # fmt: skip
 FEW, RUNS, STEPS = 40, 150, 50

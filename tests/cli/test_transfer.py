@@ -318,3 +318,29 @@ def test_a_backup_can_be_exported(source: PrivateDaemon, exported: str, tmp_path
     shell = Shell("")
     shell.ok("backup", str(tmp_path / "copy"), "--data", str(source.data))
     assert shell.ok("export", str(tmp_path / "copy")).splitlines()[1:] == exported.splitlines()[1:]
+
+
+@pytest.mark.parametrize(
+    ("record", "cause"),
+    [
+        ({"name": "a b"}, "the name is invalid"), ({"name": "penstock.x"}, "reserved"), ({"name": "first"}, "twice"),
+        ({"options": {"max_failures": "x"}}, "max_failures"), ({"options": {"fair_by": "user"}}, "has no users"),
+        ({"create": "stack"}, "unknown"),
+    ],
+)  # fmt: skip
+def test_names_and_options_are_checked_before_anything_is_created(exported, empty, record, cause):
+    first = {"create": "queue", "name": "first", "options": {}}
+    lines = [exported.splitlines()[0], *map(json.dumps, [first, first | {"name": "second"} | record, {"end": 3}])]
+    with penstock.connect(empty.endpoint) as client:
+        with pytest.raises(penstock.InvalidArgument, match=f"{cause}.*nothing was imported"):
+            Importer(client, users=False).run(lines)
+        assert client.list_queues() == []
+
+
+def test_an_older_broker_gets_what_it_knows_with_a_warning(exported, target):
+    with penstock.connect(target.endpoint) as client:
+        importer = Importer(client, False, (said := []).append)
+        importer._is_current = False
+        importer.run(exported.splitlines())
+        assert (client.job("work/7").result(10), client.job("work/7").describe().arguments) == ({"sum": 3}, None)
+        assert "before 0.5.0" in said[-1]

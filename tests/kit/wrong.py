@@ -156,6 +156,7 @@ RIGHT: dict[str, dict[str, Any]] = {
     "read": {"start": "time", "at": 0},
     "move": {"target": "other"},
     "restore": {"first": 2, "end": 3, "messages": [[2, 1, 0, "", None, 0, 0, 0, {}, {}]]},
+    "restore_other": {"notice": ["x", b"\xc0"]},
     "restore_answers": {"answers": [[None, "x", 0]]},
     "hello": {"version": 1},
     "transact": {"send": [["jobs", 1, {}]]},

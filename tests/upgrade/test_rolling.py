@@ -21,7 +21,7 @@ from penstock.broker.storage.recovery import recover
 from penstock.broker.storage.store import Store
 from penstock.cli.local.processes import PENSTOCK
 from penstock.peers import values
-from penstock.peers.commands import CODES, KINDS, WITH_LATE_FIELD, NotePool
+from penstock.peers.commands import CODES, KINDS, WITH_LATE_FIELD, NotePool, Restore
 from penstock.peers.raft.messages import Members
 from penstock.peers.version import PROTOCOL, PROTOCOLS, TASKS_PROTOCOL
 
@@ -34,7 +34,7 @@ NEW_CLIENTS = (("submit", "s2"), ("consume", "c2"), ("complete", "w2"))
 # Commands of the log that a release does not know. A new one, or a new field, needs a new protocol, and must not be
 # written before the cluster speaks that: see docs/internals/decisions/0039-upgrades.md.
 NEW_COMMANDS: dict[str, set[str]] = {
-    FOURTH: {"Reclaim", "KeepArray", "ForgetArrays", "PutValue", "ReleaseValues", "FreeValue"}
+    FOURTH: {"Reclaim", "KeepArray", "ForgetArrays", "PutValue", "ReleaseValues", "FreeValue", "RestorePool"}
 }
 NEW_COMMANDS[THIRD] = NEW_COMMANDS[FOURTH] | {"Replace", "DeclareTasks", "Rerun", "NotePool", "LosePool", "SetWatch"}
 NEW_COMMANDS[SECOND] = NEW_COMMANDS[THIRD] | {"GiveSchedule"}
@@ -127,8 +127,8 @@ def test_new_commands_and_fields_are_known_to_need_a_new_protocol(old: OldReleas
     )
     env = {"PYTHONPATH": str(old.path)}
     before = json.loads(subprocess.run([sys.executable, "-c", code], env=env, capture_output=True, check=True).stdout)
-    # The fields `runs` and `only` are written only once all nodes have protocol 4, and `defaults` with protocol 5.
-    late = WITH_LATE_FIELD if protocol_of(old) < TASKS_PROTOCOL else {CODES[NotePool]}
+    # The fields `runs` and `only` are written only once all nodes have protocol 4, and the others with protocol 5.
+    late = WITH_LATE_FIELD if protocol_of(old) < TASKS_PROTOCOL else {CODES[NotePool], CODES[Restore]}
     now = {str(number): [kind.__name__, len(kind._fields) - (number in late)] for number, kind in KINDS.items()}
     assert {**now, **before} == now, "what is in a log keeps its code and its fields"
     assert {now[number][0] for number in now.keys() - before.keys()} == NEW_COMMANDS[old.version]
