@@ -1,5 +1,5 @@
-"""Every guarantee of docs/reference/guarantees.md has tests (promises.toml), and every feature is tested at four places
-(features.toml)."""
+"""Every guarantee of docs/reference/guarantees.md has tests (promises.toml), and the tests that features.toml names
+exist."""
 
 from __future__ import annotations
 

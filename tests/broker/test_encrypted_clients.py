@@ -96,7 +96,6 @@ def add_key(client: penstock.Client, kind: str = "token", **args: Any) -> str:
     return keys.secret
 
 
-@pytest.mark.long_except("tcp")
 def test_a_user_connects_with_a_password_and_from_then_on_with_a_key(daemon: PrivateDaemon) -> None:
     with penstock.connect(str(address_of(daemon)), "admin", password_of(daemon)) as client:
         client.create_queue("a")
@@ -104,7 +103,6 @@ def test_a_user_connects_with_a_password_and_from_then_on_with_a_key(daemon: Pri
         client.delete("a")
 
 
-@pytest.mark.long_except("tcp")
 def test_an_event_loop_connects_as_well(daemon: PrivateDaemon, login: Token) -> None:
     async def names() -> list[str]:
         async with penstock.connect_async(str(address_of(daemon)), "admin", password_of(daemon)) as client:
@@ -141,7 +139,6 @@ def test_no_secret_is_in_the_log_the_events_the_status_or_the_list_of_processes(
         assert secret not in shown  # who has the public key of a password can test guesses
 
 
-@pytest.mark.long_except("ipc")
 def test_a_wrong_password_is_refused_and_an_unknown_user_too(daemon: PrivateDaemon) -> None:
     for user, password in (("admin", "not the password"), ("nobody", password_of(daemon))):
         with pytest.raises(Unauthenticated, match="refused this user and password"):
@@ -262,7 +259,6 @@ def test_the_command_line_finds_its_key(source: str, login: Token, home: Path) -
     assert json.loads(done.stdout)["role"] == "primary"
 
 
-@pytest.mark.long_except("tcp")
 def test_a_pool_and_its_tasks_use_the_token_without_showing_it(login: Token, home: Path) -> None:
     environment = {**os.environ, "PENSTOCK_TOKEN": str(login)}
     command = [sys.executable, "-m", "penstock.cli", "pool", "start", "--allow-commands", "--no-mpi", "--ranks", "1"]

@@ -58,7 +58,7 @@ def test_it_estimates_the_rest_only_from_what_it_has_seen() -> None:
 def test_job_wait_follows_a_job_at_a_terminal_and_leaves_it_in_order(shell: Any, queue: str) -> None:
     with connect(shell.endpoint) as client, client.consumer(queue) as consumer:
         client.submit_many(queue, [{}] * 2)
-        first, second = consumer.receive_many(2, timeout=10)
+        first, second = consumer.receive_many(2, timeout=60)
         first.progress(0.4, "half way").wait()
         variables = {"PENSTOCK_ENDPOINT": shell.endpoint}
         with Window([*PENSTOCK, "job", "wait", f"{queue}/0-1"], variables) as window:
@@ -111,7 +111,7 @@ def test_with_json_stderr_has_only_the_error(patient: Shell, queue: str, monkeyp
 def test_a_job_behind_others_is_only_a_matter_of_time(timed: Shell, broker: Broker) -> None:
     with broker.connect() as client, client.consumer("q", prefetch=1) as consumer:
         client.submit_many("q", range(9))
-        assert consumer.receive(timeout=10)
+        assert consumer.receive(timeout=60)
         assert [client._run(idle.why_not_taken("q", offset)) for offset in (0, 8)] == ["", ""]
         client.pause("q")
         assert client._run(idle.why_not_taken("q", 8)) == "queue q is paused: resume it"

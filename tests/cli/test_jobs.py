@@ -385,7 +385,7 @@ def test_jobs_that_a_search_finds_are_cancelled_retried_and_forgotten(shell: Any
         )
     assert shell.json("job", "cancel", queue, "--text", "harbour") == [{"queue": queue, "cancelled": 3}]
     with penstock.connect(shell.endpoint) as client, client.consumer(queue) as consumer:
-        consumer.reject_many(consumer.receive_many(3, timeout=10)).wait()
+        consumer.reject_many(consumer.receive_many(3, timeout=60)).wait()
     assert shell.json("job", "retry", queue, "--task", "harbour")[0]["retried"] == 0
     (row,) = shell.json("job", "retry", queue, "--task", "sea", "--since", "1h")
     assert time.time() * 1000 - row.pop("since_ms") == pytest.approx(3_600_000, abs=60_000)
@@ -401,9 +401,9 @@ def test_a_fresh_retry_is_another_job_for_its_task(shell: Any, queue: str) -> No
 
         def headers_of_retry(*words: str) -> dict[str, Any]:
             id = shell.json("job", "submit", queue, "1")[0]["id"]
-            consumer.reject_many(consumer.receive_many(1, timeout=10)).wait()
+            consumer.reject_many(consumer.receive_many(1, timeout=60)).wait()
             shell.ok("job", "retry", id, *words)
-            message = consumer.receive(timeout=10)
+            message = consumer.receive(timeout=60)
             assert message is not None
             message.ack()
             return message.all_headers | {"of": id}

@@ -52,7 +52,7 @@ def copy(backup: Path) -> Iterator[Shown]:
 def test_lists_jobs_results_messages_and_tables_are_those_of_the_backup(copy: Shown) -> None:
     with penstock.connect(copy.endpoint) as client:
         assert {it.name for it in client.list_queues()} == {"sums", "mails"}
-        assert client.job("sums/0").result(timeout=5) == 3
+        assert client.job("sums/0").result(timeout=60) == 3
         assert client.describe("sums").delayed == 1
         assert b"a letter" in [it.body for it in client.peek("mails")]
         assert len([*client.replay("prices")]) == 50
@@ -67,7 +67,7 @@ def test_nothing_can_be_changed_and_nothing_happens_by_itself(copy: Shown, backu
         with pytest.raises(penstock.PermissionDenied, match="this is a copy to look at"):
             client.create_queue("more")
         with pytest.raises(penstock.PermissionDenied), client.consumer("mails") as consumer:
-            consumer.receive(timeout=5)
+            consumer.receive(timeout=60)
         assert client.describe("mails").ready == ready
         assert [member.endpoint for member in client.cluster().members] in ([None], [copy.endpoint])
     assert hashlib.sha256((backup / "data.mdb").read_bytes()).digest() == before

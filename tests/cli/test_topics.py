@@ -76,7 +76,7 @@ def test_a_group_gets_its_dead_letters_again(shell: Any, topic: str) -> None:
     for group in ("g", "h"):
         shell.ok("group", "create", topic, group)
     with penstock.connect(shell.endpoint) as client, client.consumer(topic, group="g") as consumer:
-        consumer.reject_many(consumer.receive_many(3, timeout=10)).wait()
+        consumer.reject_many(consumer.receive_many(3, timeout=60)).wait()
     assert shell.json("group", "retry", topic, "g", "--limit", "1") == [{"topic": topic, "group": "g", "retried": 1}]
     assert shell.json("group", "retry", topic, "g")[0]["retried"] == 2
     assert shell.json("group", "retry", topic, "h")[0]["retried"] == 0

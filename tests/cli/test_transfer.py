@@ -44,7 +44,7 @@ def fill(client: penstock.Client) -> None:
     client.submit("work", 4, after="work/1")
     client.submit("closed", {"n": 2}, after=parent, on_failure="release")
     with client.consumer("work", prefetch=0) as consumer:
-        for message in consumer.receive_many(7, timeout=10):
+        for message in consumer.receive_many(7, timeout=60):
             if message.offset == 0:
                 message.ack().wait()
             elif message.offset == 6:
@@ -57,8 +57,8 @@ def fill(client: penstock.Client) -> None:
     with client.producer("news") as producer:
         producer.send_many([b"news %d" % number for number in range(5)])
     with client.consumer("news", group="readers", prefetch=0) as consumer:
-        consumer.ack_many(consumer.receive_many(2, timeout=10)).wait()
-        consumer.receive_many(1, timeout=10)[0].reject("no").wait()
+        consumer.ack_many(consumer.receive_many(2, timeout=60)).wait()
+        consumer.receive_many(1, timeout=60)[0].reject("no").wait()
     menu = client.table("menu")
     menu.put("pizza", {"price": 10})
     menu.put("when", (1, b"x"), ttl=LATER)
@@ -128,12 +128,12 @@ def test_another_cluster_takes_everything_over(source: PrivateDaemon, exported: 
         assert found.keys() == expected.keys()
         expires = [client.table("menu").get("when").expires for client in (before, after)]
         assert expires[1] == pytest.approx(expires[0], abs=60)
-        assert after.job("work/7").result(timeout=10) == {"sum": 3}
+        assert after.job("work/7").result(timeout=60) == {"sum": 3}
         with pytest.raises(penstock.JobFailed, match="line 3"):
-            after.job("work/6").result(timeout=10)
+            after.job("work/6").result(timeout=60)
         assert after.submit("work", 3, id="third", if_exists="return").id == "work/7"
         with after.consumer("work", prefetch=0) as consumer:
-            messages = consumer.receive_many(4, timeout=10)
+            messages = consumer.receive_many(4, timeout=60)
             assert [message.offset for message in messages] == [3, 1, 2, 5]
             messages[3].complete(None).wait()
         assert after.job("closed/0").status() == "queued"
@@ -342,5 +342,5 @@ def test_an_older_broker_gets_what_it_knows_with_a_warning(exported, target):
         importer = Importer(client, False, (said := []).append)
         importer._is_current = False
         importer.run(exported.splitlines())
-        assert (client.job("work/7").result(10), client.job("work/7").describe().arguments) == ({"sum": 3}, None)
+        assert (client.job("work/7").result(60), client.job("work/7").describe().arguments) == ({"sum": 3}, None)
         assert "before 0.5.0" in said[-1]

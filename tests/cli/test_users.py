@@ -162,7 +162,6 @@ def test_a_name_that_a_user_may_not_see_is_not_proposed(admin: Person, tmp_path:
     assert "there is no queue 'lab.prices'\n" in guest("job", "submit", "lab.prices", "1").stderr
 
 
-@pytest.mark.long
 def test_an_admin_logs_a_user_out_who_may_log_in_again(admin: Person, ana: Person) -> None:
     assert admin.json("user", "logout", "ana") == [{"logged_out": "ana"}]
     assert "log in again: penstock login" in ana("whoami").stderr
@@ -221,7 +220,6 @@ def test_a_program_with_a_token_makes_short_ones_for_its_jobs(ana: Person, tmp_p
     assert ana.json("token", "list") == []
 
 
-@pytest.mark.long
 def test_without_passwords_people_work_with_tokens(tmp_path: Path) -> None:
     with PrivateDaemon(USERS) as daemon:
         node = ("--config", str(daemon.folder / "daemon.toml"), "--data", str(daemon.data))
@@ -251,7 +249,6 @@ def test_without_passwords_people_work_with_tokens(tmp_path: Path) -> None:
         ana.ok("login", address, "--user", "ana", "--password-stdin", stdin=PASSWORD)
 
 
-@pytest.mark.long
 def test_a_password_file_may_have_spaces_at_the_ends(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     file = tmp_path / "password"
     file.write_bytes(b"  four random words \r\n")
@@ -270,7 +267,6 @@ def test_who_has_logged_out_has_no_key_any_more(ana: Person) -> None:
     assert "refused the key of context ana" in ana("whoami").stderr
 
 
-@pytest.mark.long
 def test_one_of_several_logins_is_used(
     admin: Person, ana: Person, address: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -292,7 +288,6 @@ def test_one_of_several_logins_is_used(
         raise penstock.Timeout("nobody is there")
 
 
-@pytest.mark.long
 def test_logins_and_tokens_follow_their_cluster_to_new_nodes(
     ana: Person, address: str, daemon: PrivateDaemon, tmp_path: Path
 ) -> None:

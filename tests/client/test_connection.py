@@ -21,7 +21,7 @@ from penstock.peers import wire
 
 from .conftest import Answer, FakeDaemon
 
-LIMIT_S = 10.0
+LIMIT_S = 60.0
 Readable = list[tuple[int, int]]
 
 

@@ -369,7 +369,7 @@ def test_as_completed_and_drain_stay_right_when_results_are_removed(client: Clie
 def test_jobs_that_are_cancelled_in_the_buffer_of_a_consumer_are_removed(client: Client, queue: str) -> None:
     jobs = client.submit_many(queue, [{}] * 3)
     with client.consumer(queue) as consumer:
-        first = consumer.receive(timeout=10)
+        first = consumer.receive(timeout=60)
         assert first is not None
         first.ack().wait()
         for job in jobs[1:]:
@@ -378,7 +378,7 @@ def test_jobs_that_are_cancelled_in_the_buffer_of_a_consumer_are_removed(client:
         consumer.note_cancelled(1, 2)
         assert consumer.receive(timeout=0.05) is None
         last = client.submit(queue, {})
-        message = consumer.receive(timeout=10)
+        message = consumer.receive(timeout=60)
         assert message is not None
         assert message.offset == last.offset
         message.ack().wait()

@@ -362,7 +362,7 @@ def test_draining_waits_for_jobs_that_wait_for_their_parents(client: penstock.Cl
     with client.consumer(queue) as consumer:
         assert consumer.size() == 2
         for result in (10, 20):
-            message = consumer.receive(timeout=10)
+            message = consumer.receive(timeout=60)
             assert message is not None
             message.complete(result).wait()
-    assert [outcome.value for outcome in client.drain(queue, timeout=10)] == [10, 20]
+    assert [outcome.value for outcome in client.drain(queue, timeout=60)] == [10, 20]

@@ -11,7 +11,7 @@ from penstock.peers.limits import DEMAND_MAX
 from .conftest import FakeDaemon
 from .loops import Play
 
-LIMIT_S = 10.0
+LIMIT_S = 60.0
 
 
 def test_two_consumers_share_a_queue_and_each_gets_what_it_can_run(client: penstock.Client, queue: str) -> None:

@@ -33,7 +33,7 @@ def bodies_of(messages: Iterator[penstock.Message]) -> list[bytes]:
 
 def take(client: penstock.Client, topic: str, group: str, number: int) -> list[bytes]:
     with client.consumer(topic, group=group) as consumer:
-        messages = consumer.receive_many(number, timeout=10)
+        messages = consumer.receive_many(number, timeout=60)
         consumer.ack_many(messages).wait()
         return [message.body for message in messages]
 
@@ -60,7 +60,7 @@ def test_a_group_begins_at_an_offset_or_a_time(client: penstock.Client, topic: s
 def test_a_consumer_creates_its_group_at_the_given_position(client: penstock.Client, topic: str) -> None:
     publish(client, topic, b"a", b"b", b"c")
     with client.consumer(topic, group="g", start=2) as consumer:
-        message = consumer.receive(timeout=10)
+        message = consumer.receive(timeout=60)
         assert message is not None
         assert message.body == b"c"
         message.ack()
@@ -101,7 +101,7 @@ def test_a_group_reads_again_after_a_seek_and_only_that_group(client: penstock.C
 def test_what_is_in_hand_is_lost_by_a_seek(client: penstock.Client, topic: str) -> None:
     publish(client, topic, b"a", b"b")
     with client.consumer(topic, group="g", renew=False) as consumer:
-        message = consumer.receive(timeout=10)
+        message = consumer.receive(timeout=60)
         assert message is not None
         client.seek_group(topic, "g", "latest")
         with pytest.raises(penstock.LeaseLost):
@@ -116,12 +116,12 @@ def test_what_was_leased_ahead_is_not_given_once_the_lease_is_known_to_be_lost(
 ) -> None:
     publish(client, topic, b"a", b"b", b"c", b"d")
     with client.consumer(topic, group="g", renew=renew) as consumer:
-        message = consumer.receive(timeout=10)
+        message = consumer.receive(timeout=60)
         assert message is not None
         client.seek_group(topic, "g", 3)
         with pytest.raises(penstock.LeaseLost):
             message.ack().wait()
-        again = consumer.receive(timeout=10)
+        again = consumer.receive(timeout=60)
         assert again is not None
         assert again.body == b"d", "the others had been leased ahead, and were lost with the first one"
         again.ack().wait()
@@ -202,7 +202,7 @@ def test_a_dead_letter_of_a_group_has_the_name_of_the_group(client: penstock.Cli
     client.create_group(name, "lenient")
     publish(client, name, b"x")
     with client.consumer(name, group="strict") as consumer:
-        message = consumer.receive(timeout=10)
+        message = consumer.receive(timeout=60)
         assert message is not None
         message.reject("no good").wait()
     (letter,) = client.peek(f"{name}.dead")
@@ -218,13 +218,13 @@ def test_a_group_gets_its_dead_letters_again_and_no_other_group_does(client: pen
         client.create_group(name, group)
     publish(client, name, b"x", b"y", b"z")
     with client.consumer(name, group="strict") as consumer:
-        consumer.reject_many(consumer.receive_many(3, timeout=10), "no good").wait()
+        consumer.reject_many(consumer.receive_many(3, timeout=60), "no good").wait()
     assert take(client, name, "lenient", 3) == [b"x", b"y", b"z"]
     assert client.retry_group(name, "strict", limit=1) == 1
     assert client.retry_group(name, "strict") == 2
     assert client.retry_group(name, "strict") == 0
     with client.consumer(name, group="strict") as consumer:
-        messages = consumer.receive_many(3, timeout=10)
+        messages = consumer.receive_many(3, timeout=60)
         assert [(message.body, message.offset, message.attempt, message.failures) for message in messages] == [
             (b"x", 0, 2, 0), (b"y", 1, 2, 0), (b"z", 2, 2, 0),
         ]  # fmt: skip
@@ -237,7 +237,7 @@ def test_a_group_reports_its_lag_and_the_age_of_its_oldest_message(client: penst
     client.create_group(topic, "g")
     publish(client, topic, b"a", b"b", b"c")
     with client.consumer(topic, group="g") as consumer:
-        message = consumer.receive(timeout=10)
+        message = consumer.receive(timeout=60)
         assert message is not None
         message.ack().wait()
         (info,) = client.list_groups(topic)

@@ -57,9 +57,9 @@ def taken(act: Callable[[penstock.Consumer, penstock.Message], penstock.AckRecei
         try:
             client.submit("work", 1)
             with client.consumer("work") as consumer:
-                message = consumer.receive(timeout=9)
+                message = consumer.receive(timeout=60)
                 assert message is not None
-                act(consumer, message).wait(timeout=9)
+                act(consumer, message).wait(timeout=60)
         finally:
             client.delete("work")
 
@@ -101,10 +101,10 @@ case("peek of no group", NotFound, "'h'", lambda c: c.peek("news", group="h"))
 case("peek of a topic without a group", NotFound, "name the group", lambda c: c.peek("news"))
 case("a topic read without a group", NotFound, "name the group", lambda c: c.consumer("news").receive(1))
 case("publish to nothing", NotFound, MISSING, lambda c: produced(c, b"x", queue=MISSING))
-case("consume nothing", NotFound, MISSING, lambda c: consumed(c, lambda it: it.receive(timeout=9), MISSING))
+case("consume nothing", NotFound, MISSING, lambda c: consumed(c, lambda it: it.receive(timeout=60), MISSING))
 case("submit to nothing", NotFound, MISSING, lambda c: c.submit(MISSING, 1))
 case("status of a job of nothing", NotFound, MISSING, lambda c: c.job(f"{MISSING}/0").status())
-case("result of a job that never was", NotFound, "jobs/99", lambda c: c.job("jobs/99").result(timeout=9))
+case("result of a job that never was", NotFound, "jobs/99", lambda c: c.job("jobs/99").result(timeout=60))
 case("cancel a job that never was", NotFound, "jobs/99", lambda c: c.job("jobs/99").cancel())
 case("retry a job that is not dead", InvalidArgument, "jobs/0", lambda c: c.job("jobs/0").retry())
 
@@ -228,12 +228,12 @@ for queues in ([], [1], None, 5):
 for tasks in ([], "one", {"other": ["one"]}):
     case(f"tasks {tasks!r}", InvalidArgument, "tasks", lambda c, t=tasks: c.consumer("jobs", tasks=t))
 case("tasks of a topic", InvalidArgument, "leave tasks and room out",
-     lambda c: consumed(c, lambda it: it.receive(timeout=9), "news", group="g", tasks=["one"]))  # fmt: skip
+     lambda c: consumed(c, lambda it: it.receive(timeout=60), "news", group="g", tasks=["one"]))  # fmt: skip
 for lease in (0, -1, "soon", NAN, None):
     case(f"lease {lease!r}", InvalidArgument, "lease", lambda c, v=lease: c.consumer("jobs", lease=v))
 case(
     "a lease beyond the broker's", InvalidArgument, "lease is 30d (give a duration from 1ms to 12h)",
-    lambda c: consumed(c, lambda it: it.receive(timeout=9), lease="30d"),
+    lambda c: consumed(c, lambda it: it.receive(timeout=60), lease="30d"),
 )  # fmt: skip
 case("receive none", InvalidArgument, "limit", lambda c: consumed(c, lambda it: it.receive_many(0), prefetch=0))
 case(

@@ -68,7 +68,8 @@ from penstock import current_job, task
 
 @task(queue=QUEUE)
 def compute(crash: bool):
-    if crash and current_job().attempt == 1:
+    if crash and not os.path.exists("crashed"):
+        open("crashed", "w").close()
         os._exit(9)
     from helpers import late
     return "old", late.VERSION, importlib.import_module("plug" + "in").VERSION

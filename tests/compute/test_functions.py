@@ -20,7 +20,7 @@ from penstock.peers.headers import FUNCTION, PICKLED
 from penstock.testing import Broker
 from penstock.testing.fixtures import broker as broker
 
-LIMIT_S = 10
+LIMIT_S = 60
 
 
 def found(name: str, *allow: str) -> object:

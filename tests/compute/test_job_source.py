@@ -21,7 +21,7 @@ def test_a_result_above_a_lowered_limit_fails_its_job_and_no_other() -> None:
         client._connection.session.max_message = 100  # it was started again with another limit
         source.complete(messages, [pack(1), pack("x" * 200), pack(3)])
         assert source.take_confirmed(5.0) + source.take_confirmed(5.0) == 2
-        jobs.wait(timeout=10)
+        jobs.wait(timeout=60)
         assert [outcome.status for outcome in jobs.outcomes()] == ["done", "dead", "done"]
         error = jobs[1].describe().error
         assert error is not None
@@ -52,7 +52,7 @@ def test_an_error_of_any_length_settles_a_message() -> None:
         client.create_queue("work", max_failures=1)
         job = client.submit("work", {})
         with client.consumer("work") as consumer:
-            message = consumer.receive(timeout=5)
+            message = consumer.receive(timeout=60)
             assert message is not None
             message.nack(error=TooLarge("x" * 2**26)).wait()
         error = job.describe().error

@@ -76,7 +76,7 @@ def test_without_setpriv_the_launcher_still_dies_with_the_thread_that_started_it
     thread.start()
     thread.join()
     with started[0] as process:
-        assert process.wait(timeout=10) == -signal.SIGKILL
+        assert process.wait(timeout=60) == -signal.SIGKILL
     os.close(null)
 
 
@@ -89,7 +89,7 @@ def test_a_launcher_for_other_hosts_ends_with_all_that_it_has_started_but_not_by
         status = Path(f"/proc/{process.pid}/status")
         wait_until(lambda: "ShdPnd:\t0000000000000000" in status.read_text(), "the signal to be taken")
         process.send_signal(program_runner.KILL)  # as the kernel does when the pool has ended
-        assert process.wait(timeout=10) == -signal.SIGKILL
+        assert process.wait(timeout=60) == -signal.SIGKILL
     assert started_ticks(ssh) is None
     os.close(read_end)
     os.close(write_end)

@@ -186,7 +186,7 @@ def test_a_job_that_always_ends_the_mpi_ranks_runs_as_often_as_it_may_fail(clien
     assert error.rank == 1
     assert [job.result(timeout=WAIT_S) for job in good] == [n * n for n in range(100)]
     assert client.describe("work").delayed == 0
-    assert poison.describe().attempt == 1
+    assert poison.describe().failures == 1
 
 
 def test_arguments_that_are_wrong_die_at_once(client: Client, spawn: Spawn) -> None:

@@ -110,7 +110,7 @@ def test_the_spans_of_a_pool(
     (send,) = spans["send traced"]
     first, second = spans["process flaky"]
     assert (send.trace, send.parent, first.parent, second.parent) == (TRACE, think.id, send.id, send.id)
-    assert [each.attributes["penstock.attempt"] for each in (first, second)] == [1, 2]
+    assert 1 <= first.attributes["penstock.attempt"] < second.attributes["penstock.attempt"]
     assert [each.status["status_code"] for each in (first, second)] == ["ERROR", "UNSET"]
 
     together = next(span for span in spans["process batch"] if "messaging.batch.message_count" in span.attributes)

@@ -23,7 +23,8 @@ def parent() -> str:
 
 @task(queue=QUEUE, name="flaky")
 def flaky() -> int:
-    if current_job().attempt == 1:
+    if current_job().saved is None:
+        current_job().save("failed")
         raise ValueError("not yet")
     return 1
 

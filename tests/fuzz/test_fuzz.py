@@ -20,6 +20,6 @@ def test_who_has_no_key_learns_nothing_costs_no_memory_and_keeps_nobody_out() ->
     assert result.verdict.rounds > 0
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_who_has_a_key_and_no_right_gets_errors_no_names_and_no_keys_of_others() -> None:
     assert fuzz(5_000, 1, "without a right").frames >= 1_000

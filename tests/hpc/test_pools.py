@@ -156,11 +156,12 @@ def test_jobs_go_on_while_the_daemon_is_dead(desk: Desk) -> None:
     with desk.pools("--nodes=1 --cpus-per-task=2"):
         job = plain.submit(desk.client, gate="gate")
         wait_for([job], "running")
+        attempt = job.describe().attempt
         desk.kill_daemon()
         desk.gate.touch()
         desk.serve()
         assert job.result(LIMIT_S) == "n1"
-        assert job.describe().attempt == 1
+        assert job.describe().attempt == attempt
 
 
 @pytest.mark.long

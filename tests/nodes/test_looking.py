@@ -81,13 +81,14 @@ def looked(desk):
 def test_statistics_count_the_saved_part_of_an_interrupted_call_as_useful(desk):
     def wasted(saves):
         desk.python(f"""
-            import time, penstock
+            import os, time, penstock
 
             def work(saves):
-                if (job := penstock.current_job()).attempt == 1:
+                if not os.path.exists("failed"):
+                    open("failed", "w").close()
                     time.sleep(2.5)
                     if saves:
-                        job.save("all but the end")
+                        penstock.current_job().save("all but the end")
                     raise ValueError("the node has a bad day")
 
             with penstock.Executor.local("study", max_failures=2, retry_delay=0) as executor:

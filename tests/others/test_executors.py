@@ -25,7 +25,6 @@ RANKS = 5
 ROUNDS = 3  # these tests sleep for fractions of a second, so a busy machine may fail some of them once
 
 
-@pytest.mark.long_except("loky")
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("project", "folder", "words"),
@@ -47,7 +46,6 @@ def test_the_tests_of_other_executors_pass(project: str, folder: str, words: lis
         run_until_passed(command, found[-1] / folder, environment)
 
 
-@pytest.mark.long_except("stdlib")
 @pytest.mark.slow
 @pytest.mark.parametrize("project", ["loky", "stdlib"])
 def test_the_tests_of_process_executors_pass_with_a_local_executor(project: str, tmp_path: Path) -> None:

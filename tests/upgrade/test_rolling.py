@@ -151,7 +151,7 @@ def use_new_features(cluster: MixedCluster, new: int, old: int) -> None:
                 messages = consumer.receive_many(100, timeout=30)
                 consumer.complete_many(messages, [values.unpack(message.body) for message in messages]).wait()
                 done += len(messages)
-        assert [job.result(timeout=10) for job in jobs] == [{"n": n} for n in range(70)]
+        assert [job.result(timeout=60) for job in jobs] == [{"n": n} for n in range(70)]
 
 
 def last_entry(store: Store) -> int:

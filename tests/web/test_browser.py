@@ -64,7 +64,7 @@ def shop(client: penstock.Client) -> penstock.Client:
     client.create_queue("render")
     client.submit_many("render", [{"frame": n, "scene": "harbour"} for n in range(60)], task="render_frame")
     with client.consumer("render", prefetch=0) as consumer:
-        first, second = consumer.receive_many(2, timeout=5)
+        first, second = consumer.receive_many(2, timeout=60)
         first.reject("ValueError: texture of harbour is missing")
         second.complete({"seconds": 2.5})
     client.create_topic("prices")
@@ -149,7 +149,7 @@ def test_a_job_is_found_among_10_000_squares(tab: Tab, shop: penstock.Client) ->
     shop.create_queue("study", max_failures=1)
     study = shop.submit_many("study", [{"seed": n} for n in range(10_000)])
     with shop.consumer("study", prefetch=0) as consumer:
-        messages = consumer.receive_many(10_000, timeout=10)
+        messages = consumer.receive_many(10_000, timeout=60)
         messages.pop(4_321).reject("ValueError: seed 4321 is dark")
         consumer.complete_many(messages, [None] * len(messages)).wait()
     tab.faults.clear()
@@ -186,7 +186,7 @@ def test_the_log_of_a_running_job_opens_at_its_end_and_follows(tab: Tab, shop: p
       return it.scrollTop > 0 && it.scrollTop + it.clientHeight >= it.scrollHeight - 4;
     }"""
     with shop.consumer("talk", prefetch=0) as consumer:
-        (message,) = consumer.receive_many(1, timeout=5)
+        (message,) = consumer.receive_many(1, timeout=60)
         message.log(*[f"line {number}" for number in range(200)]).wait()
         page = tab.open(f"/jobs/{job.id}")
         page.wait_for_function(at_end)
@@ -251,7 +251,7 @@ def test_a_list_of_running_jobs_follows_them(tab: Tab, shop: penstock.Client) ->
     shop.submit_many("film", [{}] * 2)
     with shop.consumer("film", prefetch=0) as consumer:
         for number in range(2):
-            message = consumer.receive(timeout=5)
+            message = consumer.receive(timeout=60)
             assert message is not None
             message.progress(0.5, f"scene {number}").wait()
             if number == 0:

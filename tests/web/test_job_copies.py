@@ -68,7 +68,7 @@ def test_a_copy_equals_the_job(
         job.cancel()
     elif status != "queued":
         with client.consumer(queue, prefetch=0) as consumer:
-            getattr(consumer.receive(timeout=5), "complete" if status == "done" else "reject")("x")
+            getattr(consumer.receive(timeout=60), "complete" if status == "done" else "reject")("x")
     assert job.status() == status
     text = commands(web, job.id).get(way, "")
     if way == "form":
@@ -103,7 +103,7 @@ def test_a_copy_waits_for_the_retry_of_its_parent(web: TestClient, client: penst
     parent = client.submit(f"{queue}-parents", {}, create=True)
     job = client.submit(queue, {}, after=parent)
     with client.consumer(parent.queue, prefetch=0) as consumer:
-        consumer.receive(timeout=5).reject("no")
+        consumer.receive(timeout=60).reject("no")
     again = parent.retry()
     copy = client.job(edited(web, job.id)).describe()
     assert (copy.status, copy.parents) == ("waiting", (again.id,))

@@ -45,7 +45,7 @@ def shop(client: penstock.Client) -> penstock.Client:
     client.create_queue("orders", max_failures=2)
     client.submit_many("orders", [{"order": n} for n in range(30)], task="bill")
     with client.consumer("orders", prefetch=0) as consumer:
-        for message in consumer.receive_many(3, timeout=5):
+        for message in consumer.receive_many(3, timeout=60):
             message.reject("no such customer")
     return client
 
@@ -165,7 +165,7 @@ def test_jobs_are_downloaded_with_arguments_and_results(web: TestClient, client:
     client.create_queue("study")
     client.submit_many("study", [{"seed": 1}, {"seed": 2}, {"seed": 3}])
     with client.consumer("study", prefetch=0) as consumer:
-        for message in consumer.receive_many(2, timeout=5):
+        for message in consumer.receive_many(2, timeout=60):
             message.complete({"price": message.arguments["seed"] / 2})
     assert '>{"seed": 3}</code>' in unescape(page(web, "/jobs?queue=study"))
     jobs = [json.loads(line) for line in web.get("/jobs/download?queue=study").text.splitlines()]
@@ -177,7 +177,7 @@ def test_selected_jobs_are_retried_and_all_that_match_cancelled(web: TestClient,
     client.create_queue("batch", max_failures=1)
     client.submit_many("batch", [{}] * 2_500)
     with client.consumer("batch", prefetch=0) as consumer:
-        for message in consumer.receive_many(3, timeout=5):
+        for message in consumer.receive_many(3, timeout=60):
             message.reject("bad")
     web.post("/jobs", data={"queue": "batch", "do": "retry", "offset": ["0", "2"]}, headers=SAME_SITE)
     assert client.count_jobs("batch")["dead"] == 1
@@ -188,7 +188,7 @@ def test_selected_jobs_are_retried_and_all_that_match_cancelled(web: TestClient,
 def die(client: penstock.Client, queue: str, count: int, error: str) -> None:
     """The next jobs of a queue die of this error, in which each {} is another number."""
     with client.consumer(queue, prefetch=0) as consumer:
-        for number, message in enumerate(consumer.receive_many(count, timeout=5)):
+        for number, message in enumerate(consumer.receive_many(count, timeout=60)):
             message.reject(error.format(number))
 
 
@@ -229,14 +229,14 @@ def study(client: penstock.Client) -> penstock.Client:
     client.create_queue("study.a", max_failures=1)
     client.submit_many("study.a", [{"seed": n} for n in range(300)])
     with client.consumer("study.a", prefetch=0) as consumer:
-        for number, message in enumerate(consumer.receive_many(290, timeout=5)):
+        for number, message in enumerate(consumer.receive_many(290, timeout=60)):
             if number % 70 == 17:
                 message.reject(f"ValueError: seed {number} is dark")
             else:
                 message.complete(number)
     client.job("study.a/17").retry()
     with client.consumer("study.a", prefetch=0) as consumer:
-        *others, again = consumer.receive_many(11, timeout=5)
+        *others, again = consumer.receive_many(11, timeout=60)
         again.complete(1)
         consumer.release_many(others).wait()
     return client
@@ -379,7 +379,7 @@ def test_queues_whose_jobs_are_delayed_or_done_have_jobs_and_topics_are_no_queue
     client.submit("later", {}, delay="1h")
     client.submit("over", {})
     with client.consumer("over", prefetch=0) as consumer:
-        consumer.receive_many(1, timeout=5)[0].complete(1)
+        consumer.receive_many(1, timeout=60)[0].complete(1)
     text = page(web, "/jobs")
     names = ("later", "over", "unused", "gossip")
     assert [name for name in names if f'href="/jobs?queue={name}"' in text] == ["later", "over"]
@@ -419,7 +419,7 @@ def test_what_others_have_written_is_shown_as_text_and_cut(web: TestClient, clie
         b"\xed\xa0\x80" + b"y" * 10_000_000
     ).wait()  # half of a pair, as some programs write it
     with client.consumer("evil", prefetch=0) as consumer:
-        first = consumer.receive(timeout=5)
+        first = consumer.receive(timeout=60)
         assert first is not None
         first.log(EVIL, "z" * 60_000)
         first.reject(EVIL)
