@@ -9,6 +9,7 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 import click
 
 from ...peers.errors import InvalidArgument, ProtocolError
+from ...peers.headers import TASK
 from ...peers.units import datetime_of
 from ..common import output
 from ..common.flags import given
@@ -203,6 +204,7 @@ def _time(info: ScheduleInfo, ms: int | None) -> str | None:
 
 def _job(info: ScheduleInfo) -> Any:
     """Return the body of a schedule's job as a string, or the arguments that are packed in the body."""
+    from ...client.types.job_details import masked
     from ...peers import values
 
     body = info.body or b""
@@ -210,7 +212,7 @@ def _job(info: ScheduleInfo) -> Any:
     if text.encode() == body and text.isprintable():
         return text
     try:
-        return output.jsonable(values.unpack(body))
+        return output.jsonable(masked(info.headers.get(TASK), values.unpack(body)))
     except ProtocolError:
         return text
 

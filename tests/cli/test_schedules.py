@@ -66,3 +66,9 @@ def test_removing_asks(shell: Any, queue: str) -> None:
     done = shell("schedule", "remove", "kept")
     assert done.returncode == 2
     assert "--yes" in done.stderr
+
+
+def test_show_masks_the_variables_of_a_command(timed: Any) -> None:
+    arguments = json.dumps({"argv": ["true"], "env": {"KEY": "secret"}})
+    timed.ok("schedule", "add", "s", "--queue=q", "--every=1d", "--task=penstock.command", "--args", arguments)
+    assert timed.json("schedule", "show", "s")[0]["job"]["env"] == {"KEY": "***"}

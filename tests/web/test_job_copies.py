@@ -127,3 +127,13 @@ def test_a_changed_schedule_keeps_its_options(web: TestClient, client: penstock.
     web.post(f"/schedules/{queue}/change", data={"queue": queue, "every": "2h", "task": "sum"}, headers=SAME_SITE)
     new = client.schedules.get(queue)
     assert (new.every_ms, new.body, new.headers, new.properties) == (7_200_000, old.body, old.headers, old.properties)
+
+
+def test_a_schedule_hides_its_variables_and_keeps_them(web: TestClient, client: penstock.Client, queue: str) -> None:
+    form = {"queue": queue, "every": "2h", "task": "penstock.command"}
+    client.schedules.add(queue, args={"argv": ["true"], "env": {"API_KEY": "hunter2"}}, **form)
+    text = page(web, f"/schedules/{queue}")
+    assert ("API_KEY" in text, "hunter2" in text, 'name="arguments"' in text) == (True, False, False)
+    web.post(f"/schedules/{queue}/change", data=form | {"every": "1h"}, headers=SAME_SITE)
+    new = client.schedules.get(queue)
+    assert (new.every_ms, b"hunter2" in new.body) == (3_600_000, True)

@@ -14,9 +14,10 @@ from cronsim import CronSim, CronSimError
 from starlette.datastructures import FormData
 
 from ....client.types.info import ScheduleInfo
+from ....client.types.job_details import masked, value_of
 from ....peers import values
 from ....peers.errors import InvalidArgument, NotFound, PermissionDenied, ProtocolError
-from ....peers.headers import TASK
+from ....peers.headers import COMMAND, TASK
 from ....peers.job_status import UNFINISHED, JobStatus
 from ....peers.units import duration_text
 from ..bodies import body_text, json_text
@@ -66,17 +67,24 @@ async def _status(view: View, job: str) -> str:
 @page("/schedules/{name}", "schedule.html")
 async def schedule(view: View, name: str) -> dict[str, Any]:
     info = await view.client.schedules.get(name)
+    hidden = _masked_body(info)
     return {
         "it": info,
         "when": _when(info),
         "words": _words(info),
         "upcoming": _upcoming(info),
-        "body": body_text(info.body or b"", 4000),
+        "body": body_text(hidden or info.body or b"", 4000),
         "task": info.headers.get(TASK),
-        "editable": _editable(info),
+        "editable": None if hidden else _editable(info),
         "missed": MISSED,
         "now_ms": time.time() * 1000,
     }
+
+
+def _masked_body(info: ScheduleInfo) -> bytes | None:
+    """Return the body of a schedule's job with its environment variables masked, or None if it has none."""
+    arguments = value_of(info.body) if info.headers.get(TASK) == COMMAND else None
+    return None if (shown := masked(COMMAND, arguments)) == arguments else values.pack(shown)
 
 
 def _editable(info: ScheduleInfo) -> str | None:
