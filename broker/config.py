@@ -188,6 +188,7 @@ class Destination:
     password_file: str = _key("", values.text)
     webhook: str = _key("", values.url)
     command: tuple[str, ...] = _key((), values.command)
+    ca_file: str = _key("", values.text)
 
 
 @dataclass(frozen=True, slots=True)

@@ -99,6 +99,7 @@ def _with_home(config: Config, directory: Path) -> Config:
         replace(
             each,
             password_file=expand_home(each.password_file, f"notify.{each.name}.password_file", directory),
+            ca_file=expand_home(each.ca_file, f"notify.{each.name}.ca_file", directory),
             command=(
                 *(expand_home(word, f"notify.{each.name}.command", directory) for word in each.command[:1]),
                 *each.command[1:],
@@ -212,7 +213,9 @@ def _destination(name: str, table: Any) -> Destination:
     found = _section(Destination(Name().pack(name, "the name of a destination")), section, table)
     if sum(map(bool, (found.email, found.webhook, found.command))) != 1:
         raise InvalidArgument(f"[{section}] needs exactly one of email, webhook and command", "use a section for each")
-    if not found.email and (others := sorted(table.keys() - {"webhook", "command"})):
+    if found.ca_file and not (found.email or found.webhook.startswith("https:")):
+        raise InvalidArgument(f"{section}.ca_file is only for e-mail and for webhooks with https", "leave it out")
+    if not found.email and (others := sorted(table.keys() - {"webhook", "command", "ca_file"})):
         raise InvalidArgument(f"{section}.{others[0]} is only for e-mail", "leave it out")
     if bool(found.user) != bool(found.password_file):
         raise InvalidArgument(f"[{section}] has only one of user and password_file", "give both, or neither")

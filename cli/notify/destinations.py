@@ -5,7 +5,6 @@ from __future__ import annotations
 import http.client
 import ipaddress
 import json
-import logging
 import os
 import smtplib
 import ssl
@@ -13,6 +12,8 @@ import subprocess
 import tempfile
 import urllib.error
 import urllib.request
+from base64 import b64encode
+from contextlib import closing, suppress
 from email.message import EmailMessage
 from email.policy import SMTP
 from email.utils import formatdate
@@ -22,8 +23,6 @@ from typing import Any, Final, NamedTuple
 
 from ...broker.config import Destination
 from ...peers.version import VERSION
-
-log = logging.getLogger("penstock")
 
 TIMEOUT_S: Final = 30.0
 SMTP_OVER_TLS: Final = 465  # The port on which a mail server expects TLS from the start.
@@ -41,18 +40,30 @@ class Notice(NamedTuple):
 
 
 class NotDelivered(Exception):
-    """The destination could not be reached, or has refused the notice."""
+    """The destination could not be reached, or has refused the notice.
+
+    Users can see the first argument, so it must contain no secrets. Further arguments are only for the broker's log.
+    """
 
 
-def deliver(notice: Notice, destination: Destination, directory: Path) -> None:
-    """Deliver a notice, or raise NotDelivered. `directory` is the directory of the configuration file."""
+def deliver(notice: Notice, destination: Destination, directory: Path, recipient: str) -> None:
+    """Deliver a notice, or raise NotDelivered.
+
+    `directory` is the directory of the configuration file. `recipient` is one of the e-mail addresses, or "".
+    """
     try:
         if destination.email:
-            _mail(notice, destination, directory)
+            _mail(notice, destination, directory, recipient)
         elif destination.webhook:
-            _post(notice, destination.webhook)
+            _post(notice, destination.webhook, _tls(destination, directory) if destination.ca_file else None)
         else:
             _run(notice, destination.command, directory)
+    except smtplib.SMTPRecipientsRefused as error:
+        raise _refused(*error.recipients[recipient]) from error
+    except smtplib.SMTPResponseException as error:
+        raise _refused(error.smtp_code, error.smtp_error) from error
+    except subprocess.TimeoutExpired as error:  # Its message has the command's arguments, which may be secret.
+        raise NotDelivered(f"the command has not exited within {TIMEOUT_S:g} s") from error
     except urllib.error.HTTPError as error:  # The URL is a secret, so it is left out of the message.
         with error:
             raise NotDelivered(f"the webhook has answered {error.code} {error.reason}") from error
@@ -60,7 +71,19 @@ def deliver(notice: Notice, destination: Destination, directory: Path) -> None:
         raise NotDelivered(f"{type(error).__name__}: {error}") from error
 
 
-def _mail(notice: Notice, destination: Destination, directory: Path) -> None:
+def _refused(code: int, text: bytes | str) -> NotDelivered:
+    words = text if isinstance(text, str) else text.decode(errors="replace")
+    return NotDelivered(f"the mail server has answered {code} {words}")
+
+
+def _tls(destination: Destination, directory: Path) -> ssl.SSLContext:
+    try:
+        return ssl.create_default_context(cafile=directory / destination.ca_file if destination.ca_file else None)
+    except OSError as error:
+        raise NotDelivered(f"ca_file {destination.ca_file} cannot be read as PEM certificates: {error}") from error
+
+
+def _mail(notice: Notice, destination: Destination, directory: Path, recipient: str) -> None:
     sender, message = destination.sender or destination.email[0], EmailMessage(SMTP)
     message["From"], message["To"] = sender, ", ".join(destination.email)
     message["Subject"] = notice.subject.replace("=?", "= ?")  # Otherwise it could be read as an encoded word.
@@ -70,23 +93,36 @@ def _mail(notice: Notice, destination: Destination, directory: Path) -> None:
     message.set_content(notice.body, cte="quoted-printable")
     host, port = destination.smtp
     server = (
-        smtplib.SMTP_SSL(host, port, timeout=TIMEOUT_S, context=ssl.create_default_context())
+        smtplib.SMTP_SSL(host, port, timeout=TIMEOUT_S, context=_tls(destination, directory))
         if port == SMTP_OVER_TLS
         else smtplib.SMTP(host, port, timeout=TIMEOUT_S)
     )
-    with server:
-        server.ehlo()
+    with closing(server):
+        server.ehlo_or_helo_if_needed()
         # A password never crosses the network in plain text: `starttls` fails if the server does not offer it.
-        if port != SMTP_OVER_TLS and not _is_loopback(host) and (destination.user or server.has_extn("starttls")):
-            server.starttls(context=ssl.create_default_context())
+        wants_tls = not _is_loopback(host) and (destination.user or server.has_extn("starttls"))
+        if port != SMTP_OVER_TLS and (wants_tls or destination.ca_file):
+            server.starttls(context=_tls(destination, directory))
+            server.ehlo()
         if destination.user:
-            server.login(destination.user, (directory / destination.password_file).read_text(encoding="utf-8").strip())
-        refused = server.send_message(message)
-    # The notice is sent again unless the refusal is permanent. The other recipients recognize it by its Message-ID.
-    if any(code < 500 for code, _ in refused.values()):
-        raise NotDelivered(f"the mail server has deferred {', '.join(refused)}")
-    if refused:
-        log.warning("the mail server has refused the notice for %s", ", ".join(refused))
+            _log_in(server, destination.user.encode(), (directory / destination.password_file).read_bytes().strip())
+        server.send_message(message, to_addrs=[recipient])
+        with suppress(OSError):  # The server has accepted the mail, so an error here must not cause a second copy.
+            server.quit()
+
+
+def _log_in(server: smtplib.SMTP, user: bytes, password: bytes) -> None:
+    """Log in to a mail server. smtplib can do that only if the name and the password are ASCII."""
+    if (user + password).isascii():
+        server.login(user.decode(), password.decode())
+        return
+    is_plain = "PLAIN" in server.esmtp_features.get("auth", "").upper().split()
+    code, text = server.docmd("AUTH", "PLAIN" if is_plain else "LOGIN")
+    for answer in [b"\0".join((b"", user, password))] if is_plain else [user, password]:
+        if code == 334:  # The server asks for the next answer.
+            code, text = server.docmd(b64encode(answer).decode())
+    if code != 235:
+        raise _refused(code, text)
 
 
 def _is_loopback(host: str) -> bool:
@@ -103,7 +139,7 @@ class _NoRedirects(urllib.request.HTTPRedirectHandler):
         return None
 
 
-def _post(notice: Notice, url: str) -> None:
+def _post(notice: Notice, url: str, tls: ssl.SSLContext | None) -> None:
     """Send JSON from which Slack takes `text`. The headers make ntfy take `title` and `message`."""
     body = notice.body.encode()[:WEBHOOK_BYTES].decode(errors="ignore")
     fields = {
@@ -115,7 +151,8 @@ def _post(notice: Notice, url: str) -> None:
         "X-Template": "yes", "X-Title": "{{.title}}", "X-Message": "{{.message}}",
     }  # fmt: skip
     request = urllib.request.Request(url, json.dumps(fields, ensure_ascii=False).encode(), headers)
-    urllib.request.build_opener(_NoRedirects).open(request, timeout=TIMEOUT_S).close()
+    opener = urllib.request.build_opener(_NoRedirects, urllib.request.HTTPSHandler(context=tls))
+    opener.open(request, timeout=TIMEOUT_S).close()
 
 
 def _run(notice: Notice, command: tuple[str, ...], directory: Path) -> None:
@@ -128,4 +165,4 @@ def _run(notice: Notice, command: tuple[str, ...], directory: Path) -> None:
         ).returncode
         if code:
             output.seek(max(0, output.tell() - 200))
-            raise NotDelivered(f"the command has exited with {code}: {output.read().decode(errors='replace').strip()}")
+            raise NotDelivered(f"the command has exited with {code}", output.read().decode(errors="replace").strip())

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import logging
+import time
+from collections import defaultdict
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
@@ -15,9 +17,9 @@ from ...client.connection.operations import ask
 from ...client.jobs.idle import why_late
 from ...client.stats.summary import Summary
 from ...client.types.job_ids import array_id
-from ...peers.errors import Conflict, InvalidArgument, NotFound
+from ...peers.errors import Conflict, InvalidArgument, NotFound, StorageFull
 from ...peers.job_status import UNFINISHED, JobStatus
-from ...peers.notices import NOTICES, OUTBOX, WATCHES
+from ...peers.notices import NOTICES, OUTBOX, TRIED, WATCHES
 from . import texts
 from .destinations import NotDelivered, Notice, deliver
 
@@ -27,7 +29,8 @@ STALLED_S: Final = 3600.0  # This time doubles each time that a study is reporte
 QUEUE_PAUSE_S: Final = 900.0  # The least time between two notices about the dead jobs of a queue.
 LOOK_AGAIN_S: Final = 60.0  # A study is examined this often even if no job of its queue has finished or died.
 RETRIES_S: Final = 20.0  # The pause between two readings of a study of which only retries are unfinished.
-RETRY_PAUSES_S: Final = (2.0, 10.0, 60.0, 300.0, 900.0)  # The pauses after a destination has failed, in order.
+RETRY_PAUSES_S: Final = (2.0, 10.0, 60.0, 300.0, 900.0)  # The pauses after a delivery has failed, in order.
+SHARE_S: Final = 5.0  # A destination that has taken this long in one turn gets its other notices in later turns.
 GIVE_UP_S: Final = 7 * 86_400.0
 EXAMPLES: Final = 100  # The most dead jobs whose errors are read for one notice.
 
@@ -45,6 +48,15 @@ class _Seen:
     is_told_stalled: bool = False
 
 
+@dataclass(slots=True)
+class _Unsent:
+    """A stored notice, and what has become of it for each recipient. A webhook or a command is the recipient ""."""
+
+    notice: Notice
+    errors: dict[str, str | None]  # The value of the notice's row under TRIED.
+    retries: dict[str, tuple[float, int]] = field(default_factory=dict)  # The next attempt, and the failures so far.
+
+
 class Sender:
     """Sends the notices of one broker. Call `turn` every few seconds."""
 
@@ -53,7 +65,7 @@ class Sender:
         self._table = client.table(NOTICES)
         self._destinations = {destination.name: destination for destination in destinations}
         self._seen: dict[int, _Seen] = {}  # By the version with which the row of the watch was created.
-        self._failing: dict[str, tuple[int, float]] = {}  # For each destination: its failures, and the next attempt.
+        self._unsent: dict[str, _Unsent] = {}  # By the id of the notice.
 
     def turn(self, now_s: float) -> None:
         """Store the notices that have become due, and send the stored notices. `now_s` is the time since 1970."""
@@ -65,10 +77,10 @@ class Sender:
         queues: dict[str, Any] = {}
         for row in watches:
             # A conflict means that the user has just removed the watch, and NotFound that its queue was just deleted.
-            with suppress(Conflict, NotFound):
+            # If the storage is full, the watch stays due, and the stored notices must still be sent.
+            with suppress(Conflict, NotFound, StorageFull):
                 self._look(row, queues, now_s)
-        for row in sorted(self._table.scan(OUTBOX), key=lambda row: row.created):
-            self._send(row, now_s)
+        self._send_all(now_s)
 
     # -- watches -------------------------------------------------------------------------------------------------------
 
@@ -141,23 +153,55 @@ class Sender:
 
     # -- notices -------------------------------------------------------------------------------------------------------
 
-    def _send(self, row: Row, now_s: float) -> None:
-        notice = Notice(*row.value)
-        failures, due_s = self._failing.get(notice.to, (0, 0.0))
-        if now_s < due_s:
-            return
+    def _send_all(self, now_s: float) -> None:
+        """Make the deliveries that are due. First attempts come before retries."""
+        tried = {row.key.removeprefix(TRIED): row.value for row in self._table.scan(TRIED)}
+        notices = [Notice(*row.value) for row in sorted(self._table.scan(OUTBOX), key=lambda row: row.created)]
+        self._unsent = {it.id: self._unsent.get(it.id) or _Unsent(it, tried.get(it.id, {})) for it in notices}
+        for id in tried.keys() - self._unsent.keys():  # An admin or an older sender has deleted the notice.
+            self._delete(id)
+        deliveries = []
+        for id, unsent in self._unsent.items():
+            if not (lacking := self._lacking(unsent)):  # The failing address was removed from the configuration.
+                self._delete(id)
+            deliveries += [(unsent.retries.get(each, (0.0, 0))[0], unsent, each) for each in lacking]
+        spent_s: dict[str, float] = defaultdict(float)
+        for due_s, unsent, recipient in sorted(deliveries, key=lambda each: each[0]):
+            if due_s <= now_s and spent_s[unsent.notice.to] < SHARE_S:
+                began_s = time.monotonic()
+                self._send(unsent, recipient, now_s)
+                spent_s[unsent.notice.to] += time.monotonic() - began_s
+
+    def _lacking(self, unsent: _Unsent) -> list[str]:
+        """Return the recipients that still need a notice."""
+        addresses = self._destinations.get(unsent.notice.to, Destination()).email
+        return [each for each in dict.fromkeys(addresses or [""]) if unsent.errors.get(each, "") is not None]
+
+    def _send(self, unsent: _Unsent, recipient: str, now_s: float) -> None:
+        notice, before = unsent.notice, dict(unsent.errors)
+        to, problem = f"{notice.to} ({recipient})" if recipient else notice.to, None
         try:
             if notice.to not in self._destinations:
                 raise NotDelivered(f"the configuration of this node has no [notify.{notice.to}]")
-            deliver(notice, self._destinations[notice.to], self._directory)
+            deliver(notice, self._destinations[notice.to], self._directory, recipient)
+            log.info("sent the notice %r to %s", notice.subject, to)
         except NotDelivered as error:
+            why = ": ".join(error.args)
             if now_s < notice.written_s + GIVE_UP_S:
+                _, failures = unsent.retries.get(recipient, (0.0, 0))
                 pause_s = RETRY_PAUSES_S[min(failures, len(RETRY_PAUSES_S) - 1)]
-                self._failing[notice.to] = failures + 1, now_s + pause_s
-                log.warning("the notice %r for %s is sent again in %g s: %s", notice.subject, notice.to, pause_s, error)
-                return
-            log.error("the notice %r for %s is given up after 7 days: %s", notice.subject, notice.to, error)
-        else:
-            self._failing.pop(notice.to, None)
-            log.info("sent the notice %r to %s", notice.subject, notice.to)
-        self._table.delete(row.key)
+                unsent.retries[recipient], problem = (now_s + pause_s, failures + 1), texts.one_line(error.args[0])
+                log.warning("the notice %r for %s is sent again in %g s: %s", notice.subject, to, pause_s, why)
+            else:
+                log.error("the notice %r for %s is given up after 7 days: %s", notice.subject, to, why)
+        unsent.errors[recipient] = problem
+        if not self._lacking(unsent):
+            self._delete(notice.id)
+        elif unsent.errors != before:
+            with suppress(StorageFull):  # This process still remembers who has the notice.
+                self._table.put(TRIED + notice.id, unsent.errors)
+
+    def _delete(self, id: str) -> None:
+        with self._client.transaction() as transaction:
+            transaction.delete(NOTICES, OUTBOX + id)
+            transaction.delete(NOTICES, TRIED + id)

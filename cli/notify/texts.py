@@ -67,8 +67,8 @@ def deleted(queue: str) -> Text:
 
 
 def _text(subject: str, lines: Iterable[str]) -> Text:
-    return Text(f"Penstock: {_line(subject)}", "".join(f"{_line(line)}\n" for line in lines))
+    return Text(f"Penstock: {one_line(subject)}", "".join(f"{one_line(line)}\n" for line in lines))
 
 
-def _line(text: str) -> str:
+def one_line(text: str) -> str:
     return "".join(each if each.isprintable() else " " for each in text[:LINE_MAX])
