@@ -221,15 +221,17 @@ def _read(endpoint: str | Sequence[str] | None, name: str) -> tuple[list[str], A
 def _keys_at(endpoints: list[str], found: Credentials) -> dict[str, str]:
     """Return the public key of the node at each endpoint.
 
-    If the broker has a single node, its key is used for any endpoint, since the endpoint may be a tunnel.
+    Nodes that joined after the token was created are left out, because the client learns their keys from the others.
+    If the token has a single node, an endpoint given in its place gets its key, since the endpoint may be a tunnel.
     """
     nodes = found.token.address.nodes
     sole = next(iter(nodes.values())) if len(nodes) == 1 else None
-    keys = {each: key for each in endpoints if (key := nodes.get(each, sole)) is not None}
+    tunnels = {each: sole for each in endpoints if is_ssh(each) or nodes.keys().isdisjoint(endpoints)}
+    keys = {each: key for each in endpoints if (key := nodes.get(each, tunnels.get(each))) is not None}
     if unknown := [each for each in endpoints if each not in keys]:
         keys |= nodes_at(unknown, found)
-    if unknown := [each for each in endpoints if each not in keys]:
-        raise InvalidArgument(f"the token has no key for {unknown[0]}", f"its nodes are {', '.join(nodes)}")
+    if not keys:
+        raise InvalidArgument(f"the token has no key for {unknown[0]}", f"add one of its nodes: {', '.join(nodes)}")
     return keys
 
 
