@@ -90,13 +90,11 @@ class AboutNode:
         context, state, about = self.context, self.context.state, self.around.about
         failed = context.applier.failed
         primary = about["primary"] if self.raft.is_primary else self._client_of(self.raft.primary)
-        uptime_ms = context.clock_ms - about["started_ms"]
         counters = {**vars(context.counters), "internal_errors": context.errors.count}
         return {
             **about, "primary": primary, "role": self.raft.role.value, "term": self.raft.term,
             "storage": context.disk.usage() | {"refuses_results": context.refuses_results},
-            "applied": state.applied, "now_ms": context.wall_ms,
-            "started_ms": context.wall_ms - uptime_ms, "uptime_ms": uptime_ms,
+            "applied": state.applied, "now_ms": context.wall_ms, "uptime_ms": context.clock_ms - about["started_ms"],
             "clock": {"ahead_ms": context.clock_ahead_ms, "offset_ms": state.clock.offset_ms},
             "sessions": len(state.sessions), "queues": len(state.queues) - state.queues.topic_count,
             "topics": state.queues.topic_count,
