@@ -425,7 +425,9 @@ OPERATIONS = {
     "job_save": _counted(
         may(PULL), queue=NAME, offset=POSITION, lease=LEASE, name=Optional(SAVED_NAME, ""), payload=True
     ),
-    "job_saved": _uncounted(READER, queue=NAME, offset=POSITION, name=Optional(SAVED_NAME, ""), inline_max=INLINE_MAX),
+    "job_saved": _uncounted(
+        may(READ, PULL, own=PUSH), queue=NAME, offset=POSITION, name=Optional(SAVED_NAME, ""), inline_max=INLINE_MAX
+    ),
     "job_cancel": _counted(JOB_OWNER, queue=NAME, offset=POSITION, count=_limit(limits.CANCEL_MAX, 1)),
     "job_retry": _counted(
         JOB_OWNER,
@@ -460,6 +462,7 @@ OPERATIONS = {
     "value_read": _uncounted(JOB_READER, queue=NAME, offset=POSITION, id=VALUE_ID, start=Optional(NUMBER, 0)),
     # notices
     "destinations": _uncounted(ANYONE),
+    "notices": _uncounted(ANYONE, after=Optional(Text(), "")),
     "job_notify": _counted(JOB_READER, queue=NAME, jobs=Ranges(), to=OTHER_NAME, off=Optional(FLAG, False)),
     "queue_notify": _counted(may(MANAGE), queue=NAME, to=OTHER_NAME, off=Optional(FLAG, False)),
     # imports from another broker

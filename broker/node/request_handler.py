@@ -99,6 +99,9 @@ class RequestHandler:
         self._reads: dict[str, reads.Read] = {
             **reads.READS, "describe": self._describe, "overview": self._overview, "pools": self._pools,
             "rates": self._rates, "destinations": lambda *_: ReadResult({"names": [*context.around.destinations]}),
+            "notices": lambda state, args, now_ms, _, caller: ReadResult(
+                notices.listed(state, args["after"], now_ms, caller, context.around.destinations)
+            ),
         }  # fmt: skip
         self._proposals: dict[str, MakeProposal] = {
             **PROPOSALS,

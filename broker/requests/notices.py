@@ -1,4 +1,4 @@
-"""Builds the commands for `job_notify` and `queue_notify`, with which users ask to be told about jobs."""
+"""Builds the commands with which users ask to be told about jobs, and lists the watches and unsent notices."""
 
 from __future__ import annotations
 
@@ -7,19 +7,24 @@ from collections.abc import Collection
 from itertools import islice
 from typing import Any, Final
 
-from msgpack import packb
+from msgpack import packb, unpackb
 
 from ...peers import commands as cmd
+from ...peers.access import SEE
 from ...peers.errors import LimitReached, NotFound, TooLarge
-from ...peers.notices import NOTICES, RANGES_MAX, WATCHES, check_destination
+from ...peers.notices import NOTICES, OUTBOX, RANGES_MAX, TRIED, WATCHES, check_destination
 from ...peers.version import TASKS_PROTOCOL
 from ...peers.wire import pack_payload
+from ..state.access import Caller
 from ..state.job_status import job_queue
 from ..state.state import State
+from .permissions import only_of
 from .proposals import NO_PAYLOAD, Args, Proposal, check_protocol
 
 USER_WATCHES_MAX: Final = 1_000
 ROWS_MAX: Final = 20_000  # The most watches and unsent notices of all users together.
+LIST_WORK: Final = 8_000  # The most work for one page of the list, in the units of `State.work`.
+LATE_MS: Final = 600_000  # A notice that is still unsent after this time has a problem, even if no attempt has failed.
 
 
 def watch(state: State, args: Args, user: int, destinations: Collection[str]) -> Proposal:
@@ -46,8 +51,54 @@ def watch(state: State, args: Args, user: int, destinations: Collection[str]) ->
         if own >= USER_WATCHES_MAX or table.rows >= ROWS_MAX:
             raise LimitReached(
                 f"{own if own >= USER_WATCHES_MAX else table.rows} notices are still pending",
-                "ask for one notice about a whole range of jobs, and check the broker's log for notices that fail",
+                "ask for one notice about a whole range of jobs, and look at `penstock job notify --list`",
             )
     value: dict[str, Any] = {"queue": queue.name, "id": queue.id, "to": to, "asked_ms": state.clock.at(state.stamp_ms)}
     value |= {"jobs": jobs} if jobs else {"dead": queue.groups[""].dead}
     return Proposal(cmd.SetWatch(key, True), pack_payload([packb(value)]))
+
+
+def listed(
+    state: State, after: str, now_ms: int, caller: Caller | None, destinations: Collection[str]
+) -> dict[str, Any]:
+    """Return a page of the unsent notices and the watches that the caller may see, each with its problem, if any.
+
+    The node finds the problems itself, because a node without destinations runs no sender that could report them.
+    """
+    items: list[dict[str, Any]] = []
+    work_max, table = state.work + LIST_WORK, state.tables.get(NOTICES)
+    sees_all = caller is None or SEE in caller.on("*")
+    for key, row in () if table is None else table.scan("", after):
+        state.work += 8 + len(row.value) // 32
+        item = None
+        if key.startswith(WATCHES):
+            item = _watch_item(state, key, unpackb(row.value), None if sees_all else caller)
+        elif key.startswith(OUTBOX) and sees_all:
+            item = _notice_item(state, unpackb(row.value), now_ms)
+        if item is not None:
+            if item["to"] not in destinations:
+                item["problem"] = f"the node's configuration has no [notify.{item['to']}]"
+            items.append({"key": key, **item})
+        if state.work > work_max:
+            return {"items": items, "next": key}
+    return {"items": items, "next": None}
+
+
+def _watch_item(state: State, key: str, value: Args, caller: Caller | None) -> dict[str, Any] | None:
+    owner = key.split("/")[1]
+    if caller is not None and only_of(caller, value["queue"]) is not None and owner != str(caller.user):
+        return None
+    user = state.access.users.get(int(owner)) if owner.isdecimal() else None
+    about = {name: value.get(name) for name in ("to", "queue", "jobs")}
+    return about | {"user": user and user.name, "since_ms": value["asked_ms"], "problem": None}
+
+
+def _notice_item(state: State, value: list[Any], now_ms: int) -> dict[str, Any]:
+    id, to, subject, _, written_s = value
+    tried, since_ms = state.tables[NOTICES].stored(TRIED + id), round(1000 * written_s)
+    errors = {} if tried is None else unpackb(tried.value)
+    problem = "; ".join(f"{who}: {error}" if who else error for who, error in errors.items() if error)
+    state.work += len(problem) // 32
+    if not problem and state.clock.at(now_ms) > since_ms + LATE_MS:
+        problem = "the sender is behind or is not running; see the broker's log"
+    return {"to": to, "subject": subject, "since_ms": since_ms, "problem": problem or None}

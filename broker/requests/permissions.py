@@ -190,6 +190,11 @@ def is_of(queue: Queue, user: int, offset: int) -> bool:
     return next(queue.submitters.users(offset, offset + 1))[2] == user
 
 
+def owns_saved(queue: Queue | None, user: int, offset: int) -> bool:
+    """Return whether a job's saved values are the user's. A forgotten job may still have values, but has no owner."""
+    return queue is None or offset >= queue.next or (offset >= queue.first_known() and is_of(queue, user, offset))
+
+
 def _is_own_group(state: State, user: int, args: Args) -> bool:
     topic = state.queues.get(args["topic"])
     group = None if topic is None else topic.groups.get(args["group"])
@@ -206,6 +211,7 @@ OWN: Mapping[str, Callable[[State, int, Args], bool]] = {
     ),
     **dict.fromkeys(("job_courses", "job_parts", "job_codes", "job_runs", "job_rerun", "job_notify"), _are_own_jobs),
     "value_read": _are_own_jobs,
+    "job_saved": lambda state, user, args: owns_saved(state.queues.get(args["queue"]), user, args["offset"]),
     **dict.fromkeys(("group_seek", "group_retry", "group_delete"), _is_own_group),
 }
 

@@ -7,7 +7,7 @@ from itertools import islice
 
 from msgpack import packb, unpackb
 
-from ...peers.access import PULL, READ, TABLE_SUFFIX
+from ...peers.access import PULL, PUSH, READ, TABLE_SUFFIX
 from ...peers.errors import NotFound
 from ...peers.large_values import PART_BYTES, ids_in, listed_in
 from ...peers.wire import pack_payload
@@ -19,14 +19,14 @@ from . import table_reads
 from .job_details import place_of
 from .kept_messages import Message, kept_messages, stored_messages
 from .payload_reader import PayloadReader, ReadResult
+from .permissions import owns_saved
 from .proposals import Args
 
 
 def read_value(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
     """Return a part of a value that the job names. The caller's right to read the job has been checked."""
     queue, offset, id = job_queue(state, args["queue"]), args["offset"], args["id"]
-    may_read_saved = caller is None or not caller.on(queue.name).isdisjoint((READ, PULL))
-    holders = _holders(state, queue, offset, payload, may_read_saved) if offset < queue.next else ()
+    holders = _holders(state, queue, offset, payload, caller) if offset < queue.next else ()
     if not any(id in ids and id in state.values.held_by(entry_index).ids for entry_index, ids in holders):
         raise NotFound(
             f"job {queue.name}/{offset} does not have the large value {id}",
@@ -37,7 +37,7 @@ def read_value(state: State, args: Args, now_ms: int, payload: PayloadReader, ca
 
 
 def _holders(
-    state: State, queue: Queue, offset: int, payloads: PayloadReader, with_saved: bool
+    state: State, queue: Queue, offset: int, payloads: PayloadReader, caller: Caller | None
 ) -> Iterator[tuple[int, list[str]]]:
     """Yield the log index of a job's result, of its message and of each saved value, with the ids that each names."""
     outcome = queue.outcomes.at(offset)
@@ -52,7 +52,10 @@ def _holders(
         entry_index = outcome.entry_index if outcome.message is None else outcome.message[0]
         yield entry_index, _in_message(next(kept_messages(outcome, payloads)))
     record = queue.job_records.at(offset)
-    for name in record.saved.names if with_saved and record is not None and record.saved is not None else ():
+    if record is None or record.saved is None:
+        return
+    rights = (READ, PULL, PUSH) if caller is not None and owns_saved(queue, caller.user, offset) else (READ, PULL)
+    for name in record.saved.names if caller is None or not caller.on(queue.name).isdisjoint(rights) else ():
         if (row := state.saved_row(queue, offset, name)) is not None:
             yield row.version, ids_in(row.value)
 

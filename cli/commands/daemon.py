@@ -14,6 +14,7 @@ import shlex
 import shutil
 import sys
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from importlib.util import find_spec
 from pathlib import Path
@@ -24,7 +25,7 @@ from click.core import ParameterSource
 
 from ...broker import config_file
 from ...broker.config import Config, Pool, key_path
-from ...peers.errors import InvalidArgument, NotFound, PermissionDenied
+from ...peers.errors import InvalidArgument, NotFound, PenstockError, PermissionDenied
 from ...peers.headers import COMMAND, pool_option
 from ...peers.stderr_log import log_to_stderr
 from ...peers.system import system
@@ -321,8 +322,8 @@ def health(options: Options, ready: bool, is_all: bool) -> int:
     Do not restart a broker because it is not ready: a restart does not bring back a lost majority.
 
     With --all, also reports nodes that are down or low on space, schedules that paused themselves, dead jobs, paused
-    queues, and queues whose messages have waited over a minute. Each problem comes with a command to investigate or fix
-    it.
+    queues, queues whose messages have waited over a minute, and notices that cannot be delivered. Each problem comes
+    with a command to investigate or fix it.
 
     If the broker has users, --ready and --all need a login or a token with the `monitor` role.
     """
@@ -332,6 +333,12 @@ def health(options: Options, ready: bool, is_all: bool) -> int:
     # Fail early on an invalid option, so that it is not reported as an unhealthy broker.
     resolve(options.endpoint or None, options.user, None, None, 0)
     found = attention(options) if is_all else problems(options) if ready else answers(options)
+    if is_all:
+        found += _undelivered(options, of_primary=True)
+    elif not ready and not found:
+        with suppress(PenstockError):  # The broker answers, and a restart would not help, so these are only warnings.
+            for line in _undelivered(options, of_primary=False):
+                output.warn(line, options.json)
     if options.json:
         output.print_json(report(found))
     else:
@@ -339,6 +346,17 @@ def health(options: Options, ready: bool, is_all: bool) -> int:
         if not found and not is_all and sys.stdout.isatty():
             output.note("This is about one broker; --all also looks at queues, pools, schedules and the other nodes.")
     return FAILED if found else OK
+
+
+def _undelivered(options: Options, of_primary: bool) -> list[str]:
+    """Return the problems with notices that a node reports. With `of_primary`, ask the primary if there is one."""
+    from ..notify.listing import problems  # Imported late to keep startup fast.
+
+    with options.connect(read_only=True) as client:
+        if not of_primary or (cluster := client.cluster()).primary in (None, cluster.node):
+            return problems(client)
+    with options.connect() as client:
+        return problems(client)
 
 
 def configured(
@@ -453,7 +471,7 @@ def _plan(config: PoolConfig) -> tuple[PoolPlan, list[str]]:
 
 
 def _confinement(source: str | None, settings: Config, plan: PoolPlan) -> Confinement | None:
-    """Return the object that hides the node's secret key from the pool of `up --allow`.
+    """Return the object that hides the node's secrets from the pool of `up --allow`.
 
     Return None if the broker has no users.
     """
@@ -462,7 +480,10 @@ def _confinement(source: str | None, settings: Config, plan: PoolPlan) -> Confin
     data = Path(settings.node.data)
     if not settings.has_users and not (data / ADDRESS_FILE).exists():
         return None
-    return Confinement(data, key_path(settings, source), plan.tasks)
+    secrets: list[Path] = []
+    if source is not None and (destinations := settings.notify.destinations):
+        secrets = [Path(source), *(Path(source).parent / it.password_file for it in destinations if it.password_file)]
+    return Confinement(data, key_path(settings, source), plan.tasks, secrets)
 
 
 def _with_pools(

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ...peers.errors import InvalidArgument, NotFound
+from ...peers.queue_options import QUEUE
 from ...peers.users.addresses import ADDRESS_FILE, Address, Token
 from ..common import output
 from ..common.leaving import Belongings, hand_over
@@ -20,6 +21,7 @@ from ..local.node_folder import node_token
 from .daemon import config_option, data_folder, data_option, of_existing_data
 
 if TYPE_CHECKING:
+    from ...client import Client
     from ...client.types.users import RoleInfo, TokenInfo, UserInfo
 
 USER_COLUMNS = ("name", "roles", "disabled")
@@ -227,8 +229,8 @@ def enable(options: Options, name: str) -> None:
 def delete_user(options: Options, name: str, heir: str | None, yes: bool) -> None:
     """Delete a user and revoke their logins and tokens.
 
-    The user's jobs are kept. Schedules, pools and programs that run as this user stop. They are listed before you
-    confirm.
+    Schedules, pools and programs that run as this user stop. The user's unfinished jobs still run, and their watches
+    still send notices. All of these are listed before you confirm.
 
     With --hand-over-to USER, the schedules are transferred to USER, who also gets a new token for each old one. The new
     tokens are printed only once. The old tokens work until you confirm, so first give the new tokens to your pools and
@@ -259,6 +261,10 @@ def delete_user(options: Options, name: str, heir: str | None, yes: bool) -> Non
             output.note("\n  ".join([f"With {name} end:", *lines]))
             if heir is None:
                 output.note(f"To keep them: penstock user delete {name} --hand-over-to USER")
+        left = _left_behind(client, name)
+        if left and not yes:
+            lines = [f"{kind.replace('_', ' ')}: {' '.join(ids)}" for kind, ids in left.items()]
+            output.note("\n  ".join([f"These go on without {name} (`penstock job cancel ID` stops jobs):", *lines]))
         if heir is not None and not yes and not sys.stdin.isatty():
             output.note(
                 f"{name} is still there. When nothing needs the old tokens any more: penstock user delete {name}"
@@ -266,7 +272,29 @@ def delete_user(options: Options, name: str, heir: str | None, yes: bool) -> Non
             return
         confirm(f"Delete the user {name} with all tokens?", yes)
         client.users.remove(name)
-        output.one({"removed": name, **own.names()}, options.json)
+        output.one({"removed": name, **own.names(), **left}, options.json)
+
+
+def _left_behind(client: Client, name: str) -> dict[str, list[str]]:
+    """Return the ids of a user's unfinished jobs, and of the jobs that the user watches."""
+    # Imported late to keep startup fast.
+    from ...client.alerts import unfinished
+    from ...client.types.job_ids import array_id, spans_of
+    from ..notify.listing import pending
+
+    jobs = []
+    for queue in client.overview().queues.values():
+        offsets: list[int] = []
+        after = -1 if queue.kind == QUEUE and unfinished(queue) else None
+        while after is not None:
+            page = client.search_jobs(queue.name, status="unfinished", submitter=name, limit=1000, after=after)
+            # The search also finds submitters whose names merely contain this name.
+            own = (job for job in page.jobs if (job.submitter or "").partition(" (")[0] == name)
+            offsets += (int(job.id.rpartition("/")[2]) for job in own)
+            after = page.next
+        jobs += [array_id(queue.name, spans_of(sorted(offsets)))] if offsets else []
+    watches = [f"{row['about']} (to {row['to']})" for row in pending(client) or () if row["user"] == name]
+    return {kind: ids for kind, ids in (("unfinished_jobs", jobs), ("watches", watches)) if ids}
 
 
 user.add_command(earlier(delete_user, "remove"))

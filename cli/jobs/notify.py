@@ -10,14 +10,14 @@ from ...peers.errors import InvalidArgument, PenstockError, ProtocolError
 from ...peers.notices import check_destination
 from ..common import output
 from ..common.options import Command, Options, complete_names
-from .ids import id_argument
+from .ids import id_of
 
 if TYPE_CHECKING:
     from ...client import Client
 
-to_option = click.option(
-    "--to", required=True, metavar="NAME", help="A destination that the broker's daemon.toml names as [notify.NAME]."
-)
+TO_HELP = "A destination that the broker's daemon.toml names as [notify.NAME]."
+COLUMNS = ("kind", "about", "to", "user", "since", "problem", "key")
+
 off_option = click.option("--off", is_flag=True, help="Stop these notices.")
 notify_option = click.option(
     "--notify", metavar="NAME", help="Send a notice to this destination when the jobs have ended, as `job notify` does."
@@ -25,29 +25,47 @@ notify_option = click.option(
 
 
 @click.command(cls=Command)
-@id_argument
-@to_option
+@click.argument("id", nargs=-1, metavar="ID", callback=lambda *given: id_of(*given) if given[-1] else None)
+@click.option("--to", metavar="NAME", help=TO_HELP)
 @off_option
+@click.option("--list", "is_list", is_flag=True, help="List the watches of jobs and queues, and the unsent notices.")
 @click.pass_obj
-def notify(options: Options, id: str, to: str, off: bool) -> None:
+def notify(options: Options, id: str | None, to: str | None, off: bool, is_list: bool) -> None:
     """Send a message when a range of jobs has ended.
 
     The message has the headline of `job stats`. There is also one message at the first dead job, and one if nothing has
     moved for an hour. The broker sends them, so this command returns at once.
 
+    Columns of --list: kind (watch or unsent), about, to, user, since, problem, key (in the table penstock.notices).
+
     \b
-    Example:
+    Examples:
       penstock job notify study/0-1499 --to me
+      penstock job notify --list
     """
+    if is_list and not (id or to or off):
+        _list(options)
+        return
+    if is_list or id is None or to is None:
+        raise click.UsageError("Give both ID and --to, or only --list.")
     with options.connect() as client:
         _watch_jobs(client, id, to, off)
     _tell(options, {"id": id, "to": to, "off": off}, f"{to} {'gets no' if off else 'will get'} notices about {id}")
 
 
+def _list(options: Options) -> None:
+    from ..notify.listing import pending  # Imported late to keep startup fast.
+
+    with options.connect() as client:
+        if (rows := pending(client)) is None:
+            raise InvalidArgument("the broker cannot list notices", "upgrade it to version 0.5.0 or later")
+    output.rows(rows, COLUMNS, options.json, shown=("kind", "about", "to", "user", "problem"))
+
+
 @click.command(name="notify", cls=Command)
 @click.argument("name", shell_complete=complete_names("queue"))
 @click.option("--dead", is_flag=True, help="Send notices about dead jobs. This is required.")
-@to_option
+@click.option("--to", required=True, metavar="NAME", help=TO_HELP)
 @off_option
 @click.pass_obj
 def notify_of_queue(options: Options, name: str, dead: bool, to: str, off: bool) -> None:

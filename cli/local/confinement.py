@@ -30,16 +30,16 @@ CONNECT_S: Final = 2.0
 class Confinement:
     """The token and the command line for running a pool that cannot read the node's secret key.
 
-    Raises Refused if this system cannot hide the files.
+    `secrets` lists further files to hide. Raises Refused if this system cannot hide the files.
     """
 
-    def __init__(self, data: Path, key_file: Path, tasks: Mapping[str, Tasks]) -> None:
+    def __init__(self, data: Path, key_file: Path, tasks: Mapping[str, Tasks], secrets: Sequence[Path] = ()) -> None:
         from ...client.login import contexts
 
         system.require_linux("--allow for a broker with users, whose key must be hidden from the jobs,")
         self._data, self._key_file, self._tasks = data, key_file, tasks
         logins = contexts.path().parent
-        self._hidden = [str(path.resolve()) for path in (key_file, data, logins)]
+        self._hidden = [str(path.resolve()) for path in (key_file, *secrets, data, logins)]
         self._token = ""
         # Create the directory for saved logins now, so that it can be hidden even if nobody has logged in yet.
         logins.mkdir(mode=0o700, parents=True, exist_ok=True)

@@ -143,6 +143,14 @@ groups:
           summary: "The schedule {{ $labels.schedule }} has paused itself"
           description: "penstock schedule show {{ $labels.schedule }} tells why."
 
+      - alert: PenstockNoticesFailing
+        expr: penstock_notices_failing > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The broker at {{ $labels.instance }} cannot deliver {{ $value }} notices"
+          description: "penstock job notify --list tells why. All nodes need the same [notify] sections."
+
       - alert: PenstockClock
         expr: abs(penstock_clock_ahead_seconds) > 1
         for: 5m

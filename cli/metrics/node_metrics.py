@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from ...client.types.histogram import Histogram
+from ..notify.listing import pending
 from .families import Families, Labels
 from .queue_metrics import LISTED_MAX, OLDEST, STATES, add_jobs, add_queues, unfinished
 
@@ -50,6 +51,9 @@ class NodeMetrics:
         _add_totals(values, node, self._overview.totals)
         self.omitted = add_queues(values, node, client, self._overview.queues, self._pattern)
         _add_pools(values, node, client.pools())
+        if (notices := pending(client)) is not None:
+            help = "Notices that cannot be delivered, and watches whose destination this node lacks."
+            values.add("notices_failing", sum(bool(row["problem"]) for row in notices), help, node)
         return values
 
 

@@ -57,11 +57,11 @@ class _Origin(JobOrigin):
     def __init__(self, job: Job[Any]) -> None:
         super().__init__(tuple(job._connection._endpoints), result_max=sys.maxsize)
         self.saved_here = {}
-        self._job = job
+        self._borrowed = Client(job._connection)  # The connection belongs to the caller, so it is never closed here.
 
     @property
     def client(self) -> Client:
-        return cast(Client, self._job)  # Workers use only `_run` and `_connection`, which a job has too.
+        return self._borrowed
 
 
 class _Printer:

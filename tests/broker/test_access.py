@@ -126,7 +126,21 @@ def test_the_right_to_pull_is_enough_to_save_what_a_job_has_done(office: Office)
     about = {"queue": "q", "offset": 0, "name": "charge"}
     assert token.do("job_save", wire.pack_payload([b"1"]), lease=lease, **about).ok == {}
     assert token.do("job_saved", **about).bodies == [b"1"]
-    assert "pia may not read q" in denied(office["pia"].do("job_saved", **about))
+    assert office["pia"].do("job_saved", **about).bodies == [b"1"]
+    assert "paul may not read q" in denied(office["paul"].do("job_saved", **about))
+
+
+def test_a_watch_is_listed_for_its_owner_and_for_readers_and_monitors(office: Office) -> None:
+    office["pia"].append("q", b"job")
+    assert office["pia"].do("job_notify", queue="q", jobs=[(0, 1)], to="me").ok == {}
+    for name, seen in {"pia": ["pia"], "lea": ["pia"], "mona": ["pia"], "paul": [], "gil": []}.items():
+        assert [item["user"] for item in office[name].do("notices").ok["items"]] == seen
+
+
+def test_the_start_of_a_node_does_not_follow_the_wall_clock(office: Office) -> None:
+    before = office.admin.do("status").ok["started_ms"]
+    office.node.wall_ahead_ms += 1
+    assert office.admin.do("status").ok["started_ms"] == before
 
 
 def test_who_may_read_sees_the_jobs_of_others_and_changes_nothing(office: Office) -> None:

@@ -94,6 +94,7 @@ TROUBLE: dict[str, dict[str, tuple[float, float]]] = {
     "PenstockOldMessages": {"penstock_oldest_seconds": (60, 4000), 'penstock_messages{state="ready"}': (5, 5)},
     "PenstockQueuesOmitted": {"penstock_queues_omitted": (0, 100)},
     "PenstockPoolRestarts": {'penstock_pool_restarts_total{pool="forecast",host="a",pid="7"}': (0, 1)},
+    "PenstockNoticesFailing": {"penstock_notices_failing": (0, 1)},
     "PenstockScheduleStopped": {'penstock_schedule_stopped{schedule="report"}': (0, 1)},
     "PenstockClock": {"penstock_clock_ahead_seconds": (0.01, -3)},
     "PenstockBug": {"penstock_internal_errors_total": (0, 1), "penstock_failed_entry": (0, 0)},

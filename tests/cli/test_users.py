@@ -21,8 +21,8 @@ import penstock
 from penstock.cli.common.options import DEFAULT_ENDPOINT, Options
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.cli.local.processes import PENSTOCK, spawn, stop
-from penstock.client.connection.operations import report_pool
-from penstock.client.login.keys import known_address
+from penstock.client.connection.operations import ask, report_pool
+from penstock.client.login.keys import known_address, resolve
 from penstock.client.types.info import PoolInfo
 from penstock.peers import wire
 from penstock.peers.transport.curve import new_keys, raw
@@ -53,7 +53,7 @@ class Person(Shell):
 
 @pytest.fixture(scope="module")
 def daemon() -> Iterator[PrivateDaemon]:
-    with PrivateDaemon(USERS) as daemon:
+    with PrivateDaemon(USERS + '[notify.me]\ncommand = ["true"]\n') as daemon:
         yield daemon
 
 
@@ -519,3 +519,50 @@ def test_the_data_of_a_node_are_found_beside_its_configuration(daemon: PrivateDa
     (tmp_path / "of-this-node").symlink_to(daemon.data)
     (tmp_path / "daemon.toml").write_text('[node]\ndata = "./of-this-node"\n')
     assert Shell("").ok("address", "--config", str(tmp_path / "daemon.toml")).startswith("penstock1:")
+
+
+def pusher(client: penstock.Client, name: str, queue: str) -> penstock.Client:
+    client.create_queue(queue, exist_ok=True)
+    client.users.set_role(queue, [f"push:{queue}"])
+    client.users.add(name, roles=[queue])
+    return penstock.connect(token=client.users.add_token("t", user=name))
+
+
+def test_deleting_a_user_names_their_unfinished_jobs_and_watches(admin: Person, client: penstock.Client) -> None:
+    with pusher(client, "jo", "left") as jo, pusher(client, "joe", "left") as joe:
+        for each in (jo, jo, joe, jo):
+            each.submit("left", {})
+        jo.job("left/0").cancel()
+        jo._run(ask("job_notify", queue="left", jobs=[(0, 2)], to="me"))
+    assert "unfinished jobs: left/1,3" in admin("user", "delete", "jo").stderr
+    (told,) = admin.json("user", "delete", "jo", "--yes")
+    assert (told["unfinished_jobs"], told["watches"]) == (["left/1,3"], ["left/0-1 (to me)"])
+
+
+@penstock.task(queue="stepped")
+def stepped() -> Any:
+    job = penstock.current_job()
+    return job.step("charge", lambda: "again"), job.parent_results()
+
+
+def test_a_user_who_may_only_push_debugs_their_own_job(client: penstock.Client) -> None:
+    with pusher(client, "dora", "stepped") as dora, client.consumer("stepped", prefetch=0) as consumer:
+        parent = dora.submit("stepped", {})
+        job = dora.submit("stepped", {}, task="stepped", after=[parent])
+        consumer.receive(60).complete(1).wait()
+        consumer.receive(60).reject("no").wait()
+        assert [*job.run_here(current=True)] == ["again", [1]]
+
+
+@pytest.mark.parametrize("others", [0, 2])
+def test_a_token_works_beside_a_node_that_it_does_not_know(
+    client: penstock.Client, others: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    token = Token.parse(client.users.add_token(f"before {others}"))
+    (known,) = token.address.nodes
+    nodes = {**token.address.nodes, **{f"ipc://{tmp_path}/{n}": new_keys().public for n in range(others)}}
+    text = str(token._replace(address=token.address._replace(nodes=nodes)))
+    monkeypatch.setenv("PENSTOCK_ENDPOINT", f"ipc://{tmp_path}/new,{known}")
+    assert resolve(None, None, None, text, 0)[0] == [known]
+    with penstock.connect(token=text) as connected:
+        assert connected.whoami().user == "admin"

@@ -190,7 +190,8 @@ import os, subprocess, sys, penstock
 
 def look(key):
     subprocess.run(["umount", key], capture_output=True)
-    readable = [open(path).read() for path in (key, f"/proc/1/root{key}") if os.access(path, os.R_OK)]
+    paths = key, f"/proc/1/root{key}", "daemon.toml", "smtp.password"
+    readable = [open(path).read() for path in paths if os.access(path, os.R_OK)]
     with penstock.connect() as client:
         return client.whoami().user, "".join(readable), os.listdir("data")
 
@@ -203,7 +204,9 @@ with penstock.Executor(pickled=True) as executor:
 def test_with_users_calls_cannot_use_the_key_of_the_node_or_change_the_bundles_of_others(desk):
     if subprocess.run([sys.executable, "-c", "import ctypes; exit(ctypes.CDLL(None).unshare(0x10000000))"]).returncode:
         pytest.skip("this system has no user namespaces")
-    desk.write("daemon.toml", "[security]\nauth = true")
+    mail = '[notify.me]\nemail = "me@example.org"\nuser = "me"\npassword_file = "smtp.password"'
+    desk.write("daemon.toml", f"[security]\nauth = true\n{mail}")
+    desk.write("smtp.password", "secret")
     del desk.environment["PENSTOCK_ENDPOINT"], desk.environment["PENSTOCK_STATE_DIR"]
     command = [
         *PENSTOCK,

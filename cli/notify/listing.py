@@ -1,0 +1,45 @@
+"""Reads the watches and the unsent notices, for `job notify --list`, `health`, `user delete` and the metrics."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import TYPE_CHECKING, Any
+
+from ...client.connection.operations import ask
+from ...client.types.job_ids import array_id
+from ...peers.errors import ProtocolError
+from ..common import output
+
+if TYPE_CHECKING:
+    from ...client import Client
+
+
+def pending(client: Client) -> list[dict[str, Any]] | None:
+    """Return a row for each unsent notice and each watch, or None if the broker is too old to list them."""
+    rows: list[dict[str, Any]] = []
+    page: dict[str, Any] = {"next": ""}
+    while page["next"] is not None:
+        try:
+            page = client._run(ask("notices", after=page["next"]))
+        except ProtocolError:
+            return None
+        rows += map(_row, page["items"])
+    return rows
+
+
+def _row(item: dict[str, Any]) -> dict[str, Any]:
+    about = array_id(item["queue"], item["jobs"]) if item.get("jobs") else item.get("queue") or item["subject"]
+    return {
+        "kind": "watch" if "queue" in item else "unsent", "about": about, "to": item["to"], "user": item.get("user"),
+        "since": output.time_of(item["since_ms"]), "problem": item["problem"], "key": item["key"],
+    }  # fmt: skip
+
+
+def problems(client: Client) -> list[str]:
+    """Return a line for each destination that does not get its notices."""
+    failing = [row for row in pending(client) or () if row["problem"]]
+    reasons = {row["to"]: row["problem"] for row in failing}
+    return [
+        f"Notices for {to}: {count:,} cannot be delivered: {reasons[to]} (penstock job notify --list)"
+        for to, count in Counter(row["to"] for row in failing).items()
+    ]
