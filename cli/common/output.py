@@ -35,6 +35,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 Row = Mapping[str, Any]
 CELL_MAX: Final = 60  # Table cells are truncated to this many characters, unless the terminal is wide.
+WRAPPED_MIN: Final = 30  # Spare columns are omitted before a cell is wrapped at fewer characters than this.
 ESCAPES: Final = "penstock-escapes"
 # The recursion limit. A value can be nested 1,024 levels deep, and each level takes several calls.
 CALLS_MAX: Final = 5_000
@@ -113,33 +114,35 @@ def warn(text: str, as_json: bool) -> None:
 
 
 def rows(
-    items: Iterable[Row], columns: Sequence[str], as_json: bool, title: str = "", shown: Sequence[str] | None = None
-) -> None:
+    items: Iterable[Row], columns: Sequence[str], as_json: bool, title: str = "", shown: Sequence[str] | None = None,
+    spare: Sequence[str] | None = None,
+) -> None:  # fmt: skip
     """Print items as a table on a terminal, as tab-separated lines without a header in a pipe, or as JSON lines.
 
-    `shown` selects the columns for a terminal if `columns` would be too wide.
+    `shown` selects the columns for a terminal if `columns` would be too wide. With `spare`, the table fits the
+    terminal: it omits empty columns and then the `spare` columns as far as necessary, and wraps long cells.
     """
     if as_json:
         for item in items:
             print_json(item)
     elif sys.stdout.isatty():
-        _table(items, shown or columns, title)
+        _table(items, shown or columns, title, spare)
     else:
         for item in items:
             print_line("\t".join(cell(item.get(column)) for column in columns))
 
 
-def section(title: str, items: Iterable[Row], columns: Sequence[str]) -> None:
+def section(title: str, items: Iterable[Row], columns: Sequence[str], spare: Sequence[str] | None = None) -> None:
     """Print a titled table on a terminal, or lines prefixed with the title in a pipe. Print nothing without items."""
     found = list(items)
     if found and sys.stdout.isatty():
-        _table(found, columns, title)
+        _table(found, columns, title, spare)
     else:
         for item in found:
             print_line("\t".join((title, *(cell(item.get(column)) for column in columns))))
 
 
-def one(item: Row, as_json: bool) -> None:
+def one(item: Row, as_json: bool, wraps: bool = False) -> None:
     """Print a dictionary with one line for each key and value. The keys of nested dictionaries are joined with dots."""
     if as_json:
         print_json(item)
@@ -151,7 +154,14 @@ def one(item: Row, as_json: bool) -> None:
     pairs = [(cell(key), value) for key, value in flat.items()]
     width = max((len(key) for key, _ in pairs), default=0) if sys.stdout.isatty() else 0
     for key, value in pairs:
-        print_line(f"{key:<{width}}  {cell(value)}" if width else f"{key}\t{cell(value)}")
+        line = f"{key:<{width}}  {cell(value)}" if width else f"{key}\t{cell(value)}"
+        if wraps and width:
+            from shutil import get_terminal_size  # Imported late to keep startup fast.
+            from textwrap import fill
+
+            room = max(get_terminal_size().columns, width + WRAPPED_MIN)
+            line = fill(visible(line), room, subsequent_indent=" " * (width + 2), break_on_hyphens=False)
+        print_line(line)
 
 
 def cell(value: Any) -> str:
@@ -233,24 +243,31 @@ def _flat(item: Row, prefix: str = "") -> Iterator[tuple[str, Any]]:
             yield prefix + key, value
 
 
-def _table(items: Iterable[Row], columns: Sequence[str], title: str) -> None:
+def _table(items: Iterable[Row], columns: Sequence[str], title: str, spare: Sequence[str] | None) -> None:
     from rich.console import Console
-    from rich.measure import Measurement
     from rich.table import Table
     from rich.text import Text
 
     console = Console()
     table = Table(title=title or None, title_justify="left", box=None, padding=(0, 2, 0, 0), pad_edge=False)
-    # Let a column grow wide enough for an address. Longer values are truncated, except in the `text` column, which
-    # holds explanations.
-    for column in columns:
-        width = None if column == "text" else max(CELL_MAX, console.width // 2)
-        table.add_column(_title(column, columns), no_wrap=True, overflow="ellipsis", max_width=width)
+    cells: dict[str, list[Text]] = {column: [] for column in columns}
     for item in items:
-        values = [_for_people(column, item.get(column)) for column in columns]
-        table.add_row(*(Text(f"{value:.6g}" if isinstance(value, float) else visible(cell(value))) for value in values))
-    # A table that is wider than the terminal keeps its width, and the terminal wraps its lines: no column is hidden.
-    width = Measurement.get(console, console.options.update(max_width=1 << 16), table).maximum
+        for column, texts in cells.items():
+            value = _for_people(column, item.get(column))
+            texts.append(Text(f"{value:.6g}" if isinstance(value, float) else visible(cell(value))))
+            if column != "text":  # That column holds explanations. Other columns are wide enough for an address.
+                texts[-1].truncate(max(CELL_MAX, console.width // 2), overflow="ellipsis")
+    widths = {name: max([len(_title(name, columns)), *(it.cell_len for it in texts)]) for name, texts in cells.items()}
+    if spare is not None:
+        for name in (*(name for name, texts in cells.items() if {it.plain for it in texts} == {"-"}), *spare):
+            if sum(min(width, WRAPPED_MIN) + 2 for width in widths.values()) - 2 > console.width:
+                widths.pop(name, None)
+    for name in widths:  # The first column stays on one line, because people copy ids from it.
+        table.add_column(_title(name, columns), no_wrap=spare is None or name == columns[0], overflow="fold")
+    for row in zip(*(cells[name] for name in widths), strict=True):
+        table.add_row(*row)
+    # Without `spare`, a wide table keeps its width, and the terminal wraps its lines: no column is hidden.
+    width = sum(widths.values()) + 2 * len(widths) if spare is None else 0
     options = console.options.update(width=max(console.width, width))
     for segments in console.render_lines(table, options, pad=False):
         line = Text.assemble(*((segment.text, segment.style or "") for segment in segments))

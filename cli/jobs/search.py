@@ -29,6 +29,7 @@ COLUMNS: Final = (
     "id", "status", "task", "submitted", "waited", "ran", "attempt", "submitter", "retried_as", "progress", "reason",
 )  # fmt: skip
 SORTED_COLUMNS: Final = (*COLUMNS[:6], "memory", "cpu", *COLUMNS[6:])
+SPARE: Final = ("submitter", "waited", "attempt", "submitted", "cpu")  # A narrow terminal omits these, in this order.
 
 # The most queues that one command searches. Each costs a request, and the broker must load it from disk.
 QUEUES_MAX: Final = 500
@@ -124,7 +125,7 @@ def list_jobs(
 
     Columns: id, status, task, submitted (time), waited (until a consumer took the job), ran, attempt, submitter,
     retried_as (the new job, if a dead job was retried), progress, reason (the latest error, or why the job ended).
-    --json adds the arguments if they are short.
+    --json adds the arguments if they are short. A narrow terminal omits some columns; `job show` has their values.
 
     --sort examines all matching jobs, lists those that have run, and adds the columns memory (the peak) and cpu.
 
@@ -159,7 +160,7 @@ def list_jobs(
                 if found <= limit:
                     yield _fields(row) if options.json else _cells(row, sort is not None)
 
-        output.rows(counted(), COLUMNS if sort is None else SORTED_COLUMNS, options.json)
+        output.rows(counted(), COLUMNS if sort is None else SORTED_COLUMNS, options.json, spare=SPARE)
     if found > limit:
         output.note(f"there are more jobs than these {limit}: list them with --limit, such as --limit {10 * limit}")
 

@@ -52,11 +52,11 @@ def show_job(job: Job, options: Options) -> None:
         return
     if sys.stdout.isatty() and details.runs and (run := details.runs[-1]).attempt == details.attempt:
         details = replace(details, started_ms=round(1000 * run.started_at))  # The broker hears of a start only later.
-    output.one(dict(_properties(details)), as_json=False)
+    output.one(dict(_properties(details)), as_json=False, wraps=True)
     if details.status == "cancelled" and job.wait(0) and job.outcome is not None:
         note_first_error(job.outcome, set())
-    output.section("history", _history(details), HISTORY_COLUMNS)
-    output.section("runs", _runs(details), READABLE_RUN_COLUMNS if sys.stdout.isatty() else RUN_COLUMNS)
+    output.section("history", _history(details), HISTORY_COLUMNS, spare=())
+    output.section("runs", _runs(details), READABLE_RUN_COLUMNS if sys.stdout.isatty() else RUN_COLUMNS, ["started"])
     earlier = details.dropped + len(details.lines[:-LINES])
     if earlier:
         output.note(f"{earlier} earlier lines: penstock job log {details.id}")
@@ -128,7 +128,8 @@ def _bar(fraction: float) -> str:
 def _history(details: JobDetails) -> Iterator[dict[str, Any]]:
     for step in details.history:
         what = step_word(step.what, step.attempt) if sys.stdout.isatty() else step.what
-        yield {**output.jsonable(step), "at": _local_time(step.at_ms), "what": what}
+        at = _local_time(step.at_ms)  # A terminal has no room for the year and the time zone, which are shown above.
+        yield {**output.jsonable(step), "at": at[5:23] if sys.stdout.isatty() else at, "what": what}
 
 
 def _runs(details: JobDetails) -> Iterator[dict[str, Any]]:

@@ -10,8 +10,10 @@ from typing import Any
 
 import pytest
 
+from penstock import task
 from penstock.cli.common import output
 from penstock.cli.local.processes import PENSTOCK
+from penstock.cli.main import run
 
 
 class Terminal(io.StringIO):
@@ -107,3 +109,25 @@ def test_no_line_ends_with_spaces_which_a_narrow_terminal_would_show_as_empty_li
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     assert not any(line.endswith(" ") for line in show(monkeypatch, name="a" * 39, a_long_title="no"))
+
+
+def test_jobs_fit_80_columns_and_a_new_queue_takes_one_line(broker: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    @task(queue="simulations", max_failures=2)
+    def simulate(path: str) -> None:
+        raise ValueError(f"there is nothing to simulate in {path}")
+
+    def lines(command: str) -> list[str]:
+        with monkeypatch.context() as patched:
+            patched.setattr(sys, "stdout", terminal := Terminal())
+            patched.setenv("COLUMNS", "80")
+            patched.setenv("TERM", "dumb")
+            assert run([*command.split(), "--endpoint", broker.endpoints[0]]) == 0
+        return terminal.getvalue().splitlines()
+
+    assert lines("queue create simulations") == ["created the queue simulations"]
+    simulate.enqueue("directory/" * 20)
+    broker.run_tasks("simulations", simulate, until_empty=True)
+    for command in ("job list", "job show simulations/0"):
+        shown = lines(command)
+        assert max(map(len, shown)) <= 80
+        assert {"simulations/0", "dead", "simulate", "ValueError:"} <= {*" ".join(shown).split()}
