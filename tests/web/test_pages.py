@@ -68,6 +68,16 @@ def test_the_overview_names_queues_with_dead_jobs(web: TestClient, shop: penstoc
     assert '<path class="in" d="M' in page(web, "/")
 
 
+def test_recent_job_arrays_count_their_dead_jobs(web: TestClient, client: penstock.Client) -> None:
+    client.submit_many("sweep", [{}] * 6, create=True)[5].cancel()
+    with client.consumer("sweep") as consumer:
+        for _ in range(5):
+            message = consumer.receive(timeout=60)
+            (message.reject("wrong") if message.offset < 2 else message.complete(1)).wait()
+    for path in ("/", "/queues/sweep"):
+        assert re.search(r"sweep/0-5 6 of 6, +2 dead, 1 cancelled", words(page(web, path)))
+
+
 def test_queues_are_filtered_by_name_and_state(web: TestClient, shop: penstock.Client) -> None:
     shop.create_queue("idle.one", exist_ok=True)
     assert "idle.one" in page(web, "/queues?match=idle")

@@ -17,7 +17,7 @@ from ...client.overview import QueueCounts
 from ...client.stats.reading import Period, read_periods
 from ...client.stats.summary import Summary
 from ...client.stats.timeline import Timeline
-from ...client.types.job_ids import Span, array_id
+from ...client.types.job_ids import Span, array_id, parse_array_id
 from ...peers.access import DEAD_SUFFIX
 from ...peers.errors import InvalidArgument, NotFound, PermissionDenied, ProtocolError
 from ...peers.queue_options import QUEUE
@@ -101,25 +101,44 @@ class Recent(NamedTuple):
     task: str | None
     submitter: str
     submitted_ms: int
+    failures: str = ""
 
 
 async def recent_studies(view: View, queues: Sequence[QueueCounts], limit: int) -> list[Recent]:
     """Return the newest studies of the queues that have the most unfinished jobs, or were used most."""
     used = (it for it in queues if it.kind == QUEUE and it.published and not it.name.endswith(DEAD_SUFFIX))
     chosen = nlargest(QUEUES_MAX, used, key=lambda it: (it.ready + it.leased, it.published))
-    found = await asyncio.gather(*(studies_in(view, it.name, limit) for it in chosen))
-    return nlargest(limit, (each for some in found for each in some), key=lambda each: each.submitted_ms)
+    found = await asyncio.gather(*(_arrays_in(view, it.name, limit) for it in chosen))
+    newest = nlargest(limit, (each for some in found for each in some), key=lambda each: each.submitted_ms)
+    return await asyncio.gather(*(_with_failures(view, each) for each in newest))
 
 
 async def studies_in(view: View, queue: str, limit: int) -> list[Recent]:
     """Return the newest studies of one queue, as far as the user may see them."""
+    return await asyncio.gather(*(_with_failures(view, each) for each in await _arrays_in(view, queue, limit)))
 
+
+async def _with_failures(view: View, array: Recent) -> Recent:
+    """Count the dead and cancelled jobs of an array. This takes one request, so that a page cannot load the broker."""
+    queue, ((first, count),) = parse_array_id(array.id)
+    with suppress(NotFound, PermissionDenied):
+        steps = partial(ask, "job_ranges", queue=queue, offset=first, count=count)
+        body = await view.sampler.shared(("failures", array.id), lambda: view.client._run(steps()))
+        counts = {status: sum(it[1] for it in body["ranges"] if it[2] == status) for status in ("dead", "cancelled")}
+        text = ", ".join(f"{number:,} {status}" for status, number in counts.items() if number)
+        if (seen := body["next"] - first) < count:
+            text = f"{text or 'none dead'} among the first {seen:,}"
+        return array._replace(failures=text)
+    return array
+
+
+async def _arrays_in(view: View, queue: str, limit: int) -> list[Recent]:
     # The queue may just have been deleted, and a broker older than 0.4.0 does not know the request.
     with suppress(NotFound, PermissionDenied, ProtocolError):
         if view.may("job_arrays", queue):
             steps = partial(ask, "job_arrays", queue=queue, limit=limit)
             body = await view.sampler.shared(("studies", queue, limit), lambda: view.client._run(steps()))
-            names = Recent._fields[1:]
+            names = Recent._fields[1:-1]
             return [Recent(array_id(queue, [(it["first"], it["count"])]), *map(it.get, names)) for it in body["arrays"]]
     return []
 
