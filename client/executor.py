@@ -161,8 +161,7 @@ class Executor(futures.Executor):
         version: str | None = None,
         **options: Unpack[JobOptions],
     ) -> None:
-        for name in NOT_HERE.keys() & {name for name, value in options.items() if value is not None}:
-            raise InvalidArgument(f"a Penstock executor has no {name}", NOT_HERE[name])
+        _refuse_process_options(endpoint, options)
         self._options: dict[str, Any] = {name: value for name, value in options.items() if name not in NOT_HERE}
         if initializer is not None and not callable(initializer):
             raise TypeError("initializer must be a callable")
@@ -771,6 +770,15 @@ class Executor(futures.Executor):
 
 def _forced(spec: JobSpec, is_forced: bool) -> JobSpec:
     return spec._replace(reuse=spec.reuse._replace(is_forced=True)) if is_forced and spec.reuse else spec
+
+
+def _refuse_process_options(endpoint: object, options: Mapping[str, object]) -> None:
+    """Raise InvalidArgument for the arguments of `ProcessPoolExecutor` that a shared pool cannot follow."""
+    if isinstance(endpoint, int):
+        hint = f'give an endpoint such as "tcp://127.0.0.1:7470", or write Executor.local(max_workers={endpoint})'
+        raise InvalidArgument(f"endpoint is {endpoint}", hint)
+    for name in NOT_HERE.keys() & {name for name, value in options.items() if value is not None}:
+        raise InvalidArgument(f"a Penstock executor has no {name}", NOT_HERE[name])
 
 
 def _patterns(files: Iterable[Any]) -> list[str]:

@@ -21,6 +21,7 @@ from .access import PUSH
 from .errors import InvalidArgument, shown
 from .kinds import Bytes, Integer, Kind, Milliseconds, Nullable, OneOf, QueueName, Rate
 from .limits import DELAY_MAX_MS, KEPT_ARGUMENTS_MAX, VALUE_MAX
+from .option_hints import use_instead
 from .units import duration_text
 
 QUEUE, TOPIC, TABLE = "queue", "topic", "table"
@@ -131,7 +132,10 @@ def pack_options(options: Mapping[str, Any]) -> dict[str, Any]:
     for name, given in options.items():
         option = BY_USER_NAME.get(name)
         if option is None:
-            raise InvalidArgument(f"there is no option {name!r}", f"options are {', '.join(BY_USER_NAME)}")
+            raise InvalidArgument(
+                f"there is no option {name!r}",
+                f"{use_instead(name, BY_USER_NAME)}options are {', '.join(BY_USER_NAME)}",
+            )
         packed[option.name] = option.kind.pack(given, name)
     return packed
 

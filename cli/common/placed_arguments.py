@@ -108,6 +108,9 @@ def option_hint(error: click.NoSuchOption) -> str:
     if error.option_name in VERBOSE:
         return f"--json prints all details, and `{error.ctx.command_path} --help` explains the command"
     same = [name for name, others in OTHER_OPTIONS.items() if error.option_name in others and name in known]
+    if not same and not error.possibilities and any(each.name == "arguments" for each in error.ctx.command.params):
+        example = f'{{"{error.option_name.lstrip("-")}": 3}}'
+        return f"give a task's arguments as JSON, such as '{example}', or see {error.ctx.command_path} --help"
     return f"use {' or '.join(same)} instead: see {error.ctx.command_path} --help" if same else ""
 
 

@@ -88,7 +88,7 @@ class Source(NamedTuple):
             return cls(**given, as_json=as_json)
         if name := next((name for name, value in given.items() if value), None):
             flag = "--type" if name == "types" else f"--{name.replace('_', '-')}"
-            raise InvalidArgument(f"{flag} is given without --from", "name a table, such as --from params.csv")
+            raise InvalidArgument(f"{flag} is given without --from", "name a spreadsheet, such as --from params.csv")
         return None
 
     def arguments(self, signature: Signature | None, labels: Sequence[str]) -> Iterator[Row]:

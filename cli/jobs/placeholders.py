@@ -69,7 +69,7 @@ def split_lists(
         return [*command], []
     for word, following in pairwise([*command[at:], LIST]):
         if word in (":::+", "::::+"):
-            raise InvalidArgument(f"{word} is not supported", "put the pairs into a table, and use --from FILE")
+            raise InvalidArgument(f"{word} is not supported", "put the pairs into a spreadsheet, and use --from FILE")
         if word in LISTS and following in LISTS:
             raise InvalidArgument(f"nothing follows {word}", "list the files: penstock job run -- gzip {} ::: *.txt")
         if word in LISTS:

@@ -123,7 +123,8 @@ def run(
     With `::: FILES` after the command, or with --each-line, one job is submitted for each file. As in GNU parallel, {}
     stands for the file, {.} for the file without its extension, {/} for its base name, {//} for its directory, {/.} for
     its base name without the extension, and {#} for the job's number. With --from, one job is submitted for each row of
-    a table, and {NAME} stands for the cell in the column NAME. A value is never split into words or read by a shell.
+    a spreadsheet, and {NAME} stands for the cell in the column NAME. A value is never split into words or read by a
+    shell.
 
     With --wait or --local, the whole outputs are printed one job after the other. The exit code is that of the first
     job that failed. With --local, a pipe on stdin is the list of files.

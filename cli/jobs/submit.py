@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import re
+import shlex
 import sys
 from array import array as Numbers  # Renamed because `array` is also the name of an option.
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -25,7 +26,7 @@ from ...peers.values import unpack
 from ..common import output
 from ..common.exit_codes import OK
 from ..common.flags import Decorated, Decorator, decorated, flag, given
-from ..common.json_text import parse_json
+from ..common.json_text import EXAMPLE, parse_json
 from ..common.message_flags import message_flags
 from ..common.once import once_option
 from ..common.options import DEMO_TASKS, Command, Options, complete_names, duration
@@ -156,7 +157,7 @@ def submit(
     each number. The number replaces "{index}" in ARGUMENTS, or else is added under the key `index`. The printed id,
     such as work/0-499, refers to the whole array.
 
-    With --from, one job is submitted for each row of a table, with an argument for each column. ARGUMENTS may add
+    With --from, one job is submitted for each row of a spreadsheet, with an argument for each column. ARGUMENTS may add
     arguments that all jobs share. An empty cell leaves its argument out. With --tasks, the task's annotations decide
     the types of the columns. If a cell is ambiguous, nothing is submitted.
 
@@ -173,7 +174,7 @@ def submit(
     """
     source = Source.take(values, options.json)
     if source is None and labels:
-        raise InvalidArgument("--label is given without --from", "name a table, such as --from params.csv")
+        raise InvalidArgument("--label is given without --from", "name a spreadsheet, such as --from params.csv")
     if source is not None and (array is not None or arguments == "-"):
         raise InvalidArgument("--from is given with --array or -", "give one of them")
     known = task_of(options, queue, tasks, task)
@@ -187,9 +188,10 @@ def submit(
             with output.counted(text_lines(sys.stdin.buffer), "lines") as texts:
                 _pack(_values(texts, lines), known, packed, lines)
         elif arguments is not None:
-            _pack([parse_json(arguments, "ARGUMENTS")], known, packed)
+            _pack([parse_json(arguments, "ARGUMENTS", _meant(queue, arguments) or EXAMPLE)], known, packed)
         else:
-            raise InvalidArgument("ARGUMENTS is missing", "give a JSON value, - for the lines of stdin, or --from FILE")
+            hint = _meant("QUEUE", queue) or "give a JSON value, - for the lines of stdin, or --from FILE"
+            raise InvalidArgument("ARGUMENTS is missing", hint)
         chosen = options_for(len(packed), **values) | labelled.as_labels()
         spec = spec_of(queue, task, known, chosen)
         if source is not None and known is not None and known._signature and known._signature.converts:
@@ -303,6 +305,16 @@ def _is_served_by_demo(options: Options) -> bool:
     return bool(pools) and all(DEMO_TASKS in pool.tasks.split() for pool in pools)
 
 
+def _meant(queue: str, word: str) -> str:
+    """Return a hint for a file name or for JSON that was typed in the wrong place, or ""."""
+    quoted = shlex.quote(word)
+    if word.lower().endswith((".csv", ".tsv", ".xlsx", ".jsonl")):
+        return f"to submit a job for each row, type `penstock job submit {queue} --from {quoted}`"
+    if word.endswith(".py"):
+        return f"submit to the queue of a task, or run the script with `penstock job run -- python {quoted}`"
+    return f"name the queue first: `penstock job submit QUEUE {quoted}`" if (queue, word[:1]) == ("QUEUE", "{") else ""
+
+
 def _rows(
     source: Source,
     shared: str | None,
@@ -320,7 +332,7 @@ def _rows(
         if labels:
             labelled.add(row.labels)
         if both := common.keys() & row.values.keys():
-            raise InvalidArgument(f"{min(both)!r} is both in ARGUMENTS and in the table", "remove one of them")
+            raise InvalidArgument(f"{min(both)!r} is both in ARGUMENTS and in the spreadsheet", "remove one of them")
         found = common | row.values
         if task is not None and task._signature is not None:
             try:

@@ -23,6 +23,7 @@ from ...peers.headers import (
 )
 from ...peers.job_needs import NEED_OPTIONS, pack_needs
 from ...peers.message_options import PROPERTIES
+from ...peers.option_hints import use_instead
 from ..types.checks import is_frame, several
 from ..types.headers import Header, one_header, with_own
 from ..types.job_ids import array_id
@@ -248,7 +249,8 @@ def properties_of(options: Mapping[str, Any], count: int) -> dict[str, Any]:
     """Return the arguments of the `append` request for `count` jobs with these options. Raises InvalidArgument."""
     others = {name: value for name, value in options.items() if name not in _OF_CLIENT}
     if unknown := [name for name in others if name not in PROPERTIES and name not in EACH]:
-        raise InvalidArgument(f"there is no option {unknown[0]!r}", f"options are {', '.join([*PROPERTIES, *OF_POOL])}")
+        hint = f"{use_instead(unknown[0], PROPERTIES)}options are {', '.join([*PROPERTIES, *OF_POOL])}"
+        raise InvalidArgument(f"there is no option {unknown[0]!r}", hint)
     if options.get("id") is not None:
         others["ids"] = [options["id"]]
     properties = pack_batch(others, count) if others else {}

@@ -285,8 +285,8 @@ def arguments_of(body: bytes) -> dict[str, Any]:
         raise InvalidArgument(f"the job's body is not valid msgpack: {error.message}") from error
     if type(value) is not dict or not _STRINGS.issuperset(map(type, value)):
         raise InvalidArgument(
-            f"the job's body is a {type(value).__name__}",
-            'a job is a dictionary of arguments, such as {"assets": [1, 2]}',
+            f"the job's arguments are not named: it has a value of type {type(value).__name__}",
+            'submit a dictionary of arguments with the names of the parameters, such as {"x": 3}',
         )
     return value
 

@@ -162,10 +162,11 @@ class Task(Generic[P, R]):
     if not TYPE_CHECKING:
 
         def __getattr__(self, name):
-            hint = ""
-            if name in ("delay", "apply_async"):
+            hint, own = "", vars(self).get("__name__", "task")
+            if name in ("map", "starmap", "chunks"):
+                hint = f": write {own}.submit_many(client, [{{...}}, ...]).results(), with a dictionary for each job"
+            elif name in ("delay", "apply_async"):
                 call = "enqueue(...)" if name == "delay" else "options(delay=...).enqueue(...)"
-                own = vars(self).get("__name__", "task")
                 hint = f": write {own}.{call}, or {own}.submit(client, ...)"
             raise AttributeError(f"a Penstock task has no attribute {name!r}{hint}")
 

@@ -14,6 +14,7 @@ from ...peers.errors import InvalidArgument, shown
 from ...peers.headers import SET_BY_CLIENTS, TASK
 from ...peers.job_needs import NEED_OPTIONS, pack_needs
 from ...peers.kinds import Name
+from ...peers.option_hints import use_instead
 from ...peers.queue_options import pack_options
 from .parameters import signature_of
 from .wrapper_code import is_generator
@@ -101,7 +102,7 @@ def _refuse_wrong_options(task: Any, job_options: Collection[str]) -> None:
     if unknown := task.job_options.keys() - job_options:
         raise InvalidArgument(
             f"task {task.name!r} has unknown options: {', '.join(sorted(unknown))}",
-            f"the options for jobs are {', '.join(job_options)}",
+            f"{use_instead(min(unknown), job_options)}the options for jobs are {', '.join(job_options)}",
         )
     for name, value in task.job_options.items():
         try:

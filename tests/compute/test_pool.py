@@ -192,7 +192,7 @@ def test_a_job_that_always_ends_the_mpi_ranks_runs_as_often_as_it_may_fail(clien
 def test_arguments_that_are_wrong_die_at_once(client: Client, spawn: Spawn) -> None:
     spawn(mpi=False)
     assert "n is 'x'" in str(error_of(client.submit("work", {"n": "x"}, task="square")))
-    assert "a job is a dictionary of arguments" in str(error_of(client.submit("work", [1, 2], task="square")))
+    assert "submit a dictionary of arguments" in str(error_of(client.submit("work", [1, 2], task="square")))
 
 
 def test_jobs_of_tasks_that_the_pool_lacks_are_left_to_others(client: Client, spawn: Spawn) -> None:
