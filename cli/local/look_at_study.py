@@ -35,7 +35,8 @@ def shown_study(study: Path) -> Iterator[Shown]:
     """
     with ExitStack() as stack:
         directory = Path(stack.enter_context(TemporaryDirectory(prefix="penstock-look-")))
-        if endpoint := _on_this_host(study) or _relayed(study, directory, stack):
+        # The broker of a program that was just killed still answers, but is about to exit.
+        if endpoint := (user_of(study) and _on_this_host(study)) or _relayed(study, directory, stack):
             yield Shown(endpoint, None)
             return
         if (user := user_of(study)) is not None and user[1] != socket.gethostname():

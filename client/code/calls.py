@@ -42,6 +42,7 @@ from .constants import constants_of
 from .modules import Sources
 from .program import Program, Wishes, may_take_code
 from .shared_values import SharedValues
+from .state.ranks import check_mpi_call
 from .state.sending import StateSender
 from .surroundings import warn_of_unsent_variables
 
@@ -113,6 +114,7 @@ class CallMaker:
         self._ask_s = self._variables_s = 0.0
         self._has_warned = False
         self.latest_roots: Mapping[object, Any] = {}  # the functions and classes that the latest call has sent
+        self._checked: Mapping[object, Any] = {}  # the same for the latest MPI call
         self.state = StateSender(self._keep, self._wishes.sends_state, self._wishes.inherited)
         # The findings of the latest call, the time until which its header may be used again, and that header.
         self._of_map: tuple[object, float, Mapping[str, str]] = None, 0.0, NO_HEADER
@@ -157,6 +159,11 @@ class CallMaker:
                     if header:
                         inner = getattr(function, "func", function)
                         self.state.update({id(inner): inner})
+                if spec.uses_mpi and spec.options.get("ranks") != 1:
+                    roots = {**self.latest_roots, **(prepared.findings.roots if prepared else {})}
+                    if roots.keys() != self._checked.keys():
+                        check_mpi_call(roots.values())
+                        self._checked = roots
             except BaseException:
                 self.release(used)
                 raise

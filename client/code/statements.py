@@ -216,8 +216,13 @@ def _cells() -> list[str]:
     return cells if type(cells) is list else []
 
 
+def script_texts() -> list[Any]:
+    """Return the source of each cell of the notebook, or of the script."""
+    return _cells() or [main.text if (main := script()) else ""]
+
+
 def _all_facts() -> list[_Facts]:
-    return [*map(_facts, _cells())] or [_facts(main.text if (main := script()) else "")]
+    return [*map(_facts, script_texts())]
 
 
 def _current_line() -> int:

@@ -11,6 +11,7 @@ from typing import Any, Final
 from ...peers.errors import InvalidArgument
 from ...peers.values import pack
 
+PARTS_MAX: Final = 100
 OF_SAVE: Final = (
     "the ranks pass different values to `save`, but only the first rank's is stored, and all ranks continue from it. "
     "Save `comm.gather(state)`, and let each rank take its part of `saved`."
@@ -23,11 +24,18 @@ OF_STEP: Final = (
 
 def warn_if_different(comm: Any, step: str, value: Any) -> bool:
     """Compare a state, or the `partial` of a step, with the first rank's. All ranks must call this together."""
-    digests = comm.allgather([_digest(each) for each in (_given_to(value, comm) if step else [value])])
+    digests = comm.allgather([_digest(each) for each in (_given_to(value, comm) if step else _parts(value))])
     differ = any(own not in (None, first) for each in digests for own, first in zip(each, digests[0], strict=False))
     if differ and comm.Get_rank() == 0:
         sys.stderr.write(f"penstock: {OF_STEP.format(step) if step else OF_SAVE}\n")
     return differ
+
+
+def _parts(state: Any) -> list[Any]:
+    """Split a state, because a gathered part of it is None on all ranks but the first."""
+    if type(state) is dict and len(state) < PARTS_MAX:
+        return [[*state], *state.values()]
+    return [len(state), *state] if type(state) in (tuple, list) and len(state) < PARTS_MAX else [state]
 
 
 def _given_to(call: partial[Any], comm: Any) -> list[Any]:

@@ -84,8 +84,8 @@ def test_statistics_count_the_saved_part_of_an_interrupted_call_as_useful(desk):
             import os, time, penstock
 
             def work(saves):
-                if not os.path.exists("failed"):
-                    open("failed", "w").close()
+                if not os.path.exists("failed-{saves}"):
+                    open("failed-{saves}", "w").close()
                     time.sleep(2.5)
                     if saves:
                         penstock.current_job().save("all but the end")

@@ -220,3 +220,56 @@ def test_a_checkpoint_is_dropped_if_a_file_that_another_rank_has_read_has_change
         text and desk.write("k.txt", text)
         printed += desk.run(sys.executable, desk.write("checkpoints.py", script)).stdout.split()
     assert printed == ["interrupted", "interrupted", "newer"]
+
+
+GRID = """
+from mpi4py import MPI
+
+comm, SCALE, mine = MPI.COMM_WORLD, 1, []
+rank, size = comm.rank, comm.size
+if rank == 0:
+    role = "root"
+else:
+    role = "worker"
+for item in range(rank, 6, size):
+    mine.append(item)
+
+def own(): return comm.Get_rank()
+def start():
+    global started
+    started = own()
+
+class Domain:
+    width = 12 // size
+    def __init__(self): self.place = own()
+
+start()
+domain, total, options = Domain(), comm.allreduce(1), {"rank": own()}
+
+def report(): return comm.gather([SCALE * rank, size, role, mine, started, domain.place, Domain.width, total, options])
+"""
+
+
+def test_each_rank_keeps_what_a_module_derives_from_its_communicator(desk):
+    desk.write("grid.py", GRID)
+    plain = "import grid; grid.SCALE = 3; (it := grid.report()) and print(it)"
+    control = desk.run(Path(sys.executable).with_name("mpiexec"), "-n", "2", sys.executable, "-c", plain)
+    done = desk.python("""
+        import sys, grid, numpy, penstock, pytest
+        from grid import comm, size
+
+        grid.SCALE, rank, generator = 3, comm.Get_rank(), numpy.random.default_rng()
+        with penstock.Executor.local(max_workers=2) as executor:
+            wide = executor.options(ranks=2)
+            print(wide.submit(grid.report).result())
+            assert wide.submit(lambda: comm.allreduce(grid.rank)).result() == 1
+            wide.submit(lambda: penstock.current_job().save((1, comm.gather(comm.rank)))).result()
+            for name, function in ("rank", lambda: rank), ("size", lambda: size):
+                with pytest.raises(penstock.InvalidArgument, match=f"the script computes {name} with MPI"):
+                    wide.submit(function).result()
+            print("so far", file=sys.stderr)
+            wide.submit(lambda: generator.random()).result()
+    """)
+    assert done.stdout == control.stdout
+    assert done.stderr.startswith("so far")
+    assert "seed them inside the function" in done.stderr

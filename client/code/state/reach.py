@@ -74,6 +74,7 @@ class Reach:
         self.values: dict[Key, Contents] = {}
         self.names: set[str] = set()
         self.written: set[str] = set()
+        self.of_script: set[str] = set()  # the globals of the script that the reached code reads and does not assign
         self.libraries: set[str] = set()  # the top-level packages that the reached code uses, apart from the user's
         self.remembering: list[FunctionType] = []  # the functions that keep something from one call to the next
         self.subclasses: list[type] = []
@@ -148,6 +149,7 @@ class Reach:
             known = namespace.keys() | assignments_in(module).names
             self._waiting += [(module, name) for name in sorted(names & known) if not name.startswith("__")]
         else:  # The function travels with its globals, so only the code among them has to be followed.
+            self.of_script |= uses.globals - uses.rebound if module == "__main__" else set()
             found = [namespace.get(name) for name in sorted(uses.globals)]
             found += [it.py_func for it in found if type(it).__name__ == "CPUDispatcher"]  # type: ignore[union-attr]
             self._waiting += [it for it in found if issubclass(type(it), (type, ModuleType, FunctionType, CACHE))]

@@ -33,10 +33,17 @@ class _Value(NamedTuple):
     is_replaced: bool = False
     is_seeded: bool = False
     is_cache: bool = False
+    is_of_rank: bool = False
 
 
 class _Unfilled(Exception):
     """A value has a part that cannot travel, and for which the worker has no counterpart."""
+
+
+def _is_on_ranks() -> bool:
+    """Return whether this process is one of several MPI ranks."""
+    mpi = sys.modules.get("mpi4py.MPI")
+    return mpi is not None and mpi.Is_initialized() and not mpi.Is_finalized() and mpi.COMM_WORLD.Get_size() > 1
 
 
 def read_description(data: Any) -> dict[str, Any]:
@@ -94,6 +101,7 @@ class Receiver:
     def take(self, described: Mapping[str, Any]) -> None:
         self._take_surroundings(described)
         values = {each[0]: _Value(*each) for each in described["values"]}
+        values = {key: it for key, it in values.items() if not (it.is_of_rank and _is_on_ranks())}
         new = {key: it for key, it in values.items() if self._taken.get(key) != it.digest}
         self._take_changes([it for it in described["changes"] if it[0] == "call" and it[2][0].startswith("django")])
         for name in (*described["modules"], *described["plugins"]):

@@ -26,6 +26,7 @@ from ..statements import (
     Key,
     assigned_keys,
     called_keys,
+    has_identity,
     imported_modules,
     seeds_at_top_level,
     setter_calls,
@@ -33,6 +34,7 @@ from ..statements import (
 )
 from .contents import ABSENT, WATCHED_MAX, Contents, drivers, homes_in, is_generator, is_importable, is_own_module
 from .libraries import CALL, SETTING, VALUE, Change, changes, is_covered
+from .ranks import is_of_rank
 from .reach import Reach, assignments_in, reach_of, uses_of
 from .settings import NOT_REPEATED, SETTINGS, current_settings
 
@@ -200,7 +202,7 @@ class StateSender:
                 "or write Executor(state=True) if the pool's users may see them"
             )
         keys = [it for it in reach.values if is_own_module(it[0]) and it[-1] not in reach.written]
-        keys = [it for it in keys if it in assigned or not _varies(it)]
+        keys = [it for it in keys if it in assigned or not (_varies(it) or is_of_rank(it))]
         values = [[key, reach.values[key].result[:SHORT]] for key in keys]
         libraries = _with_implied(reach)
         configured = {key[0].partition(".")[0] for key in (*assigned_keys(), *(key for key, _ in setter_calls()))}
@@ -221,6 +223,7 @@ class StateSender:
                 is_seeded = key[0].partition(".")[0] in seeded and any(map(is_generator, contents.kept.values()))
                 is_cache = key[-1] in reach.written
                 flags = [key in assigned and is_own_module(key[0]), is_seeded, is_cache]
+                flags.append(is_of_rank(key) and (has_identity(contents.value) or key not in assigned_keys()))
                 version = self._version(key, contents) if is_assigned and not is_cache else b""
                 place = self._pickle((key, version), contents)
                 values.append([key, contents.result + version, place, [*contents.references.values()], *flags])

@@ -1,0 +1,146 @@
+"""Finds the globals that differ between MPI ranks, because a module or the script derives them from a communicator.
+
+The program is a world of one rank, so its values would be wrong in an MPI call. A rank imports a module and keeps its
+own values. No rank runs the script, so a call that reads such a global of the script is refused.
+"""
+
+from __future__ import annotations
+
+import ast
+import sys
+from collections.abc import Iterable
+from contextlib import suppress
+from logging import Logger
+from types import FunctionType, ModuleType
+from typing import Any
+
+from ....peers.errors import InvalidArgument
+from ...jobs.support import warn_once
+from ..modules import sources_of
+from ..statements import (
+    Key,
+    assigned_keys,
+    called_keys,
+    dotted,
+    has_identity,
+    pairs_in,
+    script_texts,
+    seeds_at_top_level,
+    value_at,
+)
+from .contents import is_generator, is_own_module
+from .reach import Reach, uses_of
+
+_OF_TASKS = ("options",), ("submit",), ("submit_many",), ("enqueue",)  # These methods do not call their function.
+_known: dict[object, _Derived] = {}
+
+
+class _Derived:
+    """The `values` of one module that depend on the rank, and the `functions` and classes whose results may."""
+
+    def __init__(self, module: str) -> None:
+        self._module, self.values, self.functions = module, set[Key](), set[str]()
+
+    def read(self, statements: Iterable[ast.AST], is_derived: bool = False, owner: Key = ()) -> None:
+        """Follow some statements. `is_derived` says that only some ranks run them, and `owner` names their class."""
+        for node in statements:
+            match node:
+                case ast.FunctionDef() | ast.ClassDef() if self._depends(node):
+                    self.functions.add(node.name)
+                    before = {*self.values}
+                    self.read(node.body, False, (*owner, node.name) if isinstance(node, ast.ClassDef) else ())
+                    if isinstance(node, ast.FunctionDef):
+                        shared = (it.names for it in ast.walk(node) if isinstance(it, ast.Global))
+                        self.values &= before | {(name,) for names in shared for name in names}
+                case ast.ImportFrom(name, aliases, level):
+                    parents = str(value_at((self._module, "__package__"))).rsplit(".", level - 1)[:1] if level else []
+                    other = _derived(".".join([*parents, *filter(None, [name])]))
+                    every = {it: it for it in (*other.functions, *(key[0] for key in other.values))}
+                    names = every if aliases[0].name == "*" else {it.name: it.asname or it.name for it in aliases}
+                    self.values |= {(names[key[0]], *key[1:]) for key in other.values if key[0] in names}
+                    self.functions |= {names[it] for it in other.functions & names.keys()}
+                case ast.Assign(targets, value):
+                    for target, own in (pair for each in targets for pair in pairs_in(each, value)):
+                        self._store(target, owner, is_derived or self._depends(own))
+                case ast.AugAssign(target, _, value) | ast.AnnAssign(target, _, ast.expr() as value):
+                    self._store(target, owner, is_derived or self._depends(value))
+                case ast.Expr(ast.Call(ast.Attribute(target, method), arguments)):
+                    self._store(target, owner, is_derived or self._depends(node))
+                    for each in arguments if method[0].isupper() else ():  # `Bcast` and the like fill their buffers.
+                        self._store(each, owner, self._depends(target))
+                case (
+                    ast.If(test)
+                    | ast.While(test)
+                    | ast.For(_, test)
+                    | ast.Match(test)
+                    | ast.With([ast.withitem(test), *_])
+                ):
+                    self.read(ast.iter_child_nodes(node), is_derived or self._depends(test), owner)
+                case ast.Try() | ast.ExceptHandler() | ast.match_case():
+                    self.read(ast.iter_child_nodes(node), is_derived, owner)
+
+    def _store(self, target: ast.expr, owner: Key, is_derived: bool) -> None:
+        match target:
+            case ast.Name(name) if is_derived and not isinstance(value_at((self._module, name)), ModuleType | Logger):
+                self.values.add((*owner, name))
+            case ast.Tuple(items) | ast.List(items):
+                for each in items:
+                    self._store(each, owner, is_derived)
+            case ast.Attribute(inner) | ast.Subscript(inner) | ast.Starred(inner):
+                self._store(inner, owner, is_derived)
+
+    def _depends(self, node: ast.AST) -> bool:
+        for each in ast.walk(node):
+            names, module = dotted(each.func if isinstance(each, ast.Call) else each), self._module
+            while len(names) > 1 and isinstance(inner := value_at((module, names[0])), ModuleType):
+                names, module = names[1:], inner.__name__
+            if names:
+                home = self if module == self._module else _derived(module)
+                if "COMM_WORLD" in names or _is_communicator(value_at((module, names[0]))) or names in home.values:
+                    return True
+                if isinstance(each, ast.Call) and names[0] in home.functions and names[1:2] not in _OF_TASKS:
+                    return True
+        return False
+
+
+def _is_communicator(value: object) -> bool:
+    return type(value).__module__ == "mpi4py.MPI" and hasattr(value, "Get_rank")
+
+
+def _derived(module: str) -> _Derived:
+    loaded = sys.modules.get(module)
+    mark = module, id(getattr(loaded, "__spec__", None)), len(script_texts())
+    if mark not in _known:
+        found = _known[mark] = _Derived(module)  # Modules may import each other.
+        own = sources_of({module: loaded}).values() if loaded is not None and is_own_module(module) else ()
+        # The second pass finds the functions that use a later definition.
+        for text in 2 * (script_texts() if module == "__main__" else [source.text for source in own]):
+            with suppress(SyntaxError, ValueError):
+                found.read(ast.parse(text).body)
+    return _known[mark]
+
+
+def is_of_rank(key: Key) -> bool:
+    """Return whether a global or a class attribute would have another value on another MPI rank."""
+    return "mpi4py.MPI" in sys.modules and key[1:] in _derived(key[0]).values
+
+
+def check_mpi_call(roots: Iterable[Any]) -> None:
+    """Raise InvalidArgument or warn if a call would see other values on its ranks than under `mpiexec`."""
+    reach = Reach([it[:2] if type(it) is tuple else it for it in roots], (), is_rough=True)
+    read: set[Key] = {("__main__", name) for name in reach.of_script}
+    for key in sorted(filter(is_of_rank, read | {(*key, name) for key in read for name in reach.names})):
+        if not _is_communicator(value_at(key)):
+            raise InvalidArgument(
+                f"the script computes {'.'.join(key[1:])} with MPI, but the ranks of a call do not run the script",
+                "compute it inside the function, as in `rank = MPI.COMM_WORLD.rank`, or move both into a module",
+            )
+    changed = {key[:2] for key in (*assigned_keys(), *called_keys()) if has_identity(value_at(key[:2]))}
+    for function in (it for it in map(value_at, called_keys()) if type(it) is FunctionType):
+        changed |= {(function.__module__, name) for name in uses_of(function.__code__).written}
+    for key in filter(is_of_rank, changed & reach.values.keys()):
+        if not _is_communicator(value_at(key)):
+            warn_once(f"each MPI rank has its own {'.'.join(key)}, without the script's changes: make them in the call")
+    is_seeded = seeds_at_top_level() and reach.names & {"random", "torch"} and not reach.names & {"seed", "manual_seed"}
+    if is_seeded or any(is_generator(value_at(key)) for key in read):
+        warn_once("MPI ranks do not repeat how the script seeds its random numbers: seed them inside the function")
