@@ -39,11 +39,10 @@ from .connection.operations import describe
 from .connection.steps import Deadline
 from .factory import connect
 from .jobs import namesakes
-from .jobs.context import with_context
 from .jobs.functions import FUNCTIONS_QUEUE
 from .jobs.futures import Begun, FutureReader, JobFuture, as_future
 from .jobs.inputs import Handle, check_broker, contains, with_references
-from .jobs.spec import Arguments, JobSpec, Reuse, is_task, spec_for, warn_of_partial
+from .jobs.spec import Arguments, JobSpec, Reuse, is_task, spec_for, warn_of_partial, with_context
 from .jobs.submit import with_queue
 from .jobs.support import EXECUTOR, LOCAL, warn_once
 from .reuse.options import NO_REUSE, check_version, keeping, reuse_ms_of

@@ -507,7 +507,7 @@ OPERATIONS = {
     ),
     "restore_other": _counted(
         ADMINS, queue=Optional(NAME), tasks=_stored(task=Text(), properties=MAP),
-        watch=Optional(Row(user=USER, fields=MAP)), notice=Optional(Row(id=Text(300, 1), value=BIN)),
+        watch=Optional(Row(user=USER, fields=MAP)), notice=Optional(Row(key=RowKey(), value=BIN)),
         pool=Optional(Row(
             session=SESSION, owner=Text(), name=Text(), host=Text(), pid=COUNT,
             queues=ListOf(OTHER_NAME, limits.SOURCES_MAX), ranks=COUNT, began_ms=MOMENT, ended_ms=MOMENT,

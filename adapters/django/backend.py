@@ -19,8 +19,7 @@ from django.core.exceptions import ImproperlyConfigured
 
 from ...client import default_client
 from ...client.connection.operations import job_message
-from ...client.jobs.context import with_context
-from ...client.jobs.spec import JobSpec
+from ...client.jobs.spec import JobSpec, with_context
 from ...client.large.stubs import saved_whole, whole
 from ...client.types.job_ids import parse_id
 from ...compute.tasks.current_job import current_job, mark_returned, running_call

@@ -13,8 +13,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, connections, router
 from django.utils import timezone
 
-from ...client.jobs.context import with_context
-from ...client.jobs.spec import JobSpec, ids_of_parents, job_for
+from ...client.jobs.spec import JobSpec, ids_of_parents, job_for, with_context
 from ...client.jobs.submit import REPLACE, if_exists_of
 from ...client.jobs.support import OUTBOX
 from ...client.process_client import defaults

@@ -24,7 +24,7 @@ from ...peers.errors import NotFound
 from ...peers.headers import RESERVED, SET_BY_CLIENTS
 from ...peers.large_values import PART_BYTES
 from ...peers.limits import MOMENT_MAX_MS, RANGES_MAX
-from ...peers.notices import NOTICES, OUTBOX, WATCHES
+from ...peers.notices import NOTICES, OUTBOX, TRIED, WATCHES
 from ...peers.queue_options import OPTIONS, QUEUE, TABLE, options_of
 from ...peers.raft.core import Timing
 from ...peers.raft.messages import Members
@@ -170,10 +170,13 @@ class Reader:
 
     def _notices(self, names: Mapping[int, str]) -> Iterator[Record]:
         """Yield the watches and the unsent notices, oldest first."""
-        table = self.state.tables.get(NOTICES)
-        for key, row in sorted(table.scan("", "") if table is not None else (), key=lambda it: it[1].created):
+        if (table := self.state.tables.get(NOTICES)) is None:
+            return
+        for key, row in sorted(table.scan("", ""), key=lambda it: it[1].created):
             if key.startswith(OUTBOX):
-                yield {"notice": key.removeprefix(OUTBOX), "body": row.value}
+                if (tried := table.stored(other := TRIED + key.removeprefix(OUTBOX))) is not None:
+                    yield {"notice": other, "body": tried.value}  # It says which recipients already have the notice.
+                yield {"notice": key, "body": row.value}
             elif key.startswith(WATCHES) and (fields := unpack(row.value)).pop("id") in names:
                 queue, owner = self.state.queues[fields.pop("queue")], key.split("/")[1]
                 if "dead" in fields:  # The new queue counts its dead jobs from 0.

@@ -16,7 +16,6 @@ from ...peers.job_status import JobStatus
 from ...peers.kinds import Integer, Text
 from ...peers.limits import DIGESTS_MAX, PARENTS_MAX
 from ...peers.message_options import OF_TASKS
-from ...peers.notices import OUTBOX
 from ...peers.operations import OPERATIONS
 from ...peers.reuse import SAVED_VALUES
 from ...peers.version import RESULTS_PROTOCOL, TASKS_PROTOCOL
@@ -150,7 +149,7 @@ def _restore_other(args: Args, payload: bytes | None, bounds: Bounds) -> Proposa
     if len(given) != 1 or ("queue" in args) != (given[0] in ("tasks", "watch")):
         raise InvalidArgument("the arguments do not go together", "give notice, pool, or queue with tasks or watch")
     if "notice" in args:
-        return Proposal(cmd.SetWatch(OUTBOX + args["notice"][0], True), pack_payload([args["notice"][1]]))
+        return Proposal(cmd.SetWatch(args["notice"][0], True), pack_payload([args["notice"][1]]))
     if "pool" in args:
         *period, defaults = args["pool"]
         by_id = tuple([(job_queue(state, name).id, task) for name, task in defaults])

@@ -33,6 +33,7 @@ from ...peers.users.addresses import ADDRESS_FILE, LOGIN_FILE
 from ..common import output
 from ..common.exit_codes import FAILED, OK, Refused
 from ..common.options import DEFAULT_ENDPOINT, DEMO_TASKS, TASKS_HELP, Command, Options
+from ..local.first_process import leave_process_one
 from ..local.node_folder import node_token
 from ..local.processes import (
     allow_option,
@@ -183,7 +184,6 @@ def up(
     from ...client.jobs.functions import FUNCTIONS_QUEUE
     from ...client.login.coming_daemon import starts_after
     from ...compute.pool.config import PoolConfig
-    from ..local.first_process import leave_process_one
     from ..local.supervisor import refuse_second
 
     leave_process_one()

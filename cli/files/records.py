@@ -21,6 +21,7 @@ from ...peers.access import ADMIN
 from ...peers.errors import AlreadyExists, InvalidArgument, PenstockError, PermissionDenied, shown
 from ...peers.kinds import Name
 from ...peers.limits import ARRAY_RANGES_MAX, RESTORED_MAX
+from ...peers.notices import OUTBOX
 from ...peers.operations import OPERATIONS
 from ...peers.queue_options import BY_USER, QUEUE, TABLE, TOPIC, check_options
 from ...peers.version import PROTOCOLS, RESULTS_PROTOCOL
@@ -300,7 +301,7 @@ class Importer:
                 args = {"queue": record["queue"], "tasks": [[task, record["options"]]]}
             case {"notice": id}:
                 args = {"notice": [id, body_of(record)]}
-                self._counts["notices"] += 1
+                self._counts["notices"] += id.startswith(OUTBOX)
             case {"watch": queue, "user": user, **fields}:
                 args = {"queue": queue, "watch": [user, fields]}
                 self._counts["watches"] += 1

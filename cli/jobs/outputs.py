@@ -39,7 +39,8 @@ class Outputs:
 
     def print_finished(self) -> None:
         """Print the next outputs as far as their jobs have finished, unless that was checked just now."""
-        if (started_s := time.monotonic()) >= self._next_s:
+        is_shown = sys.stdout.isatty() and sys.stderr.isatty()  # Output would be mixed up with the progress display.
+        if not is_shown and (started_s := time.monotonic()) >= self._next_s:
             ranges = self._next(AHEAD_MAX).ranges()
             count = sum(count for _, count, _ in takewhile(lambda it: it[2] not in UNFINISHED, ranges))
             for outcome in outcomes_of(self._next(count)):

@@ -11,6 +11,7 @@ import stat
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -144,9 +145,7 @@ def run(
     if workers is not None and not local:
         raise InvalidArgument("-j is given without --local", "a pool runs as many commands at once as it has --ranks")
 
-    def warn(text: str) -> None:
-        output.warn(text, options.json)
-
+    warn = partial(output.warn, as_json=options.json)
     template, lists = [*command], list[list[str]]()
     if (array, source) == (None, None):
         template, lists = _lists(command, each_line, null, local, warn)
@@ -181,9 +180,8 @@ def run(
             watch_submitted(client, jobs.id, notify)
             note_retention(client, jobs, options)
             outputs = Outputs(client, jobs, options.json)
-            if wait:  # On a terminal, output would be mixed up with the progress display.
-                is_shown = sys.stdout.isatty() and sys.stderr.isatty()
-                wait_for_submitted(client, jobs, options, None if is_shown else outputs.print_finished)
+            if wait:
+                wait_for_submitted(client, jobs, options, outputs.print_finished)
             if meant is not None and (warning := _other_executable(client, jobs, command[0], meant, wait)):
                 warn(warning)
             if wait:

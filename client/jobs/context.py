@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 import operator
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
@@ -17,8 +17,6 @@ from .support import warn_once
 
 if TYPE_CHECKING:
     from uuid import UUID
-
-    from .spec import JobSpec
 
 F = TypeVar("F", bound=Callable[["NewJob"], object])
 
@@ -80,22 +78,18 @@ def on_enqueue(function: F) -> F:
     return function
 
 
-def with_context(spec: JobSpec) -> JobSpec:
-    """Run the hooks for some jobs, unless they have run already. Raises InvalidArgument, or what a hook raises."""
-    if not hooks or spec.has_context:
-        return spec
-    given, tenant = one_header(spec.options.get("headers"), None) or {}, spec.options.get("tenant")
-    task = getattr(spec.source, "module_path", None) or getattr(spec.source, "name", spec.task)
-    job = NewJob(spec.queue, task, {**given}, tenant)
+def run_hooks(queue: str, task: str | None, options: Mapping[str, Any]) -> tuple[Mapping[str, Any], dict[str, Any]]:
+    """Return the options of some jobs, and the headers to add. Raises InvalidArgument, or what a hook raises."""
+    given, tenant = one_header(options.get("headers"), None) or {}, options.get("tenant")
+    job = NewJob(queue, task, {**given}, tenant)
     for hook in hooks:
         call_hook(partial(hook, job))
     added = {name: value for name, value in (one_header(job.headers, None) or {}).items() if name not in given}
-    options = spec.options
     if (tenant := job.tenant if tenant is None else tenant) is not None:
         added[OWN_TENANT] = tenant = PROPERTIES["tenant"].of_one.pack(tenant, "tenant")
         options = {**options, "tenant": tenant}
         ids = options["ids"][:1] if isinstance(options.get("ids"), list | tuple) else ()
         for id in map(str, filter(None, [options.get("id"), options.get("once"), *ids])):
             if str(tenant) not in id and not RANDOM.search(id):
-                warn_once(f"all tenants share the ids of {task or spec.queue}, so put the tenant into `id` and `once`")
-    return spec._replace(options=options, headers={**added, **spec.headers}, has_context=True)
+                warn_once(f"all tenants share the ids of {task or queue}, so put the tenant into `id` and `once`")
+    return options, added

@@ -20,9 +20,8 @@ from ..large.stubs import with_stubs
 from ..types.headers import Header
 from ..types.info import ScheduleInfo
 from ..types.message_options import PoolOptions, RepeatableOptions
-from .context import with_context
 from .job import BaseJob, Job
-from .spec import TaskLike, is_task, job_for
+from .spec import TaskLike, is_task, job_for, with_context
 from .submit import with_queue
 from .support import SCHEDULE
 

@@ -28,7 +28,7 @@ from ..types.checks import is_frame, several
 from ..types.headers import Header, one_header, with_own
 from ..types.job_ids import array_id
 from ..types.message_options import EACH, pack_after, pack_batch
-from .context import hooks, with_context
+from .context import hooks, run_hooks
 from .inputs import Handle, Inputs, Source, contains, with_references
 from .support import ARRAY, CALL, JOB, OUTBOX, SCHEDULE, check_support, warn_once
 
@@ -225,6 +225,15 @@ def spec_for(
         check_support(destination, [*spec.features, *given], str(spec))
     # Executors run the hooks for each call. Transactions and schedules run them unless they send a plain message.
     return with_context(spec) if hooks and destination in (JOB, CALL, ARRAY, OUTBOX) else spec
+
+
+def with_context(spec: JobSpec) -> JobSpec:
+    """Run the `on_enqueue` hooks for some jobs, unless they have run already."""
+    if not hooks or spec.has_context:
+        return spec
+    task = getattr(spec.source, "module_path", None) or getattr(spec.source, "name", spec.task)
+    options, added = run_hooks(spec.queue, task, spec.options)
+    return spec._replace(options=options, headers={**added, **spec.headers}, has_context=True)
 
 
 def job_for(destination: str, queue: Any, args: Any, task: Any, options: Mapping[str, Any]) -> tuple[JobSpec, bytes]:

@@ -24,9 +24,8 @@ from ..connection.operations import describe
 from ..connection.steps import Steps, Wait
 from ..connection.sync_methods import SyncMethods
 from ..connection.traced_steps import Pack, traced
-from ..jobs.context import with_context
 from ..jobs.inputs import check_broker
-from ..jobs.spec import JobSpec, TaskLike, job_for
+from ..jobs.spec import JobSpec, TaskLike, job_for, with_context
 from ..jobs.submit import with_queue
 from ..jobs.support import TRANSACTION
 from ..messages.ack_batcher import joined

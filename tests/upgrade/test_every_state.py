@@ -64,6 +64,7 @@ def fill(client, variables):
     with client.consumer("stages", prefetch=0) as consumer:
         consumer.receive(timeout=LIMIT_S).complete(0).wait()
         consumer.receive(timeout=LIMIT_S).reject("no").wait()
+    wait_until(lambda: [*client.table(studies.NOTICES).scan("tried/")], "the notice has failed")
     client.trim("news", before=1)
     client.create_queue("long")
     job = client.submit("long", 0)
