@@ -249,30 +249,31 @@ def kept_messages(outcome: Outcome, payloads: PayloadReader) -> Iterator[Message
     if outcome.start < 0 or not outcome.each:
         yield from [None] * outcome.count
         return
-    raw = payloads(outcome.entry_index)
-    places = payloads.bounds(outcome.entry_index, raw).headers
-    options = None if places is None else _options_before(raw, places, outcome.start)
-    for at in range(outcome.start, outcome.start + outcome.count):
-        header = {} if places is None else _unpacked(raw[places[at] : places[at + 1]])
-        options = header.get(OPTIONS, options)
+    for header, options in _with_options(outcome, payloads):
         # The results of earlier releases lack the options.
         yield Message(header[ARGUMENTS], packb(options[1]), options[0]) if options and ARGUMENTS in header else None
 
 
 def whole_headers(outcome: Outcome, payloads: PayloadReader) -> Iterator[dict[str, Any]]:
     """Yield the header of each result for an export, with the options and large values of the job that it keeps."""
-    raw = payloads(outcome.entry_index)
-    places = payloads.bounds(outcome.entry_index, raw).headers
-    options = None if places is None else _options_before(raw, places, outcome.start)
-    for at in range(outcome.start, outcome.start + outcome.count):
-        header = {} if places is None else _unpacked(raw[places[at] : places[at + 1]])
-        options = header.get(OPTIONS, options)
+    for header, options in _with_options(outcome, payloads):
         # Without options of its own, a result of an early release must not get those of its new neighbour.
         if ARGUMENTS in header or SOME_ARGUMENTS in header:
             header[OPTIONS] = options
         if ARGUMENTS in header and (ids := ids_in(header[ARGUMENTS]) + listed_in(options and options[1])):
             header[VALUES] = " ".join(ids)
         yield header
+
+
+def _with_options(outcome: Outcome, payloads: PayloadReader) -> Iterator[tuple[dict[str, Any], Any]]:
+    """Yield the header of each result, and the latest OPTIONS up to it."""
+    raw = payloads(outcome.entry_index)
+    places = payloads.bounds(outcome.entry_index, raw).headers
+    options = None if places is None else _options_before(raw, places, outcome.start)
+    for at in range(outcome.start, outcome.start + outcome.count):
+        header = {} if places is None else _unpacked(raw[places[at] : places[at + 1]])
+        options = header.get(OPTIONS, options)
+        yield header, options
 
 
 def _options_before(raw: bytes, places: Any, at: int) -> Any:
