@@ -271,5 +271,45 @@ def test_each_rank_keeps_what_a_module_derives_from_its_communicator(desk):
             wide.submit(lambda: generator.random()).result()
     """)
     assert done.stdout == control.stdout
-    assert done.stderr.startswith("so far")
+    (warning,) = done.stderr.partition("so far")[0].splitlines()
+    assert "uses MPI as a single rank" in warning
     assert "seed them inside the function" in done.stderr
+
+
+HIDDEN = """
+import numpy as np, settings
+from mpi4py import MPI
+
+comm = MPI.COMM_WORLD
+mine, state, mask, total = [], {}, np.zeros(4), np.zeros(1)
+OPTIONS = {"step": 1}
+
+def prepare(rank):
+    global low
+    low = state["rank"] = rank
+
+def part(rank=comm.rank): return rank
+
+np.random.seed(comm.rank)
+sample, settings.PLACE = np.random.randint(1000), comm.rank
+for item in range(4):
+    if item % comm.size != comm.rank:
+        continue
+    mine.append(item)
+mask[comm.rank :: comm.size] = 1
+prepare(comm.rank)
+comm.Allreduce(sendbuf=np.ones(1), recvbuf=total)
+
+def report(): return comm.gather([sample, mine, mask, low, state, total, part(), settings.PLACE, OPTIONS])
+"""
+
+
+def test_values_that_depend_on_the_rank_in_hidden_ways_are_kept_in_a_module_and_get_a_warning_in_the_script(desk):
+    desk.write("hidden.py", HIDDEN), desk.write("settings.py", "PLACE = None")
+    start = "from hidden import OPTIONS, report\ndict.update(OPTIONS, step=2)\n"
+    mpiexec = Path(sys.executable).with_name("mpiexec")
+    control = desk.run(mpiexec, "-n", "2", sys.executable, "-c", start + "(it := report()) and print(it)")
+    call = "import penstock\nwith penstock.Executor.local(ranks=2) as it: print(it.submit({}).result())"
+    done = desk.python(start + call.format("report"))
+    assert (done.stdout, "keeps its own" in done.stderr) == (control.stdout, True)
+    assert "uses MPI as a single rank" in desk.python(HIDDEN + call.format("lambda: sample")).stderr

@@ -2,6 +2,9 @@
 
 The program is a world of one rank, so its values would be wrong in an MPI call. A rank imports a module and keeps its
 own values. No rank runs the script, so a call that reads such a global of the script is refused.
+
+Reading the source proves only the common cases. So everything else that a module touches on import is a *suspect* if
+the module uses a communicator then. If the rank and the program disagree about a suspect, the user gets a warning.
 """
 
 from __future__ import annotations
@@ -16,7 +19,7 @@ from typing import Any
 
 from ....peers.errors import InvalidArgument
 from ...jobs.support import warn_once
-from ..modules import sources_of
+from ..modules import loaded_modules, sources_of
 from ..statements import (
     Key,
     assigned_keys,
@@ -26,9 +29,10 @@ from ..statements import (
     pairs_in,
     script_texts,
     seeds_at_top_level,
+    top_level,
     value_at,
 )
-from .contents import is_generator, is_own_module
+from .contents import is_generator, is_importable, is_own_module
 from .reach import Reach, uses_of
 
 _OF_TASKS = ("options",), ("submit",), ("submit_many",), ("enqueue",)  # These methods do not call their function.
@@ -40,6 +44,27 @@ class _Derived:
 
     def __init__(self, module: str) -> None:
         self._module, self.values, self.functions = module, set[Key](), set[str]()
+        self.suspects: set[str] = set()  # This stays empty unless the top-level code uses a communicator.
+
+    def find_suspects(self, tree: ast.Module) -> None:
+        nodes = [*top_level(tree)]
+        nodes += [it for each in tree.body if isinstance(each, ast.ClassDef) for it in top_level(each)]
+        defaults = [it for it in ast.walk(tree) if isinstance(it, ast.FunctionDef) and self._uses(ast.walk(it.args))]
+        if not defaults and not self._uses(nodes):
+            return
+        assignments = (it for it in nodes if isinstance(it, ast.Assign) and it in tree.body)
+        literal = (it for it in assignments if not any(isinstance(part, ast.Name) for part in ast.walk(it.value)))
+        constants = {target for it in literal for target in it.targets if isinstance(target, ast.Name)}
+        called = (value_at((self._module, *dotted(it.func))) for it in nodes if isinstance(it, ast.Call))
+        self.suspects |= Reach([it for it in called if isinstance(it, type | FunctionType)], (), True).names
+        self.suspects |= {name for it in nodes if it not in constants for name in dotted(it)}
+        self.suspects |= {it.name for it in defaults}
+
+    def _uses(self, nodes: Iterable[ast.AST]) -> bool:
+        """Return whether some nodes do more with a communicator than to give it a name."""
+        found = (it for it in nodes if isinstance(it, ast.Call | ast.Attribute | ast.Name))
+        found = (it for it in found if not _is_communicator(value_at((self._module, *dotted(it)))))
+        return any(map(self._depends, found))
 
     def read(self, statements: Iterable[ast.AST], is_derived: bool = False, owner: Key = ()) -> None:
         """Follow some statements. `is_derived` says that only some ranks run them, and `owner` names their class."""
@@ -90,7 +115,7 @@ class _Derived:
                 self._store(inner, owner, is_derived)
 
     def _depends(self, node: ast.AST) -> bool:
-        for each in ast.walk(node):
+        for each in (node, *top_level(node)) if isinstance(node, ast.Call) else ast.walk(node):
             names, module = dotted(each.func if isinstance(each, ast.Call) else each), self._module
             while len(names) > 1 and isinstance(inner := value_at((module, names[0])), ModuleType):
                 names, module = names[1:], inner.__name__
@@ -116,13 +141,36 @@ def _derived(module: str) -> _Derived:
         # The second pass finds the functions that use a later definition.
         for text in 2 * (script_texts() if module == "__main__" else [source.text for source in own]):
             with suppress(SyntaxError, ValueError):
-                found.read(ast.parse(text).body)
+                found.read((tree := ast.parse(text)).body)
+                found.find_suspects(tree)
     return _known[mark]
 
 
 def is_of_rank(key: Key) -> bool:
     """Return whether a global or a class attribute would have another value on another MPI rank."""
     return "mpi4py.MPI" in sys.modules and key[1:] in _derived(key[0]).values
+
+
+def kept_by_ranks(keys: Iterable[Key]) -> dict[Key, bool]:
+    """Return the keys whose values a rank does not take from the program, each with whether that is certainly right."""
+    if "mpi4py.MPI" not in sys.modules:
+        return {}
+    suspects, changed, assigned = _suspects(), _changed(), assigned_keys()
+    own = (key for key in keys if is_own_module(key[0]) and (has_identity(value_at(key)) or key not in assigned))
+    return {key: is_of_rank(key) for key in own if is_of_rank(key) or (key[-1] in suspects and key[:2] not in changed)}
+
+
+def _suspects() -> set[str]:
+    modules = filter(is_importable, loaded_modules()) if "mpi4py.MPI" in sys.modules else ()
+    return {name for module in modules for name in _derived(module).suspects}
+
+
+def _changed() -> set[Key]:
+    """Return the objects that the script visibly changes, and the globals that its calls of functions change."""
+    changed = {key[:2] for key in (*assigned_keys(), *called_keys()) if has_identity(value_at(key[:2]))}
+    for function in (it for it in map(value_at, called_keys()) if type(it) is FunctionType):
+        changed |= {(function.__module__, name) for name in uses_of(function.__code__).written}
+    return changed
 
 
 def check_mpi_call(roots: Iterable[Any]) -> None:
@@ -135,12 +183,15 @@ def check_mpi_call(roots: Iterable[Any]) -> None:
                 f"the script computes {'.'.join(key[1:])} with MPI, but the ranks of a call do not run the script",
                 "compute it inside the function, as in `rank = MPI.COMM_WORLD.rank`, or move both into a module",
             )
-    changed = {key[:2] for key in (*assigned_keys(), *called_keys()) if has_identity(value_at(key[:2]))}
-    for function in (it for it in map(value_at, called_keys()) if type(it) is FunctionType):
-        changed |= {(function.__module__, name) for name in uses_of(function.__code__).written}
-    for key in filter(is_of_rank, changed & reach.values.keys()):
-        if not _is_communicator(value_at(key)):
-            warn_once(f"each MPI rank has its own {'.'.join(key)}, without the script's changes: make them in the call")
+    if _derived("__main__").suspects:
+        warn_once("the script uses MPI as a single rank, and the ranks of a call do not repeat that: do it in the call")
+    suspects = _suspects()
+    for key in _changed() & reach.values.keys():
+        name = ".".join(key)
+        if is_of_rank(key) and not _is_communicator(value_at(key)):
+            warn_once(f"each MPI rank has its own {name}, without the script's changes: make them in the call")
+        elif key[-1] in suspects and not _is_communicator(value_at(key)):
+            warn_once(f"all MPI ranks get the script's {name}: if it depends on the rank, change it in the call")
     is_seeded = seeds_at_top_level() and reach.names & {"random", "torch"} and not reach.names & {"seed", "manual_seed"}
     if is_seeded or any(is_generator(value_at(key)) for key in read):
         warn_once("MPI ranks do not repeat how the script seeds its random numbers: seed them inside the function")

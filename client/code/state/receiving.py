@@ -33,7 +33,6 @@ class _Value(NamedTuple):
     is_replaced: bool = False
     is_seeded: bool = False
     is_cache: bool = False
-    is_of_rank: bool = False
 
 
 class _Unfilled(Exception):
@@ -101,7 +100,8 @@ class Receiver:
     def take(self, described: Mapping[str, Any]) -> None:
         self._take_surroundings(described)
         values = {each[0]: _Value(*each) for each in described["values"]}
-        values = {key: it for key, it in values.items() if not (it.is_of_rank and _is_on_ranks())}
+        of_rank = described.get("of_ranks", ()) if _is_on_ranks() else ()
+        doubtful = [it for key, is_certain in of_rank if (it := values.pop(key, None)) and not is_certain]
         new = {key: it for key, it in values.items() if self._taken.get(key) != it.digest}
         self._take_changes([it for it in described["changes"] if it[0] == "call" and it[2][0].startswith("django")])
         for name in (*described["modules"], *described["plugins"]):
@@ -110,6 +110,11 @@ class Receiver:
         # The settings come before the values, because a constant such as `mpmath.pi` follows them.
         self._take_changes([it for it in described["changes"] if it[0] == "setting"])
         self._homes = homes_in(described["modules"])
+        if names := [".".join(it.key) for it in doubtful if self._is_new(it.key, it.digest) and self._differs(it)]:
+            sys.stderr.write(
+                f"penstock: an MPI rank keeps its own {', '.join(names)}, as under mpiexec. If the script has changed "
+                "that value, pass it as an argument.\n"
+            )
         self._taken |= {key: it.digest for key, it in new.items()}
         self._waiting = {key: it for key, it in new.items() if key not in self._initialized and self._differs(it)}
         for _ in range(3):  # A value that refers to a replaced object is taken again.

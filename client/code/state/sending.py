@@ -26,7 +26,6 @@ from ..statements import (
     Key,
     assigned_keys,
     called_keys,
-    has_identity,
     imported_modules,
     seeds_at_top_level,
     setter_calls,
@@ -34,7 +33,7 @@ from ..statements import (
 )
 from .contents import ABSENT, WATCHED_MAX, Contents, drivers, homes_in, is_generator, is_importable, is_own_module
 from .libraries import CALL, SETTING, VALUE, Change, changes, is_covered
-from .ranks import is_of_rank
+from .ranks import is_of_rank, kept_by_ranks
 from .reach import Reach, assignments_in, reach_of, uses_of
 from .settings import NOT_REPEATED, SETTINGS, current_settings
 
@@ -223,12 +222,12 @@ class StateSender:
                 is_seeded = key[0].partition(".")[0] in seeded and any(map(is_generator, contents.kept.values()))
                 is_cache = key[-1] in reach.written
                 flags = [key in assigned and is_own_module(key[0]), is_seeded, is_cache]
-                flags.append(is_of_rank(key) and (has_identity(contents.value) or key not in assigned_keys()))
                 version = self._version(key, contents) if is_assigned and not is_cache else b""
                 place = self._pickle((key, version), contents)
                 values.append([key, contents.result + version, place, [*contents.references.values()], *flags])
         described = {
             "values": values,
+            "of_ranks": [*kept_by_ranks(reach.values).items()],
             "changes": [*self._pickled_changes(reach)],
             "modules": reach.modules,
             "plugins": _plugins(),
