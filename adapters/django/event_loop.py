@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import threading
 from collections.abc import Awaitable, Callable
-from concurrent.futures import wait
+from concurrent.futures import Executor, wait
 from contextvars import copy_context
-from typing import Any, Final, TypeVar
+from typing import Any, Final, TypeVar, cast
 
 from asgiref.sync import AsyncToSync, SyncToAsync, async_to_sync
 
@@ -24,25 +25,32 @@ def is_in_loop() -> bool:
     return asyncio._get_running_loop() is not None
 
 
-def has_sync_caller() -> bool:
-    """Return whether this is a coroutine that synchronous code has called, perhaps inside a transaction."""
-    return is_in_loop() and getattr(AsyncToSync.executors, "current", None) is not None
+def _thread_of_queries() -> Executor | None:
+    """Return the executor that `sync_to_async` would use, or None if it has no other thread with connections."""
+    if (of_caller := getattr(AsyncToSync.executors, "current", None)) is not None:
+        return cast(Executor, of_caller)
+    request = SyncToAsync.thread_sensitive_context.get(None)
+    pool = SyncToAsync.context_to_thread_executor.get(request) if request else SyncToAsync.single_thread_executor
+    return pool if pool is not None and pool._threads - {threading.current_thread()} else None
 
 
-def in_request(function: Callable[[], T]) -> T:
+def in_request(function: Callable[[], T], is_optional: bool = False) -> T:
     """Call a function where the caller's database connections are, which for a coroutine is another thread.
 
     This is `sync_to_async` for code that cannot await. Raises Timeout, because that thread may be waiting for the loop.
+    With `is_optional`, the function then runs in this thread instead, with a warning.
     """
-    thread = AsyncToSync.executors.current if has_sync_caller() else None
-    if thread is None and is_in_loop() and (request := SyncToAsync.thread_sensitive_context.get(None)):
-        thread = SyncToAsync.context_to_thread_executor.get(request)
+    thread = _thread_of_queries() if is_in_loop() else None
     try:
         future = None if thread is None else thread.submit(copy_context().run, function)
     except RuntimeError:  # The request is over.
         future = None
     if future is not None and not wait([future], BUSY_S).done and future.cancel():
-        raise Timeout("the thread with the database connections is busy", "write `await task.aenqueue(...)`")
+        error = Timeout("the thread with the database connections is busy", "write `await task.aenqueue(...)`")
+        if not is_optional:
+            raise error
+        logging.getLogger("penstock").warning("a job does not wait for any transaction, because %s", error)
+        future = None
     return function() if future is None else future.result()
 
 

@@ -20,7 +20,7 @@ from ...client.process_client import defaults
 from ...client.types.headers import with_headers
 from ...client.types.job_ids import array_id
 from .commits import Commits
-from .event_loop import has_sync_caller, in_request
+from .event_loop import in_request
 from .handles import AsyncPendingJob, PendingJob
 from .models import OutboxJob
 from .relay import Call, databases, is_stand_in, relay_after_commit
@@ -40,7 +40,7 @@ def store(spec: JobSpec, args: Any, token: str = "") -> PendingJob | None:
 
     That is so outside a transaction, unless a parent of the job is still in the outbox.
     """
-    return in_request(partial(_store, spec, args, token)) if has_sync_caller() else _store(spec, args, token)
+    return in_request(partial(_store, spec, args, token), is_optional=True)
 
 
 def _store(spec: JobSpec, args: Any, token: str) -> PendingJob | None:

@@ -157,6 +157,9 @@ class Reader:
             "leases, so running jobs run again": state.leases,
             "locks, and other rows and queues that end with a lease": state.bound,
             f"a group's progress beyond {RANGES_MAX:,} gaps": any(len(it.ended) > RANGES_MAX for it in groups),
+            "the last job of each schedule, which the next one may overlap": any(
+                not it.overlap for it in state.schedules.by_name.values()
+            ),
             "the versions of rows": self._tables(),
             "the counters of queues and schedules": True,
         }

@@ -241,6 +241,7 @@ class Importer:
                 raise InvalidArgument(f"{kind} {name}: {error.message}; nothing was imported", error.hint) from error
         if not self._users and (absent := {it["name"] for it in records if it["create"] == USER} - users):
             self._warn(f"without --users, the jobs and watches of {', '.join(sorted(absent))} belong to nobody")
+            self._warn("their `once` keys are not imported, so a repeated request submits its jobs again")
 
     def _check_free(self, wanted: dict[str, Record]) -> None:
         """Raise AlreadyExists if a name in `wanted` is taken by an object that this import did not create."""
@@ -354,7 +355,8 @@ def _until_end(lines: Iterator[str]) -> Iterator[Line]:
                 )
         yield Line(record, len(line))
     raise InvalidArgument(
-        f"the input ends after {number} lines and is incomplete", "delete what was created, and repeat the export"
+        f"the input ends after {number} lines and is incomplete",
+        "import the whole file to continue, or delete what was created",
     )
 
 

@@ -225,8 +225,6 @@ def _lists(
     is_piped, has_place = _is_piped(), has_placeholder(words)
     if local and is_piped and not lists and ((items := read("-")) or has_place):
         lists = [items]
-        if not has_place:
-            warn("each line of stdin is appended to the command; write {} if you mean that, and otherwise </dev/null")
     elif has_place and not lists and (is_piped or local) and not {*LISTS} & {*words}:
         warn("{} is passed to the command as it is. For a job per line of stdin, add --each-line -")
     if null and not lists:

@@ -28,6 +28,7 @@ from ...peers.headers import (
     REUSE,
     TARGET,
     TASK,
+    TENANT,
     pool_option,
     without_suffix,
 )
@@ -158,6 +159,7 @@ def _fetch(job: Job[Any]) -> tuple[Mapping[str, Any], bytes, dict[str, Any]]:
         raise NotFound(f"the arguments of job {job.id} are no longer kept", hint)
     (body,), headers = wire.unpack_payload(answer.data)
     own = {name: value for name, value in ((headers or [None])[0] or {}).items() if name != REUSE}
+    own[TENANT] = answer.body.get("tenant") or answer.body.get("properties", {}).get("tenant")
     body = job._run(whole(job.queue, job.offset, body))
     return answer.body, body, {**own, FIRST_JOB: job.id}  # With FIRST_JOB, the job finds the steps that it has saved.
 

@@ -3,6 +3,7 @@
 import asyncio
 import sys
 from contextvars import ContextVar
+from unittest import mock
 
 import pytest
 
@@ -98,6 +99,13 @@ def test_an_id_that_another_tenant_could_have_gets_a_warning(caplog):
     assert not caplog.text
     whose.options(id="invoice-1").enqueue()
     assert "all tenants share the ids" in caplog.text
+
+
+def test_a_job_that_is_debugged_has_its_tenant_without_a_hook_too(broker):
+    with mock.patch("penstock.client.jobs.spec.hooks", []):
+        job = whose.options(tenant="bolt").enqueue()
+    broker.run_tasks("work", TASKS)
+    assert job.run_here(tasks=__name__) == job.result(0) == ("bolt", {})
 
 
 def test_a_wrong_hook_or_tenant_submits_nothing(client):

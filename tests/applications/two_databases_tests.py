@@ -2,13 +2,13 @@
 
 import asyncio
 import json
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from datetime import date
 from itertools import permutations, product
 
-from asgiref.sync import async_to_sync
+from asgiref.sync import ThreadSensitiveContext, async_to_sync, sync_to_async
 from django.contrib.auth.models import User
-from django.db import transaction
+from django.db import connections, transaction
 from django.test import TestCase, TransactionTestCase, override_settings
 from django.utils import timezone
 from freezegun import freeze_time
@@ -116,6 +116,18 @@ class Transactions(TransactionTestCase):
                 async_to_sync(enqueue)()
                 transaction.set_rollback(is_undone)
             self.assertEqual(self.broker.run_jobs().done, 0 if is_undone else 3)
+
+    def test_enqueue_belongs_to_a_transaction_that_its_coroutine_has_opened(self):
+        async def view(around, error):
+            async with around():
+                await sync_to_async((block := transaction.atomic()).__enter__)()
+                add.enqueue([1])
+                await sync_to_async(block.__exit__)(error, None, None)
+                await sync_to_async(connections.close_all)()
+
+        for around, error in product([ThreadSensitiveContext, nullcontext], [KeyError, None]):
+            asyncio.run(view(around, error))
+            self.assertEqual(self.broker.run_jobs().done, error is None)
 
     @override_settings(DATABASE_ROUTERS=[OutboxInOther()])
     def test_a_committed_job_survives_a_failing_callback(self):

@@ -142,7 +142,6 @@ def test_a_process_substitution_finishes_and_a_killed_background_process_is_repo
 @pytest.mark.parametrize(
     ("option", "words", "warning"),
     [
-        ("--local", "echo", b"is appended"),
         ("--array=1-2", "echo {#}", b"{index}"),
         ("--from=-", "cp {f} {f.}", b"whole"),
     ],
