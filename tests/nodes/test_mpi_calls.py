@@ -313,3 +313,29 @@ def test_values_that_depend_on_the_rank_in_hidden_ways_are_kept_in_a_module_and_
     done = desk.python(start + call.format("report"))
     assert (done.stdout, "keeps its own" in done.stderr) == (control.stdout, True)
     assert "uses MPI as a single rank" in desk.python(HIDDEN + call.format("lambda: sample")).stderr
+
+
+def test_a_change_that_the_ranks_may_miss_on_import_gets_a_warning(desk):
+    desk.write("settings.py", "CELLS = 4")
+    desk.write(
+        "mesh.py",
+        """
+        import settings
+
+        def world():
+            from mpi4py.MPI import COMM_WORLD as comm
+            return comm
+
+        rank, step = world().rank, world().bcast(1 / settings.CELLS)
+    """,
+    )
+    done = desk.python("""
+        import mesh, penstock, settings
+
+        settings.CELLS = 8
+        setattr(mesh, "step", 0.5)
+        with penstock.Executor.local(ranks=2) as executor:
+            assert executor.submit(lambda: mesh.step and mesh.world().gather(mesh.rank)).result() == [0, 1]
+    """)
+    assert "the script changes settings.CELLS" in done.stderr
+    assert "keeps its own mesh.step" in done.stderr

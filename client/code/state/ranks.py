@@ -10,6 +10,8 @@ the module uses a communicator then. If the rank and the program disagree about 
 from __future__ import annotations
 
 import ast
+import os
+import re
 import sys
 from collections.abc import Iterable
 from contextlib import suppress
@@ -36,6 +38,7 @@ from .contents import is_generator, is_importable, is_own_module
 from .reach import Reach, uses_of
 
 _OF_TASKS = ("options",), ("submit",), ("submit_many",), ("enqueue",)  # These methods do not call their function.
+_DYNAMIC = re.compile(r"\b(setattr|vars|__dict__|exec)\b")  # With these, a script can change any global unseen.
 _known: dict[object, _Derived] = {}
 
 
@@ -53,8 +56,9 @@ class _Derived:
         if not defaults and not self._uses(nodes):
             return
         assignments = (it for it in nodes if isinstance(it, ast.Assign) and it in tree.body)
-        literal = (it for it in assignments if not any(isinstance(part, ast.Name) for part in ast.walk(it.value)))
-        constants = {target for it in literal for target in it.targets if isinstance(target, ast.Name)}
+        pairs = (pair for it in assignments for target in it.targets for pair in pairs_in(target, it.value))
+        literal = (it for it, value in pairs if not any(isinstance(part, ast.Name) for part in ast.walk(value)))
+        constants = {target for target in literal if isinstance(target, ast.Name)}
         called = (value_at((self._module, *dotted(it.func))) for it in nodes if isinstance(it, ast.Call))
         self.suspects |= Reach([it for it in called if isinstance(it, type | FunctionType)], (), True).names
         self.suspects |= {name for it in nodes if it not in constants for name in dotted(it)}
@@ -119,6 +123,8 @@ class _Derived:
             names, module = dotted(each.func if isinstance(each, ast.Call) else each), self._module
             while len(names) > 1 and isinstance(inner := value_at((module, names[0])), ModuleType):
                 names, module = names[1:], inner.__name__
+            if isinstance(each, ast.alias) and each.name == "COMM_WORLD":
+                return True
             if names:
                 home = self if module == self._module else _derived(module)
                 if "COMM_WORLD" in names or _is_communicator(value_at((module, names[0]))) or names in home.values:
@@ -157,7 +163,9 @@ def kept_by_ranks(keys: Iterable[Key]) -> dict[Key, bool]:
         return {}
     suspects, changed, assigned = _suspects(), _changed(), assigned_keys()
     own = (key for key in keys if is_own_module(key[0]) and (has_identity(value_at(key)) or key not in assigned))
-    return {key: is_of_rank(key) for key in own if is_of_rank(key) or (key[-1] in suspects and key[:2] not in changed)}
+    is_clear = not any(_DYNAMIC.search(os.fsdecode(text)) for text in script_texts())
+    kept = (key for key in own if is_of_rank(key) or (key[-1] in suspects and key[:2] not in changed))
+    return {key: is_clear and is_of_rank(key) for key in kept}
 
 
 def _suspects() -> set[str]:
@@ -185,13 +193,16 @@ def check_mpi_call(roots: Iterable[Any]) -> None:
             )
     if _derived("__main__").suspects:
         warn_once("the script uses MPI as a single rank, and the ranks of a call do not repeat that: do it in the call")
-    suspects = _suspects()
-    for key in _changed() & reach.values.keys():
+    suspects, changed = _suspects(), {key for key in _changed() if not _is_communicator(value_at(key))}
+    for key in changed | {key[:2] for key in assigned_keys()}:
         name = ".".join(key)
-        if is_of_rank(key) and not _is_communicator(value_at(key)):
+        if key in changed and is_of_rank(key):
             warn_once(f"each MPI rank has its own {name}, without the script's changes: make them in the call")
-        elif key[-1] in suspects and not _is_communicator(value_at(key)):
-            warn_once(f"all MPI ranks get the script's {name}: if it depends on the rank, change it in the call")
+        elif key[-1] in suspects and is_own_module(key[0]):
+            warn_once(
+                f"the script changes {name}, which a module uses together with MPI on import, so the ranks may get "
+                "other values than under mpiexec: change it and import that module inside the call"
+            )
     is_seeded = seeds_at_top_level() and reach.names & {"random", "torch"} and not reach.names & {"seed", "manual_seed"}
     if is_seeded or any(is_generator(value_at(key)) for key in read):
         warn_once("MPI ranks do not repeat how the script seeds its random numbers: seed them inside the function")
