@@ -12,6 +12,7 @@ from contextvars import copy_context
 from typing import Any, Final, TypeVar, cast
 
 from asgiref.sync import AsyncToSync, SyncToAsync, async_to_sync
+from django.db import connections
 
 from ...compute.tasks.current_job import cancellable
 from ...peers.errors import Timeout
@@ -25,13 +26,19 @@ def is_in_loop() -> bool:
     return asyncio._get_running_loop() is not None
 
 
+def queries_in_loop() -> bool:
+    """Return whether a coroutine runs synchronous queries itself, as notebooks may."""
+    is_allowed = bool(os.environ.get("DJANGO_ALLOW_ASYNC_UNSAFE"))
+    return is_allowed and bool(connections.all(initialized_only=True))
+
+
 def _thread_of_queries() -> Executor | None:
-    """Return the executor that `sync_to_async` would use, or None if it has no other thread with connections."""
+    """Return the executor that `sync_to_async` would use, or None if it has no thread yet."""
     if (of_caller := getattr(AsyncToSync.executors, "current", None)) is not None:
         return cast(Executor, of_caller)
     request = SyncToAsync.thread_sensitive_context.get(None)
     pool = SyncToAsync.context_to_thread_executor.get(request) if request else SyncToAsync.single_thread_executor
-    return pool if pool is not None and pool._threads - {threading.current_thread()} else None
+    return pool if pool is not None and pool._threads else None
 
 
 def in_request(function: Callable[[], T], is_optional: bool = False) -> T:
@@ -40,7 +47,16 @@ def in_request(function: Callable[[], T], is_optional: bool = False) -> T:
     This is `sync_to_async` for code that cannot await. Raises Timeout, because that thread may be waiting for the loop.
     With `is_optional`, the function then runs in this thread instead, with a warning.
     """
-    thread = _thread_of_queries() if is_in_loop() else None
+    if not is_in_loop() or queries_in_loop():
+        return function()
+    thread, loop = _thread_of_queries(), asyncio.get_running_loop()
+    asyncio._set_running_loop(None)  # This reveals the connections of synchronous code that has called `asyncio.run`.
+    try:
+        blocks = (block for each in connections.all(initialized_only=True) for block in each.atomic_blocks)
+        if threading.current_thread() in getattr(thread, "_threads", ()) or not all(it._from_testcase for it in blocks):
+            return function()
+    finally:
+        asyncio._set_running_loop(loop)
     try:
         future = None if thread is None else thread.submit(copy_context().run, function)
     except RuntimeError:  # The request is over.

@@ -20,7 +20,7 @@ from ...client.process_client import defaults
 from ...client.types.headers import with_headers
 from ...client.types.job_ids import array_id
 from .commits import Commits
-from .event_loop import in_request
+from .event_loop import in_request, queries_in_loop
 from .handles import AsyncPendingJob, PendingJob
 from .models import OutboxJob
 from .relay import Call, databases, is_stand_in, relay_after_commit
@@ -83,7 +83,7 @@ async def astore(spec: JobSpec, args: Any) -> tuple[JobSpec, AsyncPendingJob | N
         pending = store(made := with_context(spec), args)
         return made, None if pending is None else AsyncPendingJob(pending)
 
-    stored: tuple[JobSpec, AsyncPendingJob | None] = await sync_to_async(hooked)()
+    stored: tuple[JobSpec, AsyncPendingJob | None] = hooked() if queries_in_loop() else await sync_to_async(hooked)()
     return stored
 
 

@@ -5,6 +5,7 @@ import json
 from contextlib import nullcontext, suppress
 from datetime import date
 from itertools import permutations, product
+from unittest import mock
 
 from asgiref.sync import ThreadSensitiveContext, async_to_sync, sync_to_async
 from django.contrib.auth.models import User
@@ -111,9 +112,9 @@ class Transactions(TransactionTestCase):
         async def enqueue():
             add.enqueue([add.enqueue([1])]), today.enqueue()
 
-        for is_undone in True, False:
+        for run, is_undone in product([async_to_sync(enqueue), lambda: asyncio.run(enqueue())], [True, False]):
             with transaction.atomic():
-                async_to_sync(enqueue)()
+                run()
                 transaction.set_rollback(is_undone)
             self.assertEqual(self.broker.run_jobs().done, 0 if is_undone else 3)
 
@@ -128,6 +129,14 @@ class Transactions(TransactionTestCase):
         for around, error in product([ThreadSensitiveContext, nullcontext], [KeyError, None]):
             asyncio.run(view(around, error))
             self.assertEqual(self.broker.run_jobs().done, error is None)
+
+    @mock.patch.dict("os.environ", DJANGO_ALLOW_ASYNC_UNSAFE="1")
+    async def test_jobs_belong_to_the_transaction_of_a_notebook(self):
+        with transaction.atomic():
+            add.enqueue([1]), await add.aenqueue([2])
+            transaction.set_rollback(True)
+        connections.close_all()
+        self.assertEqual((await self.broker.arun_jobs()).done, 0)
 
     @override_settings(DATABASE_ROUTERS=[OutboxInOther()])
     def test_a_committed_job_survives_a_failing_callback(self):
