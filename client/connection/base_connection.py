@@ -19,6 +19,7 @@ from ...peers.errors import Closed, InvalidArgument, PenstockError
 from ...peers.transport.curve import raw
 from ...peers.transport.machine import network_id
 from ...peers.transport.open_files import check_free_files
+from ...peers.transport.shared_context import forget_context
 from ..session.request import PatientRequest, Request
 from ..session.session import Session, State
 from ..types.info import Staleness
@@ -240,3 +241,4 @@ def _after_fork_in_child() -> None:
 
 
 after_fork_in_child(_after_fork_in_child)
+after_fork_in_child(forget_context)

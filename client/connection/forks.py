@@ -7,9 +7,7 @@ import threading
 from collections.abc import Callable
 from os import getpid  # A simulation replaces `os.getpid`, but has no forks.
 
-from ...peers.transport.shared_context import forget_context
-
-_handlers: list[Callable[[], object]] = [forget_context]
+_handlers: list[Callable[[], object]] = []
 _pid = getpid()
 _locks: dict[int, threading.Lock] = {}  # Each process has its own, because a thread of the parent may have held one.
 
