@@ -23,7 +23,7 @@ from ...peers.transport.shared_context import forget_context
 from ..session.request import PatientRequest, Request
 from ..session.session import Session, State
 from ..types.info import Staleness
-from .clock import monotonic_ns
+from . import clock
 from .credentials import Credentials
 from .forks import after_fork_in_child, notice_fork
 from .io_loop import IoLoop
@@ -83,10 +83,7 @@ class BaseConnection(ABC):
         self.timers, self.on_session_lost = self._io_loop.timers, self._io_loop.on_session_lost
         _connections.add(self)
 
-    @staticmethod
-    def now_ms() -> int:
-        """Return the monotonic time in milliseconds, which all deadlines and timers use."""
-        return monotonic_ns() // NS_PER_MS
+    now_ms = staticmethod(clock.now_ms)
 
     # -- requests --------------------------------------------------------------------------------------------------
 

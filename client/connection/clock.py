@@ -6,11 +6,18 @@ import sys
 import time
 
 
-def monotonic_ns() -> int:
+def now_ms() -> int:
+    """Return the monotonic time in milliseconds, which all deadlines and timers of a connection use."""
     clock = time.monotonic_ns
     if clock.__module__ == "freezegun.api":
         clock = sys.modules[clock.__module__].real_monotonic_ns
-    return clock()
+    return clock() // 1_000_000
+
+
+class Real:
+    """The operating system's clock, for the path of every request. freezegun replaces only the globals of modules."""
+
+    monotonic_ns = getattr(sys.modules.get("freezegun.api"), "real_monotonic_ns", time.monotonic_ns)
 
 
 def monotonic() -> float:

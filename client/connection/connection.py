@@ -24,7 +24,7 @@ from ...peers.errors import Closed, PenstockError
 from ..session.request import OneWayRequest, PatientRequest, Request
 from ..session.session import READY
 from .base_connection import NS_PER_MS, BaseConnection
-from .clock import monotonic_ns
+from .clock import Real
 from .credentials import Credentials
 from .forks import notice_fork
 from .polling import Poll, new_poll, new_wakeup, watch
@@ -87,7 +87,7 @@ class Connection(BaseConnection):
     def _ask(self, request: Request) -> None:
         session, io_loop = self.session, self._io_loop
         is_first = not session.outstanding
-        self._used_ms = now_ms = monotonic_ns() // NS_PER_MS
+        self._used_ms = now_ms = Real.monotonic_ns() // NS_PER_MS
         session.ask(request, now_ms)
         if request.deadline_ms is not None:
             self.hurry(request.deadline_ms)
@@ -326,7 +326,7 @@ class Connection(BaseConnection):
         Return whether a waiting thread may be able to continue. The lock must be held.
         """
         io_loop = self._io_loop
-        self._turn_ms = now_ms = monotonic_ns() // NS_PER_MS
+        self._turn_ms = now_ms = Real.monotonic_ns() // NS_PER_MS
         changed = io_loop.turn(now_ms)
         if io_loop.socket is not self._polled:
             self._polled = io_loop.socket
