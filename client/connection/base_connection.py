@@ -204,7 +204,7 @@ class BaseConnection(ABC):
     def bye(self) -> Steps[None]:
         """End the session at the broker, if the client is connected."""
         if self.dead is None and self.stands and not self.session.read_only:
-            request = Request("bye", {})
+            request, self._io_loop.is_closing = Request("bye", {}), True
             # Revoking the client's own login key also ends the session.
             if self.credentials is not None and self.credentials.is_own:
                 request = Request("key_remove", {"public": raw(self.credentials.keys.public)})

@@ -56,6 +56,7 @@ class IoLoop:
         self.ssh_logins = SshLogins()
         self._link = 0  # the value of `session.link`, a connection counter, for which `socket` was opened
         self._epoch = 0
+        self.is_closing = False  # If true, the client itself has ended the session.
 
     def turn(self, now_ms: int) -> bool:
         """Send and receive everything pending, and run the timers that are due.
@@ -153,7 +154,8 @@ class IoLoop:
 
     def _renew_epoch(self) -> None:
         if self._epoch:
-            log.warning("the session ended at the broker, and its leases are lost: a new session was opened")
+            if not self.is_closing:  # A request of another thread may follow the `bye`.
+                log.warning("the session ended at the broker, and its leases are lost: a new session was opened")
             for tell in self.on_session_lost:
                 tell()
         self._epoch = self._session.epoch
