@@ -27,7 +27,7 @@ EVERYTHING = "*"  # The pattern that matches all queues and topics.
 # The name of the table that `penstock alloc` uses. Related tables are named `allocators.*`. Anyone who can change these
 # tables can run code as another user, so the pattern `*` grants only the right to see them.
 ALLOCATORS: Final = "allocators"
-OUTBOX_TABLE: Final = "django.outbox"  # Whoever may write to this table may also create it.
+OUTBOX_TABLE: Final = "django.outbox"  # A user who may write to this table may also create it.
 DEAD_SUFFIX = ".dead"
 TABLE_SUFFIX = ".penstock-code"  # Appended to a queue's name to get the name of the table that stores its jobs' code.
 

@@ -1,7 +1,7 @@
 """Holds back a job that is enqueued inside transactions of several databases until all of them have committed.
 
-The job's row is in one database, and names the others in `Call.waits`. Django tells of a commit through `on_commit`.
-It tells of a rollback only by dropping those callbacks, so a finalizer on the callback stands in for the missing hook.
+The job's row is in one database, and names the others in `Call.waits`. Django reports a commit through `on_commit`.
+It has no hook for a rollback, but it then drops the callbacks, which a finalizer notices.
 
 A sweeper must not submit a committed row while its process is still waiting for another database. So the sweeper first
 only marks the row, and a thread of the waiting process keeps removing that mark.
@@ -28,7 +28,7 @@ BEAT_S: Final = SILENT.total_seconds() / 5
 
 
 class Commits:
-    """Waits for the transactions of `waiting`, which may include that of the row's own database."""
+    """Waits for the connections in `waiting` to commit. They may include the row's own database."""
 
     def __init__(self, row: OutboxJob, waiting: Sequence[Any]) -> None:
         self._row, self._alias = row, row._state.db

@@ -257,7 +257,7 @@ def kept_messages(outcome: Outcome, payloads: PayloadReader) -> Iterator[Message
 def whole_headers(outcome: Outcome, payloads: PayloadReader) -> Iterator[dict[str, Any]]:
     """Yield the header of each result for an export, with the options and large values of the job that it keeps."""
     for header, options in _with_options(outcome, payloads):
-        # Without options of its own, a result of an early release must not get those of its new neighbour.
+        # Early releases stored no options. An explicit None keeps such a result from inheriting another job's.
         if ARGUMENTS in header or SOME_ARGUMENTS in header:
             header[OPTIONS] = options
         if ARGUMENTS in header and (ids := ids_in(header[ARGUMENTS]) + listed_in(options and options[1])):

@@ -127,8 +127,8 @@ def run(
     a spreadsheet, and {NAME} stands for the cell in the column NAME. A value is never split into words or read by a
     shell.
 
-    With --wait or --local, the whole outputs are printed one job after the other. The exit code is that of the first
-    job that failed. With --local, a pipe on stdin is the list of files.
+    With --wait or --local, the whole outputs are printed one job after the other. The first job that failed decides
+    the exit code. With --local, a pipe on stdin is the list of files.
 
     \b
     Examples:

@@ -41,7 +41,6 @@ ASKING_MS = 2_000  # if `retry_for` is shorter, as in shell completion, ssh must
 # If `retry_for` is shorter, `reach` does not warn that it is still waiting, because its error comes soon.
 PATIENT_MS = 10_000
 ENDLESS_MS = 365 * 86_400_000  # A client that retries for this long has no limit worth mentioning.
-NS_PER_MS = 1_000_000
 
 Consistency = Literal["primary", "local"]
 

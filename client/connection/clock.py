@@ -5,13 +5,15 @@ from __future__ import annotations
 import sys
 import time
 
+NS_PER_MS = 1_000_000
+
 
 def now_ms() -> int:
     """Return the monotonic time in milliseconds, which all deadlines and timers of a connection use."""
     clock = time.monotonic_ns
     if clock.__module__ == "freezegun.api":
         clock = sys.modules[clock.__module__].real_monotonic_ns
-    return clock() // 1_000_000
+    return clock() // NS_PER_MS
 
 
 class Real:

@@ -23,8 +23,8 @@ from typing import Any, TypeVar
 from ...peers.errors import Closed, PenstockError
 from ..session.request import OneWayRequest, PatientRequest, Request
 from ..session.session import READY
-from .base_connection import NS_PER_MS, BaseConnection
-from .clock import Real
+from .base_connection import BaseConnection
+from .clock import NS_PER_MS, Real
 from .credentials import Credentials
 from .forks import notice_fork
 from .polling import Poll, new_poll, new_wakeup, watch
