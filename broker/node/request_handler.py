@@ -184,7 +184,8 @@ class RequestHandler:
             if is_reader:
                 raise PermissionDenied("`penstock look` cannot change a study", "only its own program can")
             raise PermissionDenied(
-                "this is a copy to look at, and nothing in it can be changed", "ask the running broker"
+                "this is a copy to look at, and nothing in it can be changed",
+                "send changes to the running broker; for a study, run its script again",
             )
         args = operation.check(request.args)
         if caller is not None:

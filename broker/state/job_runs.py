@@ -2,7 +2,8 @@
 
 The run that completed a job is stored in its outcome, and earlier runs are stored in its record. A pool also reports a
 long job while it runs. If the pool never reports the end of that run, because the pool was lost or the job was
-cancelled, the run lasts until the broker ended the attempt.
+cancelled, the run lasts until the broker ended the attempt. If the job was only returned to its queue, the run lasts
+until the pool stopped, and at least until its last save.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from ...peers.runs import ESTIMATED, Run, within
 from ..queues.job_records import EXPIRED, INTERRUPTED, NACKED, REJECTED
 from ..queues.message_ranges import JobRecord, Outcome, StoredRun
 from .job_status import Jobs
+from .pool_history import STOPPED
 
 RETURNED: Final = "returned"  # The pool gave the job back, and the attempt does not count as a failure.
 AFTER_FAILURE: Final = {NACKED: "failed", REJECTED: "failed", EXPIRED: "lost", INTERRUPTED: "interrupted"}
@@ -39,6 +41,8 @@ def attempts_of(jobs: Jobs, first: int, end: int, outcome: Outcome | None, recor
         status, end_ms = _end_of(jobs, first, stored, outcome, record)
         for run in map(Run._make, within([stored.run], first, end)):
             later_us = 1000 * max(0, end_ms - stored.open_ms) if stored.open_ms else 0
+            if stored.open_ms and not end_ms:
+                later_us = max(0, max(stored.saved_us, _until_stop(jobs, stored, outcome, record)) - run.took_us)
             found.append(Attempt(stored.attempt, stored.owner, status, _extended(run, later_us)))
     if outcome is not None:
         found += [Attempt(outcome.attempt, outcome.owner, outcome.status, Run._make(run)) for run in last]
@@ -49,6 +53,18 @@ def _extended(run: Run, later_us: int) -> Run:
     took_us = run.took_us + later_us
     busy_us = None if run.busy_us is None else run.busy_us * took_us // max(1, run.took_us)
     return run._replace(took_us=took_us, busy_us=busy_us) if later_us else run
+
+
+def _until_stop(jobs: Jobs, stored: StoredRun, outcome: Outcome | None, record: JobRecord) -> int:
+    """Return how many microseconds a run had lasted when its pool stopped, or 0 if the pool has not stopped."""
+    run, open_ms, periods = Run._make(stored.run), jobs.clock.at(stored.open_ms), jobs.state.pools.periods.values
+    jobs.state.work += len(periods) >> 2
+    ended = (it for it in periods.values() if it.owner == stored.owner and it.began_ms <= open_ms <= it.ended_ms)
+    if (period := next(ended, None)) is None or period.how != STOPPED:
+        return 0
+    later = [Run._make(it.run).began_us // 1000 for it in record.runs if it.attempt > stored.attempt]
+    later += [] if outcome is None else [jobs.clock.at(outcome.leased_ms or outcome.stamp_ms)]
+    return run.took_us + 1000 * (min([period.ended_ms, *later]) - open_ms)
 
 
 def _end_of(jobs: Jobs, offset: int, stored: StoredRun, outcome: Outcome | None, record: JobRecord) -> tuple[str, int]:

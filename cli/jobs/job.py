@@ -23,7 +23,7 @@ from .ids import id_argument, id_or_queue, ids_argument
 from .notify import notify
 from .outputs import Outputs
 from .results import COLUMNS as OUTCOME_COLUMNS
-from .results import note_first_error, note_mixed_code, note_retries, outcomes_of, row_of, wait_for
+from .results import note_first_error, note_mixed_code, note_pickles, note_retries, outcomes_of, row_of, wait_for
 from .retry import retry
 from .run import run
 from .search import ids_or_queue, list_jobs, searched_queue, times_of
@@ -184,7 +184,8 @@ def result(
         try:
             with explain_if_idle(client, lambda: jobs[-1:], options):
                 if len(jobs) == 1 and not is_raw:
-                    output.print_json(jobs[0].result(timeout=wait))
+                    output.print_json(value := jobs[0].result(timeout=wait))
+                    note_pickles(value, options)
                     return OK
                 jobs.wait(timeout=wait)
         except Timeout as late:
@@ -196,9 +197,10 @@ def result(
         note_mixed_code(jobs, options)
         if is_raw:
             return Outputs(client, jobs, options.json).print_all() and FAILED
-        code, told = OK, set[str]()
+        code, told, has_pickles = OK, set[str](), False
         for outcome in outcomes_of(jobs):
             output.print_json(outcome.value)
+            has_pickles = has_pickles or note_pickles(outcome.value, options)
             error = outcome.error
             if error is not None:
                 code = code or exit_code(error)

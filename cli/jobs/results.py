@@ -105,6 +105,14 @@ def note_mixed_code(jobs: JobArray, options: Options) -> None:
         output.warn(warning, options.json)
 
 
+def note_pickles(result: object, options: Options) -> bool:
+    """Explain a result that an executor has pickled, and return whether it is one."""
+    if is_pickle := isinstance(result, bytes) and result.startswith((b"\x80\x04", b"\x80\x05")):
+        advice = "read it with the executor's future; the script of a study gets it again without running the call"
+        output.warn(f"the result is a pickle, printed in Base64: {advice}", options.json)
+    return is_pickle
+
+
 def note_other_code(options: Options) -> None:
     """Print the warning about results of other code in the style of this command, until the command ends."""
 

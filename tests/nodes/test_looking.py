@@ -1,5 +1,6 @@
 """`penstock look` shows a study, whether its script is running or not, and never disturbs the script."""
 
+import json
 import subprocess
 import sys
 import urllib.request
@@ -98,3 +99,24 @@ def test_statistics_count_the_saved_part_of_an_interrupted_call_as_useful(desk):
         return "did not succeed" in stats.stdout + stats.stderr
 
     assert [wasted(False), wasted(True)] == [True, False]
+
+
+@pytest.mark.parametrize("saves", [True, False])
+def test_the_time_of_a_call_counts_although_its_script_was_killed(desk, saves):
+    script = f"""
+        import os, signal, time, penstock
+
+        def work(script):
+            time.sleep(3)
+            if {saves}:
+                penstock.current_job().save("three seconds of work")
+            os.kill(script, signal.SIGKILL)
+            time.sleep(100)
+
+        penstock.Executor.local("study").submit(work, os.getpid()).result()
+    """
+    desk.run(sys.executable, desk.write("killed.py", script), code=-9)
+    desk.python("import penstock\nassert penstock.Executor.local('study').submit(abs, -1).result() == 1")
+    (run,) = json.loads(desk.penstock("look", "study", "--json", "job", "show", "functions/0").stdout)["runs"]
+    assert 2.5 < run["seconds"] < 100
+    assert "is a pickle" in desk.penstock("look", "study", "job", "result", "functions/1").stderr
