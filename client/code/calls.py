@@ -44,6 +44,7 @@ from .program import Program, Wishes, may_take_code
 from .shared_values import SharedValues
 from .state.ranks import check_mpi_call
 from .state.sending import StateSender
+from .statements import script_texts
 from .surroundings import warn_of_unsent_variables
 
 if TYPE_CHECKING:
@@ -114,7 +115,7 @@ class CallMaker:
         self._ask_s = self._variables_s = 0.0
         self._has_warned = False
         self.latest_roots: Mapping[object, Any] = {}  # the functions and classes that the latest call has sent
-        self._checked: Mapping[object, Any] = {}  # the same for the latest MPI call
+        self._checked: object = None  # the roots of the latest MPI call, and the number of notebook cells before it
         self.state = StateSender(self._keep, self._wishes.sends_state, self._wishes.inherited)
         # The findings of the latest call, the time until which its header may be used again, and that header.
         self._of_map: tuple[object, float, Mapping[str, str]] = None, 0.0, NO_HEADER
@@ -160,10 +161,7 @@ class CallMaker:
                         inner = getattr(function, "func", function)
                         self.state.update({id(inner): inner})
                 if spec.uses_mpi and spec.options.get("ranks") != 1:
-                    roots = {**self.latest_roots, **(prepared.findings.roots if prepared else {})}
-                    if roots.keys() != self._checked.keys():
-                        check_mpi_call(roots.values())
-                        self._checked = roots
+                    self._check_ranks({**self.latest_roots, **(prepared.findings.roots if prepared else {})})
             except BaseException:
                 self.release(used)
                 raise
@@ -178,6 +176,13 @@ class CallMaker:
                 if options.is_study:
                     same[3].args[SAVED_VALUES] = DISCARD
         return body, same[3]
+
+    def _check_ranks(self, roots: Mapping[object, Any]) -> None:
+        if (mark := (roots.keys(), len(script_texts()))) != self._checked:
+            check_mpi_call(roots.values())
+            self._checked = mark
+        if self.state.digest:
+            self.state.expect_ranks()
 
     def _listing(self, header: Mapping[str, str], used: list[str]) -> Mapping[str, str]:
         if self._with_values[0] is not header or self._with_values[1] != used:

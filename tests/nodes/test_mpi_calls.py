@@ -339,3 +339,31 @@ def test_a_change_that_the_ranks_may_miss_on_import_gets_a_warning(desk):
     """)
     assert "the script changes settings.CELLS" in done.stderr
     assert "keeps its own mesh.step" in done.stderr
+
+
+def test_a_rank_names_each_value_that_it_replaces_without_a_visible_reason(desk):
+    desk.write("launched.py", "import os\nSCALE, NOISE = 1, os.getrandom(8)\ndef read(): return SCALE, NOISE")
+    done = desk.python("""
+        import launched, penstock
+
+        launched.SCALE = 2
+        with penstock.Executor.local(max_workers=2) as executor:
+            assert executor.submit(launched.read).result() == launched.read()
+            assert executor.options(ranks=2).submit(launched.read).result() == launched.read()
+    """)
+    assert "replaces its own launched.NOISE with" in done.stderr
+    assert "SCALE" not in done.stderr
+
+
+def test_a_hidden_change_of_a_value_that_each_rank_keeps_gets_a_warning(desk):
+    desk.write("grid.py", GRID)
+    done = desk.python("""
+        import sys, grid, penstock
+
+        def change(options): options["step"] = 2
+
+        with penstock.Executor.local(max_workers=2, ranks=2) as executor:
+            change(grid.options)
+            executor.submit(grid.report).result()
+    """)
+    assert "grid.options" in done.stderr

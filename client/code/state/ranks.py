@@ -5,6 +5,7 @@ own values. No rank runs the script, so a call that reads such a global of the s
 
 Reading the source proves only the common cases. So everything else that a module touches on import is a *suspect* if
 the module uses a communicator then. If the rank and the program disagree about a suspect, the user gets a warning.
+The same holds for any other value that a rank replaces although the script does not visibly change it.
 """
 
 from __future__ import annotations
@@ -163,9 +164,22 @@ def kept_by_ranks(keys: Iterable[Key]) -> dict[Key, bool]:
         return {}
     suspects, changed, assigned = _suspects(), _changed(), assigned_keys()
     own = (key for key in keys if is_own_module(key[0]) and (has_identity(value_at(key)) or key not in assigned))
-    is_clear = not any(_DYNAMIC.search(os.fsdecode(text)) for text in script_texts())
+    text = "\n".join(map(os.fsdecode, script_texts()))
+    called = Reach([it for it in map(value_at, called_keys()) if isinstance(it, type | FunctionType)], (), True)
+    named = {*re.findall(r"\w+\b(?!\()", text), *called.names}
+
+    def may_be_changed(key: Key) -> bool:
+        is_mutable = has_identity(value := value_at(key)) and not _is_communicator(value)
+        return bool(_DYNAMIC.search(text)) or key[-1] in (named if is_mutable else called.written)
+
     kept = (key for key in own if is_of_rank(key) or (key[-1] in suspects and key[:2] not in changed))
-    return {key: is_clear and is_of_rank(key) for key in kept}
+    return {key: is_of_rank(key) and not may_be_changed(key) for key in kept}
+
+
+def changed_by_script(keys: Iterable[Key]) -> list[Key]:
+    """Return the keys whose values the script visibly changes."""
+    changed = _changed() | {key[:2] for key in assigned_keys()}
+    return [key for key in keys if key[:2] in changed]
 
 
 def _suspects() -> set[str]:

@@ -6,7 +6,7 @@ import os
 import pickle
 import sys
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import lru_cache, partial
 from importlib import import_module
@@ -23,6 +23,13 @@ from .merging import Filler, Gap, update_in_place
 from .settings import SETTINGS, current_settings
 
 SEEDED: Final = "seeded"  # The first worker of a private pool creates a file with this name.
+_KEEPS: Final = (
+    "an MPI rank keeps its own {}, as under mpiexec. If the script has changed that value, pass it as an argument."
+)
+_TAKES: Final = (
+    "an MPI rank replaces its own {} with the script's value. If each rank needs a value of its own, compute it "
+    "inside the call."
+)
 
 
 class _Value(NamedTuple):
@@ -57,6 +64,8 @@ class Comparison:
         self.differing: list[str] = []
         self._waiting, self._modules, self._sees = dict(described["digests"]), described["modules"], may_see_libraries
         self._imported = 0
+        for key, _ in described.get("of_ranks", ()) if _is_on_ranks() else ():
+            del self._waiting[key]
 
     def advance(self) -> None:
         """Compare the values whose modules have been imported since the last call."""
@@ -101,7 +110,7 @@ class Receiver:
         self._take_surroundings(described)
         values = {each[0]: _Value(*each) for each in described["values"]}
         of_rank = described.get("of_ranks", ()) if _is_on_ranks() else ()
-        doubtful = [it for key, is_certain in of_rank if (it := values.pop(key, None)) and not is_certain]
+        kept = [(it, is_certain) for key, is_certain in of_rank if (it := values.pop(key, None))]
         new = {key: it for key, it in values.items() if self._taken.get(key) != it.digest}
         self._take_changes([it for it in described["changes"] if it[0] == "call" and it[2][0].startswith("django")])
         for name in (*described["modules"], *described["plugins"]):
@@ -110,13 +119,10 @@ class Receiver:
         # The settings come before the values, because a constant such as `mpmath.pi` follows them.
         self._take_changes([it for it in described["changes"] if it[0] == "setting"])
         self._homes = homes_in(described["modules"])
-        if names := [".".join(it.key) for it in doubtful if self._is_new(it.key, it.digest) and self._differs(it)]:
-            sys.stderr.write(
-                f"penstock: an MPI rank keeps its own {', '.join(names)}, as under mpiexec. If the script has changed "
-                "that value, pass it as an argument.\n"
-            )
         self._taken |= {key: it.digest for key, it in new.items()}
         self._waiting = {key: it for key, it in new.items() if key not in self._initialized and self._differs(it)}
+        if _is_on_ranks():
+            self._warn_on_rank(kept, described.get("of_script", ()))
         for _ in range(3):  # A value that refers to a replaced object is taken again.
             self._replaced = {}
             while self._waiting:
@@ -131,6 +137,17 @@ class Receiver:
         for module, restore, state in described.get("seeds", ()):
             if self._is_new((module, restore), True) and self._may_seed():
                 getattr(import_module(module), restore)(pickle.loads(state))
+
+    def _warn_on_rank(self, kept: list[tuple[_Value, bool]], of_script: Collection[Key]) -> None:
+        """Name the values about which this MPI rank and the program disagree, unless the reason is known."""
+        own = []
+        for each, is_certain in kept:
+            is_doubtful = not is_certain or each.key in self._taken  # A second version is a change by the program.
+            own += [each.key] if self._is_new(each.key, each.digest) and is_doubtful and self._differs(each) else []
+        taken = [it for it in self._waiting if it not in self._values and it not in of_script and is_own_module(it[0])]
+        for keys, text in (own, _KEEPS), (taken, _TAKES):
+            if keys:
+                sys.stderr.write(f"penstock: {text.format(', '.join('.'.join(key) for key in keys))}\n")
 
     @contextmanager
     def initializing(self) -> Iterator[None]:

@@ -33,7 +33,7 @@ from ..statements import (
 )
 from .contents import ABSENT, WATCHED_MAX, Contents, drivers, homes_in, is_generator, is_importable, is_own_module
 from .libraries import CALL, SETTING, VALUE, Change, changes, is_covered
-from .ranks import is_of_rank, kept_by_ranks
+from .ranks import changed_by_script, is_of_rank, kept_by_ranks
 from .reach import Reach, assignments_in, reach_of, uses_of
 from .settings import NOT_REPEATED, SETTINGS, current_settings
 
@@ -62,6 +62,7 @@ class StateSender:
         self.modules: list[str] = []
         self.has_code = False  # true if the description has bytecode
         self.reuses = False  # true if the results of the calls may be reused
+        self._has_mpi_calls = False
         self._store, self._is_sent, self._inherited = store, is_sent, inherited
         self._roots: dict[object, Any] = {}
         self._described: dict[str, Any] = {}
@@ -89,6 +90,12 @@ class StateSender:
             self._eager = max(self._eager - 1, 0) if self.digest == before else EAGER * REST
             return
         self._search()
+
+    def expect_ranks(self) -> None:
+        """Add what MPI ranks need to know to this description and to all later ones."""
+        if not self._has_mpi_calls:
+            self._has_mpi_calls = True
+            self._search()
 
     def store_again(self) -> None:
         """Store the whole state again, because the broker has lost a part of it."""
@@ -201,7 +208,7 @@ class StateSender:
                 "or write Executor(state=True) if the pool's users may see them"
             )
         keys = [it for it in reach.values if is_own_module(it[0]) and it[-1] not in reach.written]
-        keys = [it for it in keys if it in assigned or not (_varies(it) or is_of_rank(it))]
+        keys = [it for it in keys if it in assigned or not _varies(it)]
         values = [[key, reach.values[key].result[:SHORT]] for key in keys]
         libraries = _with_implied(reach)
         configured = {key[0].partition(".")[0] for key in (*assigned_keys(), *(key for key, _ in setter_calls()))}
@@ -212,7 +219,9 @@ class StateSender:
             is_compared = is_set or (change.kind == VALUE and CALLED not in change.key)
             if is_compared and change.counts_for(libraries):
                 values.append([change.key if change.kind == VALUE else change.name, contents.result[:SHORT]])
-        return {"digests": values, "modules": reach.modules, "reuses": self.reuses} if values else {}
+        of_ranks = [(key, True) for key in keys if key not in assigned and is_of_rank(key)]
+        described = {"digests": values, "of_ranks": of_ranks, "modules": reach.modules, "reuses": self.reuses}
+        return described if values else {}
 
     def _with_values(self, reach: Reach, assigned: set[Key]) -> dict[str, Any]:
         seeded, values = set() if self.reuses else seeds_at_top_level(), []
@@ -227,7 +236,6 @@ class StateSender:
                 values.append([key, contents.result + version, place, [*contents.references.values()], *flags])
         described = {
             "values": values,
-            "of_ranks": [*kept_by_ranks(reach.values).items()],
             "changes": [*self._pickled_changes(reach)],
             "modules": reach.modules,
             "plugins": _plugins(),
@@ -235,6 +243,9 @@ class StateSender:
             "argv": [*map(str, sys.argv)],
             "reuses": self.reuses,
         }
+        if self._has_mpi_calls:
+            described["of_ranks"] = [*kept_by_ranks(reach.values).items()]
+            described["of_script"] = changed_by_script(reach.values)
         if self._inherited is not None:
             now, before = dict(os.environ), self._inherited
             described["variables"] = {
