@@ -9,6 +9,7 @@ from bisect import bisect_right
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from inspect import isawaitable
 from traceback import format_exception
 from typing import Any, Final, cast
@@ -33,7 +34,7 @@ from ...peers.job_status import JobStatus
 from ...peers.values import unpack
 from ...peers.wire import unpack_payload
 from .discovery import framework_task
-from .event_loop import run_in
+from .event_loop import await_in_request, can_query, in_request, run_in
 from .framework import BaseTaskBackend, InvalidTask, TaskResultDoesNotExist, base, normalize_json, signals
 from .results import add_details, body_of, change, moment, new_result
 
@@ -120,6 +121,19 @@ class Backend(BaseTaskBackend):
         result = new_result(task, body, queue, "")
         signals.task_enqueued.send(type(self), task_result=result)
         return result
+
+    async def aenqueue(self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
+        return await await_in_request(partial(self.enqueue, task, args, kwargs))
+
+    def _job_id(self, result_id: str) -> str:
+        """Return the id of a result's job, which is a stand-in while the job is in the outbox."""
+        _, relay = _modules()
+        queue, _, token = result_id.rpartition("-")
+        if in_request(lambda: can_query() and any(relay.waiting_row(it, queue, token) for it in relay.databases())):
+            return f"{relay.STAND_IN}{queue}.{token}/0"
+        if (offset := relay.offset_of(default_client(), queue, token)) is None:
+            raise TaskResultDoesNotExist(result_id)
+        return f"{queue}/{offset}"
 
     def get_result(self, result_id: str) -> Any:
         _, relay = _modules()

@@ -6,12 +6,13 @@ import asyncio
 import logging
 import os
 import threading
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import Executor, wait
+from contextlib import contextmanager
 from contextvars import copy_context
 from typing import Any, Final, TypeVar, cast
 
-from asgiref.sync import AsyncToSync, SyncToAsync, async_to_sync
+from asgiref.sync import AsyncToSync, SyncToAsync, async_to_sync, sync_to_async
 from django.db import connections
 
 from ...compute.tasks.current_job import cancellable
@@ -26,10 +27,11 @@ def is_in_loop() -> bool:
     return asyncio._get_running_loop() is not None
 
 
-def queries_in_loop() -> bool:
-    """Return whether a coroutine runs synchronous queries itself, as notebooks may."""
-    is_allowed = bool(os.environ.get("DJANGO_ALLOW_ASYNC_UNSAFE"))
-    return is_allowed and bool(connections.all(initialized_only=True))
+def can_query() -> bool:
+    """Return whether this thread runs queries itself. A coroutine does so only where it is allowed, as in notebooks."""
+    if not is_in_loop():
+        return True
+    return bool(os.environ.get("DJANGO_ALLOW_ASYNC_UNSAFE") and connections.all(initialized_only=True))
 
 
 def _thread_of_queries() -> Executor | None:
@@ -41,22 +43,46 @@ def _thread_of_queries() -> Executor | None:
     return pool if pool is not None and pool._threads else None
 
 
+@contextmanager
+def _loop_hidden() -> Iterator[None]:
+    """Reveal the database connections of the synchronous code that has called `asyncio.run`."""
+    loop = asyncio.get_running_loop()
+    asyncio._set_running_loop(None)
+    try:
+        yield
+    finally:
+        asyncio._set_running_loop(loop)
+
+
+def _has_connections(thread: Executor | None) -> bool:
+    """Return whether this thread has a transaction, or is itself the `thread` that runs the queries."""
+    blocks = (block for each in connections.all(initialized_only=True) for block in each.atomic_blocks)
+    return threading.current_thread() in getattr(thread, "_threads", ()) or not all(it._from_testcase for it in blocks)
+
+
+async def await_in_request(function: Callable[[], T]) -> T:
+    """Call a function where the caller's database connections are. Unlike `in_request`, let the event loop go on."""
+    if can_query():
+        return function()
+    thread = _thread_of_queries()
+    with _loop_hidden():
+        if _has_connections(thread):
+            return function()
+    return cast(T, await sync_to_async(function)())
+
+
 def in_request(function: Callable[[], T], is_optional: bool = False) -> T:
     """Call a function where the caller's database connections are, which for a coroutine is another thread.
 
     This is `sync_to_async` for code that cannot await. Raises Timeout, because that thread may be waiting for the loop.
     With `is_optional`, the function then runs in this thread instead, with a warning.
     """
-    if not is_in_loop() or queries_in_loop():
+    if can_query():
         return function()
-    thread, loop = _thread_of_queries(), asyncio.get_running_loop()
-    asyncio._set_running_loop(None)  # This reveals the connections of synchronous code that has called `asyncio.run`.
-    try:
-        blocks = (block for each in connections.all(initialized_only=True) for block in each.atomic_blocks)
-        if threading.current_thread() in getattr(thread, "_threads", ()) or not all(it._from_testcase for it in blocks):
+    thread = _thread_of_queries()
+    with _loop_hidden():
+        if _has_connections(thread):
             return function()
-    finally:
-        asyncio._set_running_loop(loop)
     try:
         future = None if thread is None else thread.submit(copy_context().run, function)
     except RuntimeError:  # The request is over.

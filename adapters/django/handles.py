@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import time
+from functools import partial
 from typing import Any, Final
 
-from asgiref.sync import sync_to_async
 from django.db import connections
 
 from ...client import AsyncJob, Job, default_client
@@ -18,7 +18,7 @@ from ...client.types.job_ids import array_id
 from ...peers.errors import InvalidArgument, NotFound, Timeout
 from ...peers.job_status import JobStatus
 from ...peers.units import Duration
-from .event_loop import in_request, is_in_loop
+from .event_loop import await_in_request, in_request, is_in_loop
 from .models import OutboxJob
 from .relay import STAND_IN, offset_of
 
@@ -122,13 +122,13 @@ class AsyncPendingJob(Handle):
 
         async def call(*args: Any, **options: Any) -> Any:
             # This raises NotFound while the job is still in the outbox.
-            await sync_to_async(getattr)(self._pending, name)
+            await await_in_request(partial(getattr, self._pending, name))
             return await getattr(await self._awaited(Deadline(0)), name)(*args, **options)
 
         return call
 
     async def status(self, **options: Any) -> str:
-        return str(await sync_to_async(self._pending.status)(**options))
+        return await await_in_request(partial(self._pending.status, **options))
 
     async def wait(self, timeout: Duration | None = None) -> str:
         deadline = Deadline(timeout)
@@ -139,7 +139,7 @@ class AsyncPendingJob(Handle):
         return await (await self._awaited(deadline)).result(deadline.left_s, remove=remove)
 
     async def _awaited(self, deadline: Deadline) -> AsyncJob:
-        while (found := await sync_to_async(self._pending._find_in_time)(deadline)) is None:
+        while (found := await await_in_request(partial(self._pending._find_in_time, deadline))) is None:
             await asyncio.sleep(LOOK_S)
         job = (await defaults.async_client())._one_job(self.queue, found.offset)
         job._unpack = found._unpack

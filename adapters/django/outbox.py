@@ -8,7 +8,6 @@ from datetime import timedelta
 from functools import partial
 from typing import Any, Final
 
-from asgiref.sync import sync_to_async
 from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, connections, router
 from django.utils import timezone
@@ -20,7 +19,7 @@ from ...client.process_client import defaults
 from ...client.types.headers import with_headers
 from ...client.types.job_ids import array_id
 from .commits import Commits
-from .event_loop import in_request, queries_in_loop
+from .event_loop import await_in_request, in_request
 from .handles import AsyncPendingJob, PendingJob
 from .models import OutboxJob
 from .relay import Call, databases, is_stand_in, relay_after_commit
@@ -83,8 +82,7 @@ async def astore(spec: JobSpec, args: Any) -> tuple[JobSpec, AsyncPendingJob | N
         pending = store(made := with_context(spec), args)
         return made, None if pending is None else AsyncPendingJob(pending)
 
-    stored: tuple[JobSpec, AsyncPendingJob | None] = hooked() if queries_in_loop() else await sync_to_async(hooked)()
-    return stored
+    return await await_in_request(hooked)
 
 
 def _in_transactions() -> list[Any]:

@@ -18,6 +18,17 @@ _FAILURES: Final = ("nacked", "rejected", "expired")  # The entries in a job's h
 _NO_EXCEPTION: Final = "penstock.JobFailed"  # The exception class to report for crashes, time limits and cancellations.
 
 
+class TaskResult(base.TaskResult):
+    """Django's result of a task, which the option `after` also accepts."""
+
+    __slots__ = ()
+
+    @property
+    def job_id(self) -> str:
+        # A job that does not come from `enqueue` has its own id as the id of its result.
+        return str(self.id if "/" in self.id else self.task.get_backend()._job_id(self.id))
+
+
 def body_of(task: Any, id: str, args: Sequence[Any], kwargs: Mapping[str, Any], now_s: float) -> dict[str, Any]:
     """Return the job body for a call of a Django task: its arguments, plus details for its `TaskResult`.
 
@@ -32,7 +43,7 @@ def new_result(task: Any, body: Mapping[str, Any], queue: str, id: str) -> Any:
     """Return a Django `TaskResult` for a job that has not started. `id` is used if the job's body has no result id."""
     about = body.get("about") or {}
     task = task.using(queue_name=queue, priority=about.get("priority"), run_after=moment(about.get("run_after")))
-    return base.TaskResult(
+    return TaskResult(
         task=task,
         id=about.get("id", id),
         status=base.TaskResultStatus.READY,

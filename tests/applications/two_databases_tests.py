@@ -3,7 +3,7 @@
 import asyncio
 import json
 from contextlib import nullcontext, suppress
-from datetime import date
+from datetime import date, timedelta
 from itertools import permutations, product
 from unittest import mock
 
@@ -98,6 +98,14 @@ class Transactions(TransactionTestCase):
             self.broker.run_jobs(until_empty=True)
             self.assertEqual((second.result(0), third.result(0)), (6, 7))
 
+    def test_a_job_can_wait_for_a_task_of_django(self):
+        for around in transaction.atomic, nullcontext:
+            with around():
+                first = today.using(run_after=self.broker.now + timedelta(hours=1)).enqueue()
+                second = add.options(after=first).enqueue([7])
+            self.assertEqual(self.broker.run_jobs().done, 0)
+            self.assertEqual((self.broker.run_jobs(until_empty=True).done, second.result(0)), (2, 7))
+
     def test_the_child_of_a_job_that_was_rolled_back_is_dropped_with_an_error(self):
         with self.assertLogs("penstock", "ERROR"), transaction.atomic():
             with transaction.atomic():
@@ -111,12 +119,14 @@ class Transactions(TransactionTestCase):
     def test_enqueue_in_a_coroutine_belongs_to_the_transaction_of_its_caller(self):
         async def enqueue():
             add.enqueue([add.enqueue([1])]), today.enqueue()
+            await today.aenqueue()
+            self.assertEqual(await (await add.aenqueue([2])).status(), "waiting")
 
         for run, is_undone in product([async_to_sync(enqueue), lambda: asyncio.run(enqueue())], [True, False]):
             with transaction.atomic():
                 run()
                 transaction.set_rollback(is_undone)
-            self.assertEqual(self.broker.run_jobs().done, 0 if is_undone else 3)
+            self.assertEqual(self.broker.run_jobs().done, 0 if is_undone else 5)
 
     def test_enqueue_belongs_to_a_transaction_that_its_coroutine_has_opened(self):
         async def view(around, error):
