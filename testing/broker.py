@@ -83,6 +83,7 @@ class Broker:
             raise InvalidArgument(f"nodes is {nodes!r}", "give 1, 3 or 5")
         timeout_ms = NEVER_MS if session_timeout is None else duration_ms(session_timeout, "session_timeout")
         start_ms = time.time_ns() // 1_000_000 if start is None else round(start.timestamp() * 1000)
+        self._frozen_s = time.time()  # The latest frozen time that needs no warning.
         self._directory = Path(tempfile.mkdtemp(prefix="penstock-testing-"))
         self._endpoints = {number: _endpoint_in(self._directory, number) for number in range(1, nodes + 1)}
         self._clients: list[Client] = []
@@ -312,6 +313,7 @@ class Broker:
         ending: bool = False,
     ) -> Ran:
         """Run the jobs of one or more queues. `tasks` maps each queue to its tasks by name."""
+        self._warn_of_freeze()
         client = self._worker_client()
         end_ms, ran = self._now_ms + UNTIL_EMPTY_MS, Ran()
         for queue, some in tasks.items():
@@ -334,6 +336,18 @@ class Broker:
                     raise Timeout(
                         f"{names} is not empty after a year of the broker's clock", "does a schedule fill it?"
                     )
+
+    def _warn_of_freeze(self) -> None:
+        """Warn if freezegun has moved the time away from the broker's clock, and some job depends on that clock."""
+        if time.time.__module__ != "freezegun.api" or not self._thread.has_timers:
+            return
+        if min(abs(time.time() - each) for each in (self._frozen_s, self._now_s())) >= 1:
+            self._frozen_s = time.time()
+            log.warning(
+                "the test broker's clock shows %s, and does not follow freezegun, so delayed jobs may run early or "
+                "late: create the broker after the freeze, and call broker.advance() whenever you move the time",
+                f"{self.now:%Y-%m-%d %H:%M:%S}",
+            )
 
     def _worker_client(self) -> Client:
         if self._worker is None:

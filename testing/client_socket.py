@@ -8,6 +8,7 @@ answers at once.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from typing import Any
 
@@ -21,17 +22,18 @@ from ..peers.limits import WAIT_MAX_MS
 
 FRAME_MAX = 1 << 30
 RECEIVED_MAX = 10_000  # The most requests that one call of `receive` reads.
+_TIMER = re.compile(rb"\xa6due_ms|\xa8delay_ms[^\0]|schedule_add")  # These are MessagePack's forms of the names.
 
 
 class ClientSocket:
     """The socket on which a test node serves clients, until the node crashes.
 
-    It is not thread-safe. `received` counts the requests.
+    It is not thread-safe. `received` counts the requests, and `has_timers` says whether one has set a time for a job.
     """
 
     def __init__(self, endpoint: str) -> None:
         self.waiting = WaitingRequests()
-        self.received = 0
+        self.received, self.has_timers = 0, False
         # The socket has its own ZeroMQ context, because only terminating the context reliably drops unsent replies.
         self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
         self.socket = self._context.socket(zmq.ROUTER)
@@ -48,6 +50,7 @@ class ClientSocket:
         received: list[Message] = []
         while len(received) < RECEIVED_MAX and self.is_readable:
             route, *frames = self.socket.recv_multipart()
+            self.has_timers = self.has_timers or any(map(_TIMER.search, frames[:2]))
             received.append((route, self.waiting.add(route, frames)))
         self.received += len(received)
         return received

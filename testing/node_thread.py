@@ -91,6 +91,11 @@ class NodeThread:
         """The number of requests that the running nodes have received. Any thread may read it."""
         return sum(client_socket.received for client_socket in list(self._sockets.values()))
 
+    @property
+    def has_timers(self) -> bool:
+        """Whether a running node has received a delay, a due time or a schedule. Any thread may read it."""
+        return any(client_socket.has_timers for client_socket in list(self._sockets.values()))
+
     def start_all(self) -> None:
         """Start all nodes that are not running."""
         for number, endpoint in self._endpoints.items():

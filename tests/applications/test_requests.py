@@ -62,7 +62,7 @@ def uwsgi(project):
 def test_the_tests_of_a_project_with_two_databases_pass(project, new_database):
     configure(project, DATABASES={"default": new_database(), "other": new_database()})
     project.write("shop/test_two.py", Path(__file__).with_name("two_databases_tests.py").read_text())
-    assert "Ran 15 tests" in project.run(*MANAGE, "test", "shop.test_two").stderr
+    assert "Ran 16 tests" in project.run(*MANAGE, "test", "shop.test_two").stderr
 
 
 ORDERS = """

@@ -176,12 +176,23 @@ class OnlyTheDefaultDatabase(TestCase):
 
     def test_jobs_see_a_frozen_date_and_timeouts_still_pass(self):
         for day in "2001-02-03", "2101-02-03":
-            with freeze_time(day), transaction.atomic():
+            with freeze_time(day), transaction.atomic(), self.assertNoLogs("penstock", "WARNING"):
                 result = today.enqueue()
                 self.broker.run_jobs()
                 self.assertEqual(today.get_result(result.id).return_value, day)
             with freeze_time(day):
                 self.assertRaises(penstock.Timeout, add.enqueue([1]).result, 0.05)
+
+    def test_a_frozen_time_that_the_broker_does_not_share_gets_a_warning(self):
+        with freeze_time("2001-02-03") as frozen:
+            later = today.using(run_after=timezone.now() + timedelta(hours=1))
+            with self.assertLogs("penstock", "WARNING"):
+                later.enqueue(), self.broker.run_jobs()
+            with Broker() as broker, self.assertNoLogs("penstock", "WARNING"):
+                later.enqueue()
+                self.assertEqual(broker.run_jobs().done, 0)
+                frozen.tick(3600), broker.advance("1h")
+                self.assertEqual(broker.run_jobs().done, 1)
 
     def test_async_tasks_see_the_rows_of_the_test_and_share_a_loop(self):
         User.objects.create(username="ana")
