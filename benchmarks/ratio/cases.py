@@ -46,6 +46,7 @@ CASES: dict[str, Case] = {
     "task_jobs": Case(("task_jobs", "50000"), program="submitted.py"),
     "executor_calls": Case(("executor_calls", "10000"), program="submitted.py"),
     "pickled_calls": Case(("pickled_calls", "5000"), program="submitted.py"),
+    "enqueue": Case((), program="enqueue.py"),
     "celery_delay": Case((), program="celery_delay.py"),
     "http_publish": Case(("publish",), program="over_http.py"),
     "http_submits": Case(("submits",), program="over_http.py"),

@@ -28,6 +28,7 @@ CLASSES: Final = "penstock.classes"
 MISPLACED: Final = "a future or job must be an argument, or be inside its lists, tuples and dictionaries"
 _CONTAINERS: Final = (list, tuple, dict)
 _LEAVES: Final = frozenset({type(None), bool, int, float, str, bytes})
+_PLAIN: Final = _LEAVES | {*_CONTAINERS}
 
 
 class Source(NamedTuple):
@@ -76,7 +77,13 @@ def contains(value: Any, kind: type) -> bool:
 
     Every call is searched, so this works on a whole level of nesting at a time, without a loop in Python.
     """
-    level, seen = [value], set[int]()
+    level = [value]
+    for _ in range(4):  # The arguments of most calls are so small and flat that they need no guard against cycles.
+        if len(level) > 16 or not _PLAIN.issuperset(map(type, level)):
+            break
+        if not (level := gc.get_referents(*filter(gc.is_tracked, level))):
+            return False
+    seen = set[int]()
     while types := {*map(type, level)} - _LEAVES:
         if any(issubclass(each, kind) for each in types):
             return True
