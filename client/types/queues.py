@@ -66,7 +66,7 @@ class QueueOptions(ChangeableQueueOptions, total=False):
             default is 5.
         retry_delay: The delay before a retry. The default is 0.
         retry_backoff: `"constant"` (the default), or `"exponential"` to double the delay after each failure.
-            Exponential backoff starts at `retry_delay`, but at no less than 1 second.
+            Exponential backoff starts at `retry_delay`, or at 1 second if that is 0.
         retry_delay_max: The longest delay with exponential backoff. The default is 1 hour.
         retry_jitter: Shorten each delay by up to this many percent, so that messages that failed together do not return
             together. The default is 0.

@@ -683,7 +683,7 @@ def task(
 
     **Values.** Arguments and results may be numbers, strings, bytes, lists, tuples, sets, dictionaries, dates, times,
     NumPy arrays, SciPy sparse matrices, and pandas data frames and series. An instance of a subclass arrives as its
-    base class, and a time zone as its offset. A job's arguments or result can have at most 64 MiB by default.
+    base class, and a time zone as its offset. One array or string can have at most 4 GiB.
 
     Dataclasses, pydantic 2 models, enums, `UUID`, `Decimal` and `Path` are sent as plain values and rebuilt from the
     function's annotations, without pickle. A value that would arrive as something else is refused, such as an object

@@ -32,7 +32,7 @@ EXCLUDED = {
     ],
     "expects the traceback of the worker as an exception of loky": ["test_traceback"],
     "makes 210 calls one after the other, and allows 5 s for them": ["test_submit_from_callback"],
-    "sends 2 GB in one call; a job takes at most 64 MiB": ["test_no_failure_on_large_data_send"],
+    "sends 2 GB in one call, which `make drill-values` covers": ["test_no_failure_on_large_data_send"],
     "needs viztracer, tblib, or a module that not every Python has": [
         "test_viztracer_profiler", "test_viztracer_profiler_with_custom_init", "test_exception_cause_with_tblib",
         "test_no_deprecation_warning_is_raised_on_fork",
