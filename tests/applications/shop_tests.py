@@ -9,8 +9,9 @@ from asgiref.sync import async_to_sync
 from django.contrib.auth.models import User
 from django.core.management import call_command
 from django.db import transaction
-from django.test import TransactionTestCase
+from django.test import TestCase, TransactionTestCase
 from django.utils import timezone
+from shop.accounts import sign_up
 from shop.tasks import task
 
 import penstock
@@ -164,3 +165,13 @@ class Tests(TransactionTestCase):
         self.broker.advance("2d")
         self.broker.run_jobs()
         self.assertEqual(ran, [7, 7])
+
+
+class RetryTests(TestCase):
+    def test_the_mail_is_sent_when_the_server_is_back(self):
+        broker = self.enterContext(Broker())
+        result = sign_up("ana", "ana@example.org")
+        with mock.patch("shop.tasks.send_mail", side_effect=[ConnectionError, 1]), self.assertLogs():
+            broker.run_jobs(until_empty=True)
+        result.refresh()
+        assert (result.status, result.attempts) == ("SUCCESSFUL", 2)
