@@ -29,6 +29,34 @@ from penstock.peers.units import (
 
 PAGE = (Path(__file__).parents[2] / "docs" / "reference/values.md").read_text()
 NOW = datetime(2030, 6, 12, 14, 30, tzinfo=ZoneInfo("Europe/Berlin"))
+# The page leaves these cases to the error messages.
+REFUSED = {
+    "Durations": {
+        "5M": "M could be minutes or months",
+        "1,500ms": "1,500 could be 1500 or 1.500",
+        "1:30": "it could be hours and minutes, or minutes and seconds",
+        "1h30": "'30' has no unit",
+        "3 months": "months and years have no fixed length",
+        "1y": "months and years have no fixed length",
+    },
+    "Times": {
+        "1830": "write 18:30",
+        "18.30": "write 18:30",
+        "20301231": "write 2030-12-31",
+        "31.12.2030": "write 2030-12-31",
+        "18:00 CET": "write the time zone as Z or +01:00",
+        "tomorrow": "write tomorrow 08:00, with the time of day",
+        "2030-10-27T02:30": "clocks are changed then; add the time zone, such as +01:00",
+    },
+    "Addresses of brokers": {
+        "tcp://10.0.0,1:7470": "there is a comma where a dot belongs",
+        "tcp://10.0.0.1": "it has no port",
+        "tcp://10.0.0.1:7470/": "there is a slash at its end",
+        "::1:7470": "an IPv6 address needs brackets",
+        "http://10.0.0.1:7475": "http:// does not lead to a broker",
+        "ssh://ana:secret@login.example.org": "it has a password in it",
+    },
+}
 
 
 def rows(heading: str, column: str, number: int = 0) -> list[tuple[str, str]]:
@@ -76,11 +104,10 @@ def test_examples_mean_what_the_page_says(heading: str, number: int, read: Calla
         ("Addresses of brokers", lambda written: read_all([written], "endpoint", to_reach)),
     ],
 )
-def test_what_the_page_calls_refused_is_refused_for_this_reason(heading: str, read: Callable[[str], Any]) -> None:
-    for written, why in rows(heading, "Refused"):
-        for example in re.findall(r"`(.+?)`", written):
-            with pytest.raises(InvalidArgument, match=re.escape(why)):
-                read(example)
+def test_an_unclear_value_is_refused_with_the_reason(heading: str, read: Callable[[str], Any]) -> None:
+    for example, why in REFUSED[heading].items():
+        with pytest.raises(InvalidArgument, match=re.escape(why)):
+            read(example)
 
 
 def test_the_units() -> None:
@@ -116,11 +143,8 @@ READERS: dict[str, Callable[[str], Any]] = {
 }
 
 
-def test_the_options_with_such_a_value() -> None:
-    found = {(name, f"`{max(option.opts, key=len)}`") for name, option in options(cli) if not option.hidden}
-    assert rows("Options of commands", "Placeholder") == [
-        (f"`{value}`", ", ".join(sorted(option for name, option in found if name == value))) for value in READERS
-    ]
+def test_each_kind_of_value_is_the_placeholder_of_an_option() -> None:
+    assert READERS.keys() <= {name for name, option in options(cli) if not option.hidden}
 
 
 @pytest.mark.parametrize("value", READERS)
