@@ -77,7 +77,7 @@ def documented() -> dict[str, tuple[bool, dict[str, str]]]:
     return found
 
 
-@pytest.mark.parametrize("op", [op for op in OPERATIONS if op != "hello"])
+@pytest.mark.parametrize("op", OPERATIONS)
 def test_an_operation_with_its_arguments(op: str) -> None:
     operation, (counted, args) = OPERATIONS[op], documented()[op]
     assert counted == operation.counted
@@ -97,20 +97,28 @@ def test_the_limits_of_a_frame() -> None:
 
 
 def arguments() -> list[str]:
-    """The rows of the table of all arguments. Only the first one of an operation has its name."""
-    rows = []
+    """Build the table of all arguments, with one row for the operations that declare an argument in the same way."""
+    uses: dict[str, dict[tuple[str, str], list[str]]] = {}
     for op, operation in OPERATIONS.items():
-        title = f"`{op}` "
         for name, kind in own_arguments(operation).items():
-            value = "required" if name in operation.required else default(operation.defaults.get(name))
             words = re.sub(r", each \[.*?\]", "", brief(kind.words))  # docs/internals/protocol.md says what is in these
-            rows.append(f"| {title}| `{name}` | {words} | {value} |")
+            value = f"{default(operation.defaults[name])} " if name in operation.defaults else ""
+            uses.setdefault(name, {}).setdefault((words, value), []).append(op)
+    rows = []
+    for name, variants in sorted(uses.items()):
+        title = f"`{name}` "
+        ordered = sorted(variants.items(), key=lambda variant: len(variant[1]))
+        for (words, value), ops in ordered:
+            where = ", ".join(f"`{op}`" for op in ops)
+            if ops is ordered[-1][1] and len(ops) > 2:
+                where = "all" if len(ordered) == 1 else "all others"
+            rows.append(f"| {title}| {where} | {words} | {value}|")
             title = ""
     return rows
 
 
 def test_all_arguments_with_their_kinds_and_defaults() -> None:
-    assert table("operation", ARGUMENTS) == arguments()
+    assert table("argument", ARGUMENTS) == arguments()
 
 
 REQUESTS = (
