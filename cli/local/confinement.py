@@ -6,6 +6,7 @@ It also runs in Linux namespaces that hide the node's data directory, the node's
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
 from collections.abc import Mapping, Sequence
@@ -39,8 +40,10 @@ class Confinement:
         system.require_linux("--allow for a broker with users, whose key must be hidden from the jobs,")
         self._data, self._key_file, self._tasks = data, key_file, tasks
         logins = contexts.path().parent
-        self._hidden = [str(path.resolve()) for path in (key_file, *secrets, data, logins)]
+        self._hidden = [key_file, *secrets, data, logins]
         self._token = ""
+        self._covered: dict[Path, int | None] = dict.fromkeys(secrets)  # The inode of an open file is not reused.
+        self.replaced_secrets()
         # Create the directory for saved logins now, so that it can be hidden even if nobody has logged in yet.
         logins.mkdir(mode=0o700, parents=True, exist_ok=True)
         tried = subprocess.run(self._hiding([sys.executable, "-I", "-S", "-c", ""]), capture_output=True, text=True)
@@ -58,6 +61,21 @@ class Confinement:
             "PENSTOCK_TOKEN_FILE": "",
             "PENSTOCK_CONTEXT": "",
         }
+
+    def replaced_secrets(self) -> list[str]:
+        """Return the secret files that were created or replaced since the last call. A running pool can read them.
+
+        Many editors save a file by replacing it, and Linux then removes the mount that has covered the old file.
+        """
+        found = []
+        for path, old in self._covered.items():
+            with suppress(FileNotFoundError, PermissionError):  # The pool cannot read such a file either.
+                if old is None or not os.path.samestat(os.fstat(old), path.stat()):
+                    self._covered[path] = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
+                    found.append(str(path))
+                    if old is not None:
+                        os.close(old)
+        return found
 
     def make_token(self) -> bool:
         """Create the pool's queues and user, and replace its token. Return False if the broker is not ready yet."""
@@ -81,4 +99,5 @@ class Confinement:
         return bool(self._token)
 
     def _hiding(self, command: Sequence[str]) -> list[str]:
-        return [sys.executable, "-I", "-S", hiding.__file__, *self._hidden, "--", *command]
+        paths = [str(path.resolve()) for path in self._hidden]
+        return [sys.executable, "-I", "-S", hiding.__file__, *paths, "--", *command]

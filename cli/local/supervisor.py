@@ -159,6 +159,7 @@ def supervise(
             if key_file is not None and not has_key:
                 files.look()
                 has_key = _give_token(data, key_file, files) if confined is None else confined.make_token()
+            _hide_replaced_secrets(confined, pool_processes)
             for each in pool_processes if has_key or not (has_users or confined) else ():
                 each.restart_if_ended(time.monotonic())
             queues = _queues_of_all(pool_processes) if is_starting or ready is not None else None
@@ -192,6 +193,15 @@ def refuse_second(data: Path, tasks: Sequence[str]) -> None:
     pool += f" --endpoint {endpoint}" if endpoint not in ("", DEFAULT_ENDPOINT) else ""
     where = f"at {endpoint}" if endpoint else "and is still starting"
     raise Refused(f"Penstock already runs here, {where}", f"to run more tasks: `{pool}`")
+
+
+def _hide_replaced_secrets(confined: Confinement | None, pool_processes: Sequence[_PoolProcess]) -> None:
+    """Stop the pools if they can read a new secret file. Their restart hides it."""
+    if confined is not None and (names := ", ".join(confined.replaced_secrets())):
+        log.warning("%s was replaced, so the pool restarts to hide it again: until then, its jobs can read it", names)
+        for each in pool_processes:
+            if each.process is not None:
+                each.process.terminate()
 
 
 def _give_token(data: Path, key_file: Path, files: LateFiles) -> bool:

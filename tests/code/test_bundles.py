@@ -230,6 +230,11 @@ def test_with_users_calls_cannot_use_the_key_of_the_node_or_change_the_bundles_o
         ana, bob = (admin.users.add_token("t", user=name) for name in ("ana", "bob"))
     done = desk.run(sys.executable, desk.write("study.py", ATTACK), key, PENSTOCK_TOKEN=ana)
     assert (done.stdout, done.stderr) == ("('penstock-up', '', [])\n", "")
+    desk.write("draft", "another secret")
+    (desk.directory / "draft").replace(desk.directory / "smtp.password")  # Many editors save a file in this way.
+    wait_for_log(desk.directory / "up.log", "smtp.password was replaced")
+    wait_for_log(desk.directory / "up.log", "was stopped; restart in")
+    assert desk.run(sys.executable, "study.py", key, PENSTOCK_TOKEN=ana).stdout == done.stdout
     name = "functions.penstock-code"
     with penstock.connect(token=ana) as own, penstock.connect(token=bob) as other:
         own.create_table(name, exist_ok=True, **TABLE_OPTIONS)  # Programs before 0.5.0 keep their bundles there.
