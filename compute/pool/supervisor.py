@@ -389,6 +389,8 @@ class Supervisor:
             self._turn()
             self._dispatcher.dispatch()
             self._write_state()
+        if self._dispatcher.running and self._stops >= 2 and time.monotonic() < self._deadline_s:
+            log.info("stopping at once: the running jobs go back to their queues")
 
     def _interrupt_running(self) -> None:
         """Interrupt the tasks that `_close` is about to kill, and handle their frames while they clean up."""

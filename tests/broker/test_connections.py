@@ -93,13 +93,13 @@ def slowest_s(daemon: PrivateDaemon, meanwhile: Callable[[], object]) -> float:
 
 CONSUMER = """
 import sys, time, penstock
-consumer = penstock.connect(sys.argv[1]).consumer("left")
+consumer = penstock.connect(sys.argv[1]).consumer("left", lease="1h")
 print(consumer.receive().body.decode(), flush=True)
 time.sleep(60)
 """
 
 
-def test_the_messages_of_a_killed_consumer_go_to_another_one_within_3_s(daemon: PrivateDaemon) -> None:
+def test_the_messages_of_a_killed_consumer_go_to_another_one_before_their_lease_ends(daemon: PrivateDaemon) -> None:
     with penstock.connect(daemon.endpoint) as client:
         client.create_queue("left")
         with client.producer("left") as producer:
@@ -109,12 +109,10 @@ def test_the_messages_of_a_killed_consumer_go_to_another_one_within_3_s(daemon: 
             assert killed.stdout is not None
             assert killed.stdout.readline() == "x\n"
             killed.kill()
-        start_s = time.monotonic()
-        with client.consumer("left") as consumer:  # its lease would last for 30 s
+        with client.consumer("left") as consumer:  # test_delivery_rules.py checks the exact time.
             message = consumer.receive(timeout=20)
         assert message is not None
         assert (message.body, message.attempt) == (b"x", 2)
-        assert time.monotonic() - start_s < 3.0 + STALL_S  # test_delivery_rules.py has the exact time
 
 
 VICTIM = """

@@ -538,11 +538,15 @@ def test_the_requests_of_a_fast_user_come_later_and_those_of_others_at_once(
         for sequence in range(-count, 0):
             flood.say_later("ping", sequence, {})
         wait_until(lambda: "its user sends more than 200 requests in a second" in daemon.log.read_text(), "the limit")
-        start_s = time.monotonic()
+        assert [flood.receive().sequence for _ in range(count)] == [*range(-count, 0)], "in order, and none is refused"
+        backlog, answered = 200 * 100, 0  # The broker takes 100 seconds for these requests.
+        for sequence in range(-count - backlog, -count):
+            flood.say_later("ping", sequence, {})
         for _ in range(20):
             other.list_queues()
-        assert time.monotonic() - start_s < 5
-        assert [flood.receive().sequence for _ in range(count)] == [*range(-count, 0)], "in order, and none is refused"
+        while flood.socket.poll(0):
+            answered += flood.receive().status == "ok"
+        assert answered < backlog
 
 
 def test_admins_get_in_when_users_have_taken_all_connections_of_the_process(home: Path) -> None:

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from upgrade.old_release import FOURTH, unpack_release
 
 import penstock
 from penstock.cli.commands.transfer import _is_open_to_others
@@ -337,10 +338,11 @@ def test_names_and_options_are_checked_before_anything_is_created(exported, empt
         assert client.list_queues() == []
 
 
-def test_an_older_broker_gets_what_it_knows_with_a_warning(exported, target):
-    with penstock.connect(target.endpoint) as client:
+def test_an_older_broker_gets_what_it_knows_with_a_warning(exported, tmp_path):
+    target = PrivateDaemon()
+    target.program = unpack_release(tmp_path, FOURTH).program
+    with target, penstock.connect(target.endpoint) as client:
         importer = Importer(client, False, (said := []).append)
-        importer._is_current = False
         importer.run(exported.splitlines())
         assert (client.job("work/7").result(60), client.job("work/7").describe().arguments) == ({"sum": 3}, None)
         assert "before 0.5.0" in said[-1]

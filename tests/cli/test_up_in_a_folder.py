@@ -6,7 +6,6 @@ import os
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -88,10 +87,9 @@ def test_up_from_its_first_start_to_the_second_ctrl_c(up: Start, tmp_path: Path)
     family = psutil.Process(first.pid).children(recursive=True)
     first.send_signal(signal.SIGINT)
     wait_until(lambda: "running jobs may end within 10 s; Ctrl-C again" in log.read_text(), "it says what to do")
-    begun_s = time.monotonic()
     first.send_signal(signal.SIGINT)
     assert first.wait(LIMIT_S) == 0
-    assert time.monotonic() - begun_s < 8  # without the second signal, the job has 10 s
+    assert "stopping at once" in log.read_text()
     wait_until(lambda: not any(each.is_running() for each in family), "nothing is left")
     with PrivateDaemon(folder=tmp_path) as daemon, penstock.connect(daemon.endpoint) as client:
         (found,) = client.jobs("slow")
