@@ -42,7 +42,7 @@ from .jobs import namesakes
 from .jobs.functions import FUNCTIONS_QUEUE
 from .jobs.futures import Begun, FutureReader, JobFuture, as_future
 from .jobs.inputs import Handle, check_broker, contains, with_references
-from .jobs.spec import Arguments, JobSpec, Reuse, is_task, spec_for, warn_of_partial, with_context
+from .jobs.spec import Arguments, JobSpec, Reuse, is_task, spec_for, warn_of_partial, with_context, with_lists
 from .jobs.submit import with_queue
 from .jobs.support import EXECUTOR, LOCAL, warn_once
 from .reuse.options import NO_REUSE, check_version, keeping, reuse_ms_of
@@ -160,7 +160,7 @@ class Executor(futures.Executor):
         version: str | None = None,
         **options: Unpack[JobOptions],
     ) -> None:
-        _refuse_process_options(endpoint, options)
+        _refuse_process_options(endpoint, options := with_lists(options))
         self._options: dict[str, Any] = {name: value for name, value in options.items() if name not in NOT_HERE}
         if initializer is not None and not callable(initializer):
             raise TypeError("initializer must be a callable")
@@ -404,6 +404,7 @@ class Executor(futures.Executor):
         Raises:
             InvalidArgument: An option is invalid or not supported.
         """
+        options = with_lists(options)
         spec_for(LOCAL if self._broker else EXECUTOR, self._spec.queue, FUNCTION, options).pack(b"")
         check_version(version, reuse_ms_of(reuse) is not None or self._spec.reuse is not None)
         of_reuse = {name: it for name, it in (("reuse", reuse), ("version", version)) if it is not None}

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache, partial
-from typing import Any, Final, NamedTuple, Protocol, TypeGuard
+from typing import Any, Final, NamedTuple, Protocol, TypeGuard, TypeVar, cast
 
 from ...peers import values
 from ...peers.errors import InvalidArgument, shown
@@ -41,6 +41,7 @@ Arguments = tuple[Sequence[Any], Any]  # the positional and keyword arguments of
 
 # For each queue that has tasks in this process, a function that returns their `JobSpec.unpack` by the names in jobs.
 decoders: dict[str, Callable[[], dict[str, Any]]] = {}
+Options = TypeVar("Options", bound=Mapping[str, Any])
 
 
 class TaskLike(Protocol):
@@ -198,6 +199,16 @@ def warn_of_partial(function: Any) -> None:
         warn_once(f"a partial of {function.func!r} runs without the task's queue and options: pass the task itself")
 
 
+def with_lists(options: Options) -> Options:
+    """Return the options with lists in place of iterators of parents, because they are read more than once."""
+    if "after" not in options and "afters" not in options:
+        return options
+    lists = {name: [*it] for name in ("after", "afters") if isinstance(it := options.get(name), Iterator)}
+    if isinstance(afters := lists.get("afters", options.get("afters")), list | tuple):
+        lists["afters"] = [[*it] if isinstance(it, Iterator) else it for it in afters]
+    return cast(Options, {**options, **lists})
+
+
 def spec_for(
     destination: str, queue: Any, task: Any, options: Mapping[str, Any], reuse_ms: int | None = None
 ) -> JobSpec:
@@ -206,6 +217,7 @@ def spec_for(
     Either `queue` or `task` may be a task object. `task` may also be a spec, which `Task.submit` passes through the
     client's public methods, so that an application can wrap these methods.
     """
+    options = with_lists(options)
     if type(task) is JobSpec:
         spec = JobSpec(queue, task.task, options, *task[3:])
     elif isinstance(queue, str) and isinstance(task, str | None):

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, Protocol, Ty
 
 from ...client.code.surroundings import script
 from ...client.jobs.inputs import contains
-from ...client.jobs.spec import JobSpec, Reuse
+from ...client.jobs.spec import JobSpec, Reuse, with_lists
 from ...client.reuse.options import NO_REUSE, check_version, keeping, reuse_ms_of
 from ...client.types.message_options import ArrayOptions, Backoff, JobOptions, OwnRetryOptions
 from ...client.values.plain_values import can_travel, to_plain
@@ -498,9 +498,9 @@ class TaskSubmitter(Generic[P, R]):
     """
 
     def __init__(self, task: Task[P, R], options: TaskOptions) -> None:
-        self.task, self._options = task, options
+        self.task, self._options = task, with_lists(options)
         if options:
-            task._job_spec(options)  # reject invalid options early
+            task._job_spec(self._options)  # reject invalid options early
 
     def _job_spec(self, options: Mapping[str, Any], reuse_ms: int | None = None) -> JobSpec:
         return self.task._job_spec({**options, **self._options}, reuse_ms)
