@@ -132,7 +132,7 @@ class Backend(BaseTaskBackend):
         if in_request(lambda: can_query() and any(relay.waiting_row(it, queue, token) for it in relay.databases())):
             return f"{relay.STAND_IN}{queue}.{token}/0"
         if (offset := relay.offset_of(default_client(), queue, token)) is None:
-            raise TaskResultDoesNotExist(result_id)
+            raise TaskResultDoesNotExist(f"{result_id} has expired, or its transaction was rolled back")
         return f"{queue}/{offset}"
 
     def get_result(self, result_id: str) -> Any:

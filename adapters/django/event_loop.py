@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import Executor, wait
 from contextlib import contextmanager
 from contextvars import copy_context
+from functools import partial
 from typing import Any, Final, TypeVar, cast
 
 from asgiref.sync import AsyncToSync, SyncToAsync, async_to_sync, sync_to_async
@@ -17,6 +18,7 @@ from django.db import connections
 
 from ...compute.tasks.current_job import cancellable
 from ...peers.errors import Timeout
+from .tenants import chosen_tenants, with_tenants
 
 T = TypeVar("T")
 BUSY_S: Final = 5.0
@@ -57,14 +59,22 @@ def _loop_hidden() -> Iterator[None]:
 def _has_connections(thread: Executor | None) -> bool:
     """Return whether this thread has a transaction, or is itself the `thread` that runs the queries."""
     blocks = (block for each in connections.all(initialized_only=True) for block in each.atomic_blocks)
-    return threading.current_thread() in getattr(thread, "_threads", ()) or not all(it._from_testcase for it in blocks)
+    threads = *getattr(thread, "_threads", ()), getattr(thread, "_work_thread", None)
+    return threading.current_thread() in threads or not all(it._from_testcase for it in blocks)
+
+
+def _with_schema(function: Callable[[], T]) -> Callable[[], T]:
+    """Wrap a function so that it has the schema of the code that has called `asyncio.run`, in any thread."""
+    with _loop_hidden():  # The code around the loop of an ASGI server belongs to no request.
+        around = {} if SyncToAsync.thread_sensitive_context.get(None) else chosen_tenants()
+    return partial(with_tenants, function, around, chosen_tenants())
 
 
 async def await_in_request(function: Callable[[], T]) -> T:
     """Call a function where the caller's database connections are. Unlike `in_request`, let the event loop go on."""
     if can_query():
         return function()
-    thread = _thread_of_queries()
+    thread, function = _thread_of_queries(), _with_schema(function)
     with _loop_hidden():
         if _has_connections(thread):
             return function()
@@ -79,7 +89,7 @@ def in_request(function: Callable[[], T], is_optional: bool = False) -> T:
     """
     if can_query():
         return function()
-    thread = _thread_of_queries()
+    thread, function = _thread_of_queries(), _with_schema(function)
     with _loop_hidden():
         if _has_connections(thread):
             return function()

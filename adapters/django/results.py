@@ -10,7 +10,9 @@ from typing import Any, Final
 
 from django.conf import settings
 
-from ...client import JobDetails
+from ...client import JobDetails, default_client
+from ...client.jobs.inputs import Handle, Source
+from ...client.types.job_ids import parse_array_id
 from ...peers.job_status import IN_HAND, UNFINISHED, JobStatus
 from .framework import base
 
@@ -18,8 +20,8 @@ _FAILURES: Final = ("nacked", "rejected", "expired")  # The entries in a job's h
 _NO_EXCEPTION: Final = "penstock.JobFailed"  # The exception class to report for crashes, time limits and cancellations.
 
 
-class TaskResult(base.TaskResult):
-    """Django's result of a task, which the option `after` also accepts."""
+class TaskResult(base.TaskResult, Handle):
+    """Django's result of a task, which another job can take as an argument or as `after`."""
 
     __slots__ = ()
 
@@ -27,6 +29,12 @@ class TaskResult(base.TaskResult):
     def job_id(self) -> str:
         # A job that does not come from `enqueue` has its own id as the id of its result.
         return str(self.id if "/" in self.id else self.task.get_backend()._job_id(self.id))
+
+    def _source(self) -> Source:
+        from .relay import is_stand_in  # Django creates the backend before it has loaded the models.
+
+        id = self.job_id
+        return Source(None if is_stand_in(id) else default_client()._connection, *parse_array_id(id))
 
 
 def body_of(task: Any, id: str, args: Sequence[Any], kwargs: Mapping[str, Any], now_s: float) -> dict[str, Any]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final
@@ -104,6 +104,20 @@ class Decoders:
         if not self._has_warned:
             self._has_warned = True
             log.warning("%s. You get plain values, such as a string for a Decimal.", text)
+
+
+def as_parents(queue: str, outcomes: Sequence[JobOutcome], typed: bool) -> Steps[None]:
+    """Make outcomes decode their values for a child. Of a Django task's stored result, that is the return value."""
+
+    def returned(decode: Callable[[bytes], Any], data: bytes) -> Any:
+        match value := decode(data):
+            case {"return_value": inner, "call": {"args": _, "kwargs": _, "about": _}} if len(value) == 2:
+                return inner
+        return value
+
+    yield from Decoders(queue, typed=typed).attach(outcomes)
+    for outcome in outcomes:
+        outcome._unpack = partial(returned, outcome._unpack or unpack)
 
 
 def _is_suspect(data: bytes) -> bool:

@@ -191,12 +191,12 @@ class CurrentJob:
         may have failed. Raises `Timeout` if a parent does not finish within `timeout`. If the broker is unreachable,
         the method waits until it is back. `typed` has the same meaning as in `parent_results`.
         """
-        from ...client.jobs.decoders import Decoders  # Imported late to keep startup fast.
+        from ...client.jobs.decoders import as_parents  # Imported late to keep startup fast.
 
         def fetch(parent: str, client: Client) -> list[JobOutcome]:
             jobs = client.job_array(parent)
             outcomes = jobs.outcomes(None if UNFINISHED.isdisjoint(jobs.statuses()) else timeout)
-            client._run(Decoders(jobs.queue, typed=typed).attach(outcomes))
+            client._run(as_parents(jobs.queue, outcomes, typed))
             return outcomes
 
         return [outcome for parent in self.parents for outcome in self._origin.read(partial(fetch, parent))]

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ...client.connection.steps import AllOf, Deadline, Steps
 from ...client.jobs.array_reading import ArrayReading
-from ...client.jobs.decoders import Decoders
+from ...client.jobs.decoders import as_parents
 from ...client.jobs.inputs import CLASSES, contains, replaced
 from ...client.jobs.outcomes import JobOutcome, fetch_large
 from ...client.large.files import files_of
@@ -103,7 +103,7 @@ def _with_types(outcomes: list[JobOutcome]) -> Steps[None]:
     """Download the large results among the outcomes of one queue, and give the outcomes the decoders of their tasks."""
     yield from fetch_large(outcomes)
     done = sorted((it for it in outcomes if it.status == JobStatus.DONE), key=lambda it: it.offset)
-    yield from Decoders(outcomes[0].queue, typed=True).attach(done)
+    yield from as_parents(outcomes[0].queue, done, typed=True)
 
 
 def _unpacked(is_rebuilt: bool, outcome: JobOutcome) -> Any:

@@ -147,6 +147,7 @@ TENANTS = {
     """,
     "mysite/urls.py": """
         import asyncio, penstock
+        from asgiref.sync import sync_to_async
         from django.contrib.auth.models import User
         from django.db import transaction
         from django.http import HttpResponse
@@ -175,8 +176,24 @@ TENANTS = {
         async def careless_view(request):
             return view(request)
 
-        urlpatterns = [path("careless", careless_view)]
+        def looping_view(request):
+            return asyncio.run(careless_view(request)) and asyncio.run(async_view(request))
+        async def nested_view(request):
+            return await sync_to_async(looping_view)(request)
+
+        urlpatterns = [path("careless", careless_view), path("looping", looping_view), path("nested", nested_view)]
         urlpatterns += [path("plain", view), path("atomic", transaction.atomic(view)), path("async", async_view)]
+    """,
+    "ignored.py": """
+        import asyncio
+        from django_tenants.utils import schema_context
+        from mysite.urls import plain
+
+        async def main():
+            with schema_context("acme"):  # Django's async queries ignore this block too.
+                await plain.aenqueue()
+
+        asyncio.run(main())
     """,
     "prepare.py": """
         from django.contrib.auth.models import User
@@ -205,14 +222,15 @@ def test_a_job_runs_in_the_schema_of_its_request(project, new_database):
         project.write(name, text)
     project.run(*MANAGE, "shell", "-c", "import prepare")
     with uwsgi(project) as get:
-        for page in "plain", "atomic", "async", "careless":
+        for page in "looping", "plain", "atomic", "async", "careless", "nested":
             get(page, "acme"), get(page, "bolt")
     last = project.client.submit("default", {}, task="mysite.urls.plain")
     start_pool(project, "--ranks=1")
     assert last.result(60)["return_value"] == "public"
     for tenant in "acme", "bolt":
         results = project.client.jobs("default", tenant=tenant).results(60)
-        assert [it["return_value"] if isinstance(it, dict) else it for it in results] == [tenant] * 20
+        assert [it["return_value"] if isinstance(it, dict) else it for it in results] == [tenant] * 40
+    assert "not in 'acme'" in project.run(*MANAGE, "shell", "-c", "import ignored").stderr
     configure(project, TENANT_APPS=shared)
     assert "must be only in SHARED_APPS" in project.run(*MANAGE, "check").stderr
 

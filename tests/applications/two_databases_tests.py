@@ -33,6 +33,11 @@ async def count_natively():
     return [await User.objects.acount(), id(asyncio.get_running_loop())]
 
 
+@penstock.task(queue="native")
+def of_parents():
+    return penstock.current_job().parent_results()
+
+
 @task
 async def count():
     return [await User.objects.acount(), id(asyncio.get_running_loop())]
@@ -101,10 +106,11 @@ class Transactions(TransactionTestCase):
     def test_a_job_can_wait_for_a_task_of_django(self):
         for around in transaction.atomic, nullcontext:
             with around():
-                first = today.using(run_after=self.broker.now + timedelta(hours=1)).enqueue()
-                second = add.options(after=first).enqueue([7])
+                first = parse.using(run_after=self.broker.now + timedelta(hours=1)).enqueue("7")
+                second, third = of_parents.options(after=iter([first])).enqueue(), add.enqueue([first, 1])
             self.assertEqual(self.broker.run_jobs().done, 0)
-            self.assertEqual((self.broker.run_jobs(until_empty=True).done, second.result(0)), (2, 7))
+            self.broker.run_jobs(until_empty=True)
+            self.assertEqual((second.result(0), third.result(0)), ([7], 8))
 
     def test_the_child_of_a_job_that_was_rolled_back_is_dropped_with_an_error(self):
         with self.assertLogs("penstock", "ERROR"), transaction.atomic():

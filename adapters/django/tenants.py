@@ -1,0 +1,42 @@
+"""Keeps the schema of django-tenants when a coroutine enqueues a job.
+
+A schema belongs to a connection. A coroutine, the synchronous code around its `asyncio.run`, and the thread that runs
+its queries each have connections of their own, and the `on_enqueue` hooks see only one of these sets.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import ExitStack
+from typing import Any, TypeVar
+
+from django.conf import settings
+from django.db import connections
+
+from ...client.jobs.support import warn_once
+
+T = TypeVar("T")
+
+
+def chosen_tenants() -> dict[str, Any]:
+    """Return the tenant of each of the caller's connections that is not in the public schema."""
+    public, known = getattr(settings, "PUBLIC_SCHEMA_NAME", "public"), connections.all(initialized_only=True)
+    return {it.alias: it.tenant for it in known if hasattr(it, "set_tenant") and it.schema_name != public}
+
+
+def with_tenants(function: Callable[[], T], around: Mapping[str, Any], of_loop: Mapping[str, Any]) -> T:
+    """Call a function with the tenants from `around` the event loop, unless this thread has tenants of its own.
+
+    The tenants `of_loop` only cause a warning, because concurrent requests may share a coroutine's connections.
+    """
+    with ExitStack() as stack:
+        for alias in around.keys() - chosen_tenants().keys():
+            stack.callback(connections[alias].set_tenant, connections[alias].tenant)
+            connections[alias].set_tenant(around[alias])
+        for alias, tenant in {**around, **of_loop}.items():
+            if (schema := connections[alias].schema_name) != tenant.schema_name:
+                warn_once(
+                    f"a coroutine runs its queries and on_enqueue hooks in the schema {schema!r}, not in "
+                    f"{tenant.schema_name!r}: choose the schema and enqueue the job inside sync_to_async"
+                )
+        return function()
