@@ -18,15 +18,15 @@ from .threads import NUMBA_VARIABLE, THREAD_VARIABLES
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3  # Constants from glibc's malloc.h.
 # The signals with which Slurm or PBS warns that the time of the batch job is nearly up.
 NOTICES = frozenset({signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2})
+Handler = Callable[[int, FrameType | None], None]
 
 
-def prepare_process(
-    stack_file: Path, notice: Callable[[int, FrameType | None], None], parent: int | None = None
-) -> None:
+def prepare_process(stack_file: Path, notice: Handler, note: Handler, parent: int | None = None) -> None:
     """Set up an MPI rank or a worker process.
 
     The process exits with its parent, prints whole lines, and keeps freed memory. It ignores Ctrl-C and the signals of
-    batch systems, because the supervisor also receives them and shuts this process down cleanly.
+    batch systems, because the supervisor also receives them and shuts this process down cleanly. The handler
+    `note` learns of the signals of batch systems, and of SIGCHLD.
 
     If the process crashes with a signal such as SIGSEGV, or receives STACK_SIGNAL, it dumps its Python stack to
     `stack_file`. STACK_SIGNAL is then passed on to the handler `notice`.
@@ -40,25 +40,26 @@ def prepare_process(
     print_whole_lines()
     keep_freed_memory()
     signal.signal(signal.SIGINT, signal.SIG_IGN)
-    _ignore_notices()
+    _ignore_notices(note)
 
 
-def _ignore_notices() -> None:
+def _ignore_notices(note: Handler) -> None:
     """Ignore SIGTERM and the signals of Slurm's `--signal` option, which Slurm sends to all processes of a job.
 
-    A task's subprocesses must still react to these signals. So this installs an empty handler instead of SIG_IGN,
+    A task's subprocesses must still react to these signals. So this installs the handler `note` instead of SIG_IGN,
     because a handler is not inherited across exec, and it restores the default in forked children. The signals are
-    blocked during a fork, because the empty handler could otherwise swallow a signal that is meant for the new process.
+    blocked during a fork, because the handler could otherwise swallow a signal that is meant for the new process.
     """
 
     def in_child() -> None:
-        for number in NOTICES:
-            if signal.getsignal(number) is ignore:  # The task may have installed its own handler.
+        for number in (*NOTICES, signal.SIGCHLD):
+            if signal.getsignal(number) is note:  # The task may have installed its own handler.
                 signal.signal(number, signal.SIG_DFL)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, NOTICES)
 
-    for number in NOTICES:
-        signal.signal(number, ignore)
+    for number in (*NOTICES, signal.SIGCHLD):
+        signal.signal(number, note)
+    signal.siginterrupt(signal.SIGCHLD, False)  # Compiled code may not expect its system calls to be interrupted.
     os.register_at_fork(
         before=lambda: signal.pthread_sigmask(signal.SIG_BLOCK, NOTICES),
         after_in_parent=lambda: signal.pthread_sigmask(signal.SIG_UNBLOCK, NOTICES),

@@ -24,7 +24,7 @@ from ..protocol.cancel_flags import CancelFlags
 from ..protocol.frames import Frame, Kind, pack
 from ..protocol.pool_settings import PoolSettings
 from ..protocol.watcher_link import LinkSettings
-from ..tasks.current_job import Running
+from ..tasks.current_job import Running, note_signal
 from ..tasks.ending import Killed, pool_stop
 from ..tasks.programs import programs
 from ..tasks.task import Task
@@ -51,7 +51,7 @@ def main() -> None:
     settings = PoolSettings.from_environment()
     notice, cancel_flags = KillNotice(), CancelFlags(settings.cancel_file)
     pool_stop.deadline_s = cancel_flags.stop_deadline_s
-    prepare_process(settings.stack_file(os.getpid()), notice)
+    prepare_process(settings.stack_file(os.getpid()), notice, note_signal)
     prepare_place()
     # Otherwise MPICH's MPI_Abort returns to compiled code, and the job may succeed before the launcher kills it.
     before = os.environ.get(ABORT_AT_ONCE)

@@ -45,7 +45,7 @@ from ..protocol.cancel_flags import CancelFlags
 from ..protocol.frames import Frame, Jobs, Kind, read, write
 from ..protocol.pool_settings import PoolSettings
 from ..protocol.running_slots import CONCURRENT, RENEWED, RunningSlots
-from ..tasks.current_job import Reporter, Running, open_calls, unlogged
+from ..tasks.current_job import Reporter, Running, note_signal, open_calls, unlogged
 from ..tasks.ending import Killed, pool_stop
 from ..tasks.forks import OnlyParent
 from ..tasks.functions import bundle_to_enter
@@ -253,7 +253,7 @@ def main(stream: int, parent: int, is_for_bundle: bool) -> None:
     """Run a worker process. A process for a code bundle imports the pool's tasks only after loading the bundle."""
     settings = PoolSettings.from_environment()
     notice = KillNotice()
-    prepare_process(settings.stack_file(os.getpid()), notice, parent)
+    prepare_process(settings.stack_file(os.getpid()), notice, note_signal, parent)
     if settings.logs_prints or settings.keeps_prints:
         log_what_jobs_print()
     prepare_logging(settings.log_level, bool(settings.module))

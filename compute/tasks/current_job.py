@@ -46,6 +46,7 @@ from .ending import Killed, pool_stop
 from .job_metadata import JobMetadata, needs_of
 from .progress import LINE_MAX, clean
 from .saved_values import JobOrigin, SavedValues, check_loop, check_name
+from .subprocesses import Signals
 
 if TYPE_CHECKING:
     import asyncio
@@ -395,6 +396,7 @@ class Running:
     is_killed = False  # Whether the task was interrupted. If so, the block raises `Killed`, whatever the task does.
     notices = 0  # How often the process has tried to interrupt the task.
     polls_notices = False  # Whether the task watches `notices`, and needs no exception.
+    signals: Signals | None = None
     coroutine: asyncio.Task[Any] | None = None  # The asyncio task to cancel instead of raising an exception.
     call: int | None = None  # If the job is a block of calls, the number of the running call.
     record_so_far: Callable[[Any], bytes] | None = None  # Returns the inputs of a call that is being recorded.
@@ -485,11 +487,15 @@ class Running:
         """Return the jobs of this call, or the first `count` of them."""
         origin, metadata, reporter, first, limit_s, comm, task = self._call
         if self._saved is None:
-            self._saved = [SavedValues(origin, each, comm, self._inputs, self.call) for each in metadata]
+            self._saved = [SavedValues(origin, each, comm, self._inputs, self.call, self._check) for each in metadata]
         return [
             CurrentJob(origin, each, saved, reporter, place, limit_s, task)
             for place, (each, saved) in enumerate(zip(metadata[:count], self._saved, strict=False), first)
         ]
+
+    def _check(self) -> None:
+        if self.signals is not None:
+            self.signals.check()
 
     def _inputs(self, comm: Any = None) -> bytes:
         return b"" if self.record_so_far is None else self.record_so_far(comm)
@@ -516,12 +522,22 @@ running_call: Final = _running.get  # Returns the task call that runs in this th
 def mark_returned() -> None:
     """Note that the user's function has returned, so that nothing interrupts the handling of its result.
 
-    Raises `Killed` if the function has swallowed an interruption, because its result may then be incomplete.
+    Raises `Killed` if the function has swallowed an interruption, because its result may then be incomplete. Raises
+    `Interrupted` if a batch system has ended one of its subprocesses.
     """
     if (running := _running.get()) is not None:
         running.has_returned = True
         if running.is_killed:
             raise Killed
+        if running.signals is not None:
+            running.signals.check()
+
+
+def note_signal(number: int, frame: object) -> None:
+    """Handle SIGCHLD and the signals of batch systems. A command is left out, because its exit code decides."""
+    for running in [each for each in open_calls if not each.polls_notices]:
+        running.signals = running.signals or Signals()
+        running.signals.note(number)
 
 
 def mark_coroutine() -> None:

@@ -151,9 +151,9 @@ class SavedValues:
 
     def __init__(
         self, origin: JobOrigin, job: JobMetadata, comm: Any = None, inputs: Callable[..., bytes] = lambda *_: b"",
-        call: int | None = None,
+        call: int | None = None, check_signals: Callable[[], None] = lambda: None,
     ) -> None:  # fmt: skip
-        self.call = call
+        self.call, self._check_signals = call, check_signals
         self.is_used = False  # Whether the broker has a value of this call.
         self._inputs, self._kept_inputs = inputs, b""
         self.first_id: str = (job.headers or {}).get(FIRST_JOB) or f"{job.queue}/{job.offset}"
@@ -271,6 +271,7 @@ class SavedValues:
         self._check_cut_off()
 
     def _check_cut_off(self) -> None:
+        self._check_signals()
         if self._is_cut_off:
             raise Interrupted("the study has been stopped, so the next run continues this call")
 
