@@ -367,3 +367,23 @@ def test_a_hidden_change_of_a_value_that_each_rank_keeps_gets_a_warning(desk):
             executor.submit(grid.report).result()
     """)
     assert "grid.options" in done.stderr
+
+
+def test_each_rank_keeps_the_logging_and_the_variables_that_a_module_derives_from_the_rank(desk):
+    module = """
+        import logging, os, numpy
+        from mpi4py import MPI
+
+        rank = MPI.COMM_WORLD.rank
+        logging.basicConfig(filename=f"{rank}.log", filemode="w", format=f"[{rank}] %(message)s")
+        os.environ.setdefault("RANK", str(rank))
+        numpy.set_printoptions(precision=rank + 1)
+
+        def work(): logging.warning("I am %s", os.environ["RANK"])
+    """
+    desk.write("ranked.py", module)
+    done = desk.python(
+        "import penstock, ranked\nwith penstock.Executor.local(ranks=2) as it: it.submit(ranked.work).result()"
+    )
+    assert [(desk.directory / f"{rank}.log").read_text() for rank in (0, 1)] == ["[0] I am 0\n", "[1] I am 1\n"]
+    assert done.stderr.count("replaces its own") == 1

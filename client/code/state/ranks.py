@@ -32,6 +32,7 @@ from ..statements import (
     pairs_in,
     script_texts,
     seeds_at_top_level,
+    setter_calls,
     top_level,
     value_at,
 )
@@ -40,6 +41,8 @@ from .reach import Reach, uses_of
 
 _OF_TASKS = ("options",), ("submit",), ("submit_many",), ("enqueue",)  # These methods do not call their function.
 _DYNAMIC = re.compile(r"\b(setattr|vars|__dict__|exec)\b")  # With these, a script can change any global unseen.
+_SETS_VARIABLE = re.compile(r"^(?:os\.)?environ(?:\[|\.setdefault\()'(\w+)'")
+_SETS_LOGGING = frozenset({"basicConfig", "addHandler", "setLevel", "dictConfig", "fileConfig"})
 _known: dict[object, _Derived] = {}
 
 
@@ -49,6 +52,8 @@ class _Derived:
     def __init__(self, module: str) -> None:
         self._module, self.values, self.functions = module, set[Key](), set[str]()
         self.suspects: set[str] = set()  # This stays empty unless the top-level code uses a communicator.
+        self.variables: set[str] = set()  # The environment variables that the module derives from the rank.
+        self.example = ""  # The first expression at the top level that may use a communicator.
 
     def find_suspects(self, tree: ast.Module) -> None:
         nodes = [*top_level(tree)]
@@ -56,6 +61,7 @@ class _Derived:
         defaults = [it for it in ast.walk(tree) if isinstance(it, ast.FunctionDef) and self._uses(ast.walk(it.args))]
         if not defaults and not self._uses(nodes):
             return
+        self.example = next((ast.unparse(it) for it in nodes if self._uses([it])), "a default argument")
         assignments = (it for it in nodes if isinstance(it, ast.Assign) and it in tree.body)
         pairs = (pair for it in assignments for target in it.targets for pair in pairs_in(target, it.value))
         literal = (it for it, value in pairs if not any(isinstance(part, ast.Name) for part in ast.walk(value)))
@@ -74,6 +80,8 @@ class _Derived:
     def read(self, statements: Iterable[ast.AST], is_derived: bool = False, owner: Key = ()) -> None:
         """Follow some statements. `is_derived` says that only some ranks run them, and `owner` names their class."""
         for node in statements:
+            if isinstance(node, ast.Assign | ast.Expr) and self._depends(node):
+                self.variables.update(_SETS_VARIABLE.findall(ast.unparse(node)))
             match node:
                 case ast.FunctionDef() | ast.ClassDef() if self._depends(node):
                     self.functions.add(node.name)
@@ -182,6 +190,17 @@ def changed_by_script(keys: Iterable[Key]) -> list[Key]:
     return [key for key in keys if key[:2] in changed]
 
 
+def surroundings_of_ranks() -> dict[str, Any]:
+    """Describe which environment variables and settings of libraries a rank may set for itself on import."""
+    if not (suspects := _suspects()):
+        return {}
+    return {
+        "variables": sorted(name for it in filter(is_importable, loaded_modules()) for name in _derived(it).variables),
+        "has_logging": bool(suspects & _SETS_LOGGING),
+        "configured": sorted({key[0].partition(".")[0] for key in (*assigned_keys(), *dict(setter_calls()))}),
+    }
+
+
 def _suspects() -> set[str]:
     modules = filter(is_importable, loaded_modules()) if "mpi4py.MPI" in sys.modules else ()
     return {name for module in modules for name in _derived(module).suspects}
@@ -205,8 +224,11 @@ def check_mpi_call(roots: Iterable[Any]) -> None:
                 f"the script computes {'.'.join(key[1:])} with MPI, but the ranks of a call do not run the script",
                 "compute it inside the function, as in `rank = MPI.COMM_WORLD.rank`, or move both into a module",
             )
-    if _derived("__main__").suspects:
-        warn_once("the script uses MPI as a single rank, and the ranks of a call do not repeat that: do it in the call")
+    if example := _derived("__main__").example:
+        warn_once(
+            f"the script uses MPI as a single rank, and the ranks of a call do not repeat that: if {example[:80]} "
+            "depends on the rank or on the number of ranks, move it into the call"
+        )
     suspects, changed = _suspects(), {key for key in _changed() if not _is_communicator(value_at(key))}
     for key in changed | {key[:2] for key in assigned_keys()}:
         name = ".".join(key)
@@ -217,6 +239,8 @@ def check_mpi_call(roots: Iterable[Any]) -> None:
                 f"the script changes {name}, which a module uses together with MPI on import, so the ranks may get "
                 "other values than under mpiexec: change it and import that module inside the call"
             )
+    if suspects & _SETS_LOGGING and any(it in os.fsdecode(text) for it in _SETS_LOGGING for text in script_texts()):
+        warn_once("a module configures logging on each MPI rank, so the ranks ignore the script's logging settings")
     is_seeded = seeds_at_top_level() and reach.names & {"random", "torch"} and not reach.names & {"seed", "manual_seed"}
     if is_seeded or any(is_generator(value_at(key)) for key in read):
         warn_once("MPI ranks do not repeat how the script seeds its random numbers: seed them inside the function")

@@ -107,6 +107,10 @@ class Receiver:
         self._initialized: set[object] = set()
 
     def take(self, described: Mapping[str, Any]) -> None:
+        if around := _is_on_ranks() and described.get("around_ranks"):
+            variables = {**described.get("variables", {}), **dict.fromkeys(around["variables"])}
+            changes = [it for it in described["changes"] if not (around["has_logging"] and it[2][0] == "logging")]
+            described = {**described, "variables": variables, "changes": changes}
         self._take_surroundings(described)
         values = {each[0]: _Value(*each) for each in described["values"]}
         of_rank = described.get("of_ranks", ()) if _is_on_ranks() else ()
@@ -116,6 +120,8 @@ class Receiver:
         for name in (*described["modules"], *described["plugins"]):
             if name not in sys.modules:
                 self._import(name, [it for it in new.values() if it.is_replaced and it.key[0] == name])
+        if around:
+            self._warn_of_settings(described["changes"], around["configured"])
         # The settings come before the values, because a constant such as `mpmath.pi` follows them.
         self._take_changes([it for it in described["changes"] if it[0] == "setting"])
         self._homes = homes_in(described["modules"])
@@ -137,6 +143,14 @@ class Receiver:
         for module, restore, state in described.get("seeds", ()):
             if self._is_new((module, restore), True) and self._may_seed():
                 getattr(import_module(module), restore)(pickle.loads(state))
+
+    def _warn_of_settings(self, changes: Iterable[Any], configured: Collection[str]) -> None:
+        """Name the settings of libraries that this MPI rank replaces although the script has not visibly set them."""
+        own = dict(current_settings())
+        for kind, name, key, digest, _ in changes:
+            is_hidden = kind == "setting" and key[0].partition(".")[0] not in (*configured, *sys.stdlib_module_names)
+            if is_hidden and name in own.keys() - self._taken.keys() and Contents(key, own[name], {}).result != digest:
+                sys.stderr.write(f"penstock: {_TAKES.format(name)}\n")
 
     def _warn_on_rank(self, kept: list[tuple[_Value, bool]], of_script: Collection[Key]) -> None:
         """Name the values about which this MPI rank and the program disagree, unless the reason is known."""

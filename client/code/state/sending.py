@@ -33,7 +33,7 @@ from ..statements import (
 )
 from .contents import ABSENT, WATCHED_MAX, Contents, drivers, homes_in, is_generator, is_importable, is_own_module
 from .libraries import CALL, SETTING, VALUE, Change, changes, is_covered
-from .ranks import changed_by_script, is_of_rank, kept_by_ranks
+from .ranks import changed_by_script, is_of_rank, kept_by_ranks, surroundings_of_ranks
 from .reach import Reach, assignments_in, reach_of, uses_of
 from .settings import NOT_REPEATED, SETTINGS, current_settings
 
@@ -246,6 +246,7 @@ class StateSender:
         if self._has_mpi_calls:
             described["of_ranks"] = [*kept_by_ranks(reach.values).items()]
             described["of_script"] = changed_by_script(reach.values)
+            described["around_ranks"] = surroundings_of_ranks()
         if self._inherited is not None:
             now, before = dict(os.environ), self._inherited
             described["variables"] = {
