@@ -178,6 +178,7 @@ class Executor(futures.Executor):
             is_pickled=pickled or pickled_results or (wishes is not None and wishes.is_isolated),
             pickled_results=pickled_results,
             delay_s=delay_of(options),
+            setup=self._broker.setup if self._broker else "",
             initializer=None if initializer is None else partial(initializer, *initargs),
             is_local=self._broker is not None,
             is_study=self._is_study,
@@ -293,7 +294,8 @@ class Executor(futures.Executor):
             waiting: The most pending allocations.
             idle: Release an allocation that has had no calls for this long.
             save: How long before the end of an allocation its calls are asked to save their state.
-            setup: Shell commands that an allocation runs first, such as `"module load cuda"`.
+            setup: Shell commands that an allocation runs first, such as `"module load cuda"`. They also run in your own
+                batch job. If they change, calls that have run a command or read a variable are computed again.
             options: Options for `sbatch` or `qsub`, such as `["--partition=main"]`.
             manager: `"slurm"` or `"pbs"`. By default, the one that is installed.
             address: `"HOST"` or `"HOST:PORT"`, at which the nodes reach this machine. By default, they try all its

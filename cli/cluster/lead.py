@@ -24,6 +24,7 @@ from ...peers.errors import PenstockError
 from ...peers.job_needs import Room
 from .node_pool import GRACE_S, REACH_S, UNREACHABLE, run_node_pool
 from .run import NAME, RETIRE, STOP, TABLE, Run, exports_of, last_lines, write_private
+from .setup import mark_variables
 
 LOOK_S: Final = 0.2
 # The variables of the step that the program itself may run in. They would misplace the pools and their MPI ranks.
@@ -166,6 +167,8 @@ class Lead:
 
 def main(run: Run, tag: str) -> int:
     """Lead the pools of an allocation. Return the exit code of its batch script."""
+    if run.settings.setup:
+        mark_variables(run.exported())
     own = run.own_nodes()
     if len(own) == 1:
         run_node_pool(run, tag, tag, own[0].cpus)

@@ -22,12 +22,14 @@ from ...client import Client, connect
 from ...client.code.cluster import Nodes
 from ...client.code.study import LOGS, READERS_KEY
 from ...client.login.keys import KEY_FILE
+from ...client.reuse.inputs import SETUP, digest_of_setup
 from ...compute.process.resources import gpus_of, memory_of
 from ...peers.errors import InvalidArgument
 from ...peers.job_needs import Room
 from ...peers.texts.endpoints import ANY_PORT, Endpoint, parse, to_listen
 from ...peers.transport.curve import new_keys
 from ...peers.users.addresses import Address, Token
+from .setup import run_setup
 
 # The table through which the processes of a run talk. A pool writes `ready/ID` with its room, a lead writes `orders/ID`
 # with RETIRE or STOP for that pool, and `errors/ID` has a reason why some calls cannot run.
@@ -66,6 +68,10 @@ class Run:
             return None
         check_options(MANAGERS[given], settings.options)
         job = os.environ.get(MANAGERS[given].JOB, "")
+        if settings.setup:
+            os.environ[SETUP] = digest_of_setup(settings.setup)
+            if job:
+                run_setup(settings.setup)
         gpus = len(gpus_of(os.environ)[1]) if job else settings.gpus
         fields |= {"cpus": 1} if job else {}
         settings = Allocator(**fields | {"ranks": settings.ranks or gpus or None}, manager=given)
@@ -96,6 +102,11 @@ class Run:
         """The endpoint on which the broker listens for the nodes. Raises InvalidArgument."""
         place = self.address if re.search(r":\d+$", self.address) else f"{self.address or '0.0.0.0'}:{ANY_PORT}"
         return parse(to_listen(f"tcp://{place}", "address"))
+
+    def exported(self) -> dict[str, str]:
+        """Return the variables that an allocation gets from the program."""
+        words = shlex.split(os.fsdecode((self.directory / ENVIRONMENT).read_bytes()))
+        return {name: value for name, _, value in (word.partition("=") for word in words[1::2])}
 
     def log_of(self, tag: str) -> Path:
         return self.study / LOGS / f"{tag}.log"

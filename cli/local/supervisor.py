@@ -130,9 +130,6 @@ def supervise(
         nonlocal stopping
         stopping = True
 
-    def stop_now(number: int, frame: FrameType | None) -> None:
-        again.set()
-
     refuse_second(data, [tasks for pool in pools for tasks in pool.tasks])
     file = data / ENDPOINT_FILE
     file.unlink(missing_ok=True)
@@ -177,7 +174,7 @@ def supervise(
         # Listen for a second signal only now. The first one may arrive twice, from the terminal and from the shell.
         if pool_processes:
             for number in (signal.SIGTERM, signal.SIGINT):
-                signal.signal(number, stop_now)
+                signal.signal(number, lambda number, frame: again.set())
         _stop_all([each.process for each in pool_processes if each.process is not None], again)
         code = stop(daemon)
     return code if code >= 0 else SIGNALLED - code

@@ -77,6 +77,7 @@ class CallOptions(NamedTuple):
     # gets globals of its own.
     namespace: str = ""
     writes_mapped: bool = False
+    setup: str = ""  # the digest of the commands that prepare the nodes of a cluster
 
 
 class Prepared(NamedTuple):

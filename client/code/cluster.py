@@ -71,6 +71,7 @@ class Nodes(NamedTuple):
             if has is not None and need > has:
                 asked, given = (size_text(it) if name == "memory" else it for it in (need, has))
                 hint = "request more for the batch job" if is_in_job else f"raise {setting}"
+                hint += ", or set node_ranks to the number of GPUs" * (is_in_job and name == "gpus")
                 return InvalidArgument(f"a call needs {name}={asked}, and a node can give it {given}", hint)
         if (nodes := self.needed_for(needs)) > self.most:
             has_only = f"this batch job has {self.most}" if is_in_job else f"max_nodes is {self.most}"

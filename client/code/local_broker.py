@@ -25,6 +25,7 @@ from ...peers.job_needs import NEED_OPTIONS, Room, pack_needs
 from ...peers.units import size_text
 from ..jobs.spec import JobSpec
 from ..jobs.support import warn_once
+from ..reuse.inputs import digest_of_setup
 from .cluster import Nodes, is_in_a_call, needs_in
 from .study import DATA, has_earlier_results, lock
 
@@ -109,6 +110,7 @@ class LocalBroker:
         self.secrets: str = reply["directory"]
         self._room: list[int] = reply["room"]
         self.nodes: Nodes | None = None
+        self.setup = digest_of_setup(cluster["setup"]) if cluster and cluster["setup"] and reply["nodes"] else ""
         if reply["nodes"] is not None:
             self.prints = False
             self._learn(reply["nodes"])

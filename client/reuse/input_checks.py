@@ -19,12 +19,14 @@ _LABELS: Final = {VARIABLE: "the environment variable ", LIBRARY: "the library "
 class Viewpoint(NamedTuple):
     """The function whose results a program looks up, and the program's directory.
 
-    `is_local` means that the pool is the program's own, so it has the program's files, variables and libraries.
+    `is_local` means that the pool is the program's own, so it has the program's files, variables and libraries. `setup`
+    is the digest of the commands that prepare its nodes, if there are any.
     """
 
     name: str = ""
     directory: str = ""
     is_local: bool = False
+    setup: str = ""
 
 
 class Verdict(NamedTuple):
@@ -118,6 +120,10 @@ class InputCheck:
         return [ours + name.removeprefix(theirs), *([name] if os.path.isdir(theirs) else [])]
 
     def _compare(self, kind: int, name: str, state: State) -> bool:
+        if kind == VARIABLE and name == inputs.SETUP and self._view.setup:
+            return inputs.digest_of_variable(name, self._view.setup) == state[1]
+        if kind == VARIABLE and name.startswith(inputs.IN_PATH):
+            return inputs.digest_of_program(name.removeprefix(inputs.IN_PATH), None) == state[1]
         if kind == VARIABLE and name.endswith("*"):
             return inputs.digest_of_variables(name[:-1], os.environ) == state[1]
         if kind == VARIABLE:
@@ -132,4 +138,4 @@ class InputCheck:
 
     def _label(self, kind: int, name: str) -> str:
         path = os.path.join(*name.split("\0")).removeprefix(self._view.directory + os.sep).removeprefix(f".{os.sep}")
-        return _LABELS.get(kind, "") + path
+        return "the setup of the nodes" if (kind, name) == (VARIABLE, inputs.SETUP) else _LABELS.get(kind, "") + path

@@ -9,6 +9,7 @@ from __future__ import annotations
 import glob
 import os
 import re
+import shutil
 import stat
 import sys
 import time
@@ -27,6 +28,10 @@ MISSING, DIRECTORY, FILE, UNREADABLE = b"missing", b"directory", b"file", b"unre
 HASHED_BYTES: Final = 256 << 20  # A larger file counts as changed as soon as its stamp differs.
 SMALL_BYTES: Final = 1 << 20
 _END: Final = b"\0inputs"  # No pickle ends like this.
+# On the nodes of `Executor.cluster`, these variables have the digest of `setup`, and those of the variables that it has
+# set. A call that reads a variable or runs a command depends on SETUP, and not on the variables in OF_SETUP.
+SETUP, OF_SETUP = "PENSTOCK_SETUP", "PENSTOCK_OF_SETUP"
+IN_PATH: Final = "PATH, at the program "  # With this prefix, a VARIABLE stands for the place of that program.
 
 Stamp = tuple[int, int, int, int]  # a file's size, modification time, change time and inode
 # An equal stamp proves that a file is unchanged. Otherwise the digest decides, and an empty digest matches nothing.
@@ -145,6 +150,20 @@ def digest_of_variables(prefix: str, variables: Mapping[str, str | None]) -> byt
     """Return the digest for an input such as "SIM_*", which stands for all variables with a prefix."""
     found = sorted(item for item in variables.items() if item[0].startswith(prefix) and item[1] is not None)
     return digest_of_text(ascii(found))
+
+
+def digest_of_program(name: str, path: str | None) -> bytes:
+    """Return the digest of the place where `path` has a program. All standard places count as the same."""
+    found = shutil.which(name, path=path)
+    usual = "/bin/", "/sbin/", "/usr/bin/", "/usr/sbin/", f"{sys.prefix}/bin/"
+    return FILE if found is None or found.startswith(usual) else digest_of_text(os.path.realpath(found))
+
+
+def digest_of_setup(setup: str) -> str:
+    """Return the digest of some shell commands, and of the files that they read with `source`."""
+    names = re.findall(r"""(?:^|[\s;&])(?:source|\.)\s+["']?([^\s;&"']+)""", setup)
+    files = [state_of(READ, os.path.expanduser(os.path.expandvars(name)))[1] for name in names]
+    return digest_of_text(repr([setup, files])).hex()
 
 
 def canonical(distribution: str) -> str:

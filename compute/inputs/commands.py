@@ -11,12 +11,15 @@ from contextlib import suppress
 from itertools import pairwise
 from typing import Any, Final
 
+from ...client.reuse.inputs import IN_PATH, SETUP
 from .origins import is_data
 
 SCRIPT_BYTES: Final = 256 << 10
 SCRIPTS_MAX: Final = 50
 # The files with these endings are scripts or settings, whose text may name further files.
 _SCRIPTS: Final = re.compile(r"\.((ba)?sh|py|[rR]|jl|m|pl|awk|gp|tex|inp?|nml|cfg|conf|ini|toml|ya?ml)$")
+_PROGRAM: Final = re.compile(r"(?:^|[;&|(\n])\s*(?:\w+=\S*\s+)*([\w.+-]+)")  # the first word of a shell command
+_LAUNCHERS: Final = frozenset({"mpiexec", "mpirun", "srun", "env", "nice", "time", "timeout", "exec", "taskset"})
 _IMPORT: Final = re.compile(r"^\s*(?:from|import)\s+([\w.]+)", re.MULTILINE)
 _VARIABLE: Final = re.compile(r"""\$\{?([A-Z]\w+)|(?:environ|environ\.get|getenv|ENV)\s*[(\[{]\s*["'](\w+)""")
 
@@ -32,7 +35,11 @@ def used_by_command(event: str, about: tuple[Any, ...]) -> tuple[list[str], list
     names += [match for each in names if "*" in each for match in glob.glob(each)]
     modules = [after.replace(".", "/") for word, after in pairwise(parts) if word == "-m"]
     names += [os.path.join(directory, each + ending) for each in modules for ending in (".py", "/__main__.py")]
-    names += filter(None, map(shutil.which, parts[:1]))
+    shell = words if event == "os.system" else [after for word, after in pairwise(words) if word == "-c"]
+    programs = [*parts[:1], *(name for text in shell for name in _PROGRAM.findall(text[:4096]))]
+    programs += parts[:20] if _LAUNCHERS.intersection(map(os.path.basename, programs)) else []
+    found = {name: path for name in programs if (path := shutil.which(name))}
+    names += found.values()
     texts, seen = [*words], {*names}
     for name in names:  # The list grows while the scripts are read.
         if len(texts) - len(words) < SCRIPTS_MAX and (text := _script(name)):
@@ -40,7 +47,8 @@ def used_by_command(event: str, about: tuple[Any, ...]) -> tuple[list[str], list
             names += (new := [each for each in _files_in(text, [directory, os.path.dirname(name)]) if each not in seen])
             seen.update(new)
     variables = {"".join(groups) for text in texts for groups in _VARIABLE.findall(text)}
-    return [*names, *filter(None, [directory])], sorted(variables)
+    variables.update(IN_PATH + name for name in found if os.sep not in name)
+    return [*names, *filter(None, [directory])], [SETUP, *sorted(variables)]
 
 
 def _script(name: str) -> str:

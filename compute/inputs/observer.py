@@ -17,12 +17,16 @@ from urllib.parse import unquote
 
 from ...client.code.modules import attributes_of, codes_in
 from ...client.reuse.inputs import (
+    IN_PATH,
     LINK,
     LISTED,
     MEASURED,
+    OF_SETUP,
     READ,
+    SETUP,
     TESTED,
     VARIABLE,
+    digest_of_program,
     digest_of_variable,
     digest_of_variables,
 )
@@ -239,16 +243,19 @@ class Observer:
         self._note_variables(frame, names)
 
     def _note_variables(self, frame: FrameType, names: Sequence[str | None]) -> None:
-        for each in names:
-            if isinstance(each, str) and not _VOLATILE.match(each):
-                digest = digest_of_variable(each, self._original(each))
-                if each.endswith("*"):
-                    digest = digest_of_variables(
-                        each[:-1], {it: self._original(it) for it in {*os.environ, *self._set}}
-                    )
-                for footprint, is_kept in self._each(frame):
-                    footprint.inputs.setdefault((VARIABLE, each), (None, digest))
-                    footprint.kept.update([(VARIABLE, each)] if is_kept else [])
+        counted = [each for each in names if isinstance(each, str) and (each == SETUP or not _VOLATILE.match(each))]
+        for each in [SETUP, *counted] if counted else ():
+            variable = "PATH" if each.startswith(IN_PATH) else each
+            digest = digest_of_variable(variable, self._original(variable))
+            if digest.hex() in (self._original(OF_SETUP) or ""):
+                continue
+            if variable != each:
+                digest = digest_of_program(each.removeprefix(IN_PATH), self._original(variable))
+            elif each.endswith("*"):
+                digest = digest_of_variables(each[:-1], {it: self._original(it) for it in {*os.environ, *self._set}})
+            for footprint, is_kept in self._each(frame):
+                footprint.inputs.setdefault((VARIABLE, each), (None, digest))
+                footprint.kept.update([(VARIABLE, each)] if is_kept else [])
 
     def _original(self, name: str) -> str | None:
         """Return the value that a variable would have if no call had set it."""

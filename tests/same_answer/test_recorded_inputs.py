@@ -371,3 +371,20 @@ def test_a_study_warns_if_the_script_changes_its_directory_after_the_first_call(
             pool.submit(abs, 2).result()
     """)
     assert study.run(study.ours).warnings.count("calls still run in") == 1
+
+
+def test_a_result_is_not_reused_if_the_path_finds_another_program(desk):
+    script = """
+        import subprocess, penstock
+
+        def solve(command): return subprocess.check_output(command, shell=type(command) is str, text=True).strip()
+
+        with penstock.Executor.local("study") as executor:
+            print(*executor.map(solve, [["solver"], "true && A=1 solver | cat", ["nice", "solver"]]))
+    """
+    for version in "12":
+        desk.write(f"v{version}/solver", f"#!/bin/sh\necho {version}")
+        (desk.directory / f"v{version}/solver").chmod(0o755)
+    runs = [desk.python(script, PATH=f"{desk.directory}/v{version}:/usr/bin:/bin") for version in "122"]
+    assert [each.stdout for each in runs] == ["1 1 1\n", "2 2 2\n", "2 2 2\n"]
+    assert "3 reused" in runs[2].stderr
