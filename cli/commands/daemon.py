@@ -334,10 +334,10 @@ def health(options: Options, ready: bool, is_all: bool) -> int:
     resolve(options.endpoint or None, options.user, None, None, 0)
     found = attention(options) if is_all else problems(options) if ready else answers(options)
     if is_all:
-        found += _undelivered(options, of_primary=True)
+        found += _undelivered(options, is_patient=True)
     elif not ready and not found:
         with suppress(PenstockError):  # The broker answers, and a restart would not help, so these are only warnings.
-            for line in _undelivered(options, of_primary=False):
+            for line in _undelivered(options, is_patient=False):
                 output.warn(line, options.json)
     if options.json:
         output.print_json(report(found))
@@ -348,14 +348,14 @@ def health(options: Options, ready: bool, is_all: bool) -> int:
     return FAILED if found else OK
 
 
-def _undelivered(options: Options, of_primary: bool) -> list[str]:
-    """Return the problems with notices that a node reports. With `of_primary`, ask the primary if there is one."""
-    from ..notify.listing import problems  # Imported late to keep startup fast.
+def _undelivered(options: Options, is_patient: bool) -> list[str]:
+    """Return the problems with notices. Only the primary's destinations count, so a replica's answer is not enough."""
+    from ..notify.listing import pending, problems  # Imported late to keep startup fast.
 
     with options.connect(read_only=True) as client:
-        if not of_primary or (cluster := client.cluster()).primary in (None, cluster.node):
+        if not pending(client) or (cluster := client.cluster()).primary in (None, cluster.node):
             return problems(client)
-    with options.connect() as client:
+    with (options if is_patient else replace(options, timeout=1.0)).connect() as client:
         return problems(client)
 
 
@@ -480,10 +480,7 @@ def _confinement(source: str | None, settings: Config, plan: PoolPlan) -> Confin
     data = Path(settings.node.data)
     if not settings.has_users and not (data / ADDRESS_FILE).exists():
         return None
-    secrets: list[Path] = []
-    if source is not None and (destinations := settings.notify.destinations):
-        secrets = [Path(source), *(Path(source).parent / it.password_file for it in destinations if it.password_file)]
-    return Confinement(data, key_path(settings, source), plan.tasks, secrets)
+    return Confinement(data, key_path(settings, source), plan.tasks, source)
 
 
 def _with_pools(

@@ -14,7 +14,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from ...peers.errors import AlreadyExists, NoQuorum, NotFound, Timeout
+from ...broker import config_file
+from ...peers.errors import AlreadyExists, InvalidArgument, NoQuorum, NotFound, Timeout
 from ...peers.system import system
 from ..common.exit_codes import Refused
 from . import hiding
@@ -31,18 +32,20 @@ CONNECT_S: Final = 2.0
 class Confinement:
     """The token and the command line for running a pool that cannot read the node's secret key.
 
-    `secrets` lists further files to hide. Raises Refused if this system cannot hide the files.
+    If the configuration file `source` has destinations for notices, it is hidden too, with their password files.
+    Raises Refused if this system cannot hide the files.
     """
 
-    def __init__(self, data: Path, key_file: Path, tasks: Mapping[str, Tasks], secrets: Sequence[Path] = ()) -> None:
+    def __init__(self, data: Path, key_file: Path, tasks: Mapping[str, Tasks], source: str | None = None) -> None:
         from ...client.login import contexts
 
         system.require_linux("--allow for a broker with users, whose key must be hidden from the jobs,")
         self._data, self._key_file, self._tasks = data, key_file, tasks
         logins = contexts.path().parent
-        self._hidden = [key_file, *secrets, data, logins]
+        self._hidden = [key_file, data, logins]
+        self._source, self._changed_ns = source, 0
         self._token = ""
-        self._covered: dict[Path, int | None] = dict.fromkeys(secrets)  # The inode of an open file is not reused.
+        self._covered: dict[Path, int | None] = {}  # The secret files stay open, so their inodes are not reused.
         self.replaced_secrets()
         # Create the directory for saved logins now, so that it can be hidden even if nobody has logged in yet.
         logins.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -63,11 +66,11 @@ class Confinement:
         }
 
     def replaced_secrets(self) -> list[str]:
-        """Return the secret files that were created or replaced since the last call. A running pool can read them.
+        """Return the secret files that are new or replaced since the last call. A running pool can read them.
 
         Many editors save a file by replacing it, and Linux then removes the mount that has covered the old file.
         """
-        found = []
+        found, self._covered = [], dict.fromkeys(self._named_secrets()) | self._covered
         for path, old in self._covered.items():
             with suppress(FileNotFoundError, PermissionError):  # The pool cannot read such a file either.
                 if old is None or not os.path.samestat(os.fstat(old), path.stat()):
@@ -76,6 +79,15 @@ class Confinement:
                     if old is not None:
                         os.close(old)
         return found
+
+    def _named_secrets(self) -> list[Path]:
+        """Return the secret files of the configuration, unless it is unchanged since the last call."""
+        with suppress(OSError, InvalidArgument):  # The user is still editing the file.
+            if self._source is not None and (changed_ns := os.stat(self._source).st_ctime_ns) != self._changed_ns:
+                self._changed_ns, source = changed_ns, Path(self._source)
+                if destinations := config_file.load(source).notify.destinations:
+                    return [source, *(source.parent / it.password_file for it in destinations if it.password_file)]
+        return []
 
     def make_token(self) -> bool:
         """Create the pool's queues and user, and replace its token. Return False if the broker is not ready yet."""
@@ -99,5 +111,5 @@ class Confinement:
         return bool(self._token)
 
     def _hiding(self, command: Sequence[str]) -> list[str]:
-        paths = [str(path.resolve()) for path in self._hidden]
+        paths = [str(path.resolve()) for path in (*self._covered, *self._hidden)]
         return [sys.executable, "-I", "-S", hiding.__file__, *paths, "--", *command]

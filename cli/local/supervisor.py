@@ -32,7 +32,7 @@ from ...broker.config import Pool
 from ...broker.storage.late_files import LateFiles
 from ...client.login.starting_pools import announce_pool
 from ...compute.pool.launcher import MPI_IS_OPTIONAL
-from ...compute.pool.registry import pool_status
+from ...compute.pool.registry import pool_status, retire_pool
 from ...compute.process.process_table import how_it_ended
 from ..common.exit_codes import SIGNALLED, Refused
 from ..common.options import DEFAULT_ENDPOINT
@@ -195,9 +195,13 @@ def refuse_second(data: Path, tasks: Sequence[str]) -> None:
 def _hide_replaced_secrets(confined: Confinement | None, pool_processes: Sequence[_PoolProcess]) -> None:
     """Stop the pools if they can read a new secret file. Their restart hides it."""
     if confined is not None and (names := ", ".join(confined.replaced_secrets())):
-        log.warning("%s was replaced, so the pool restarts to hide it again: until then, its jobs can read it", names)
+        log.warning(
+            "%s is new or was replaced, so the running jobs can read it. The pool lets them finish, and then restarts "
+            "to hide the file from further jobs.",
+            names,
+        )
         for each in pool_processes:
-            if each.process is not None:
+            if each.process is not None and not retire_pool(each.process.pid):
                 each.process.terminate()
 
 

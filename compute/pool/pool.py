@@ -192,6 +192,8 @@ class _Run:
         def scale(_number: int, _frame: FrameType | None) -> None:
             if ranks := self._state_file.wanted_ranks():
                 supervisor.scale(ranks)
+            elif ranks == 0:
+                supervisor.retire()
 
         reporter.runs, reporter.defaults = plan.runs, plan.defaults
         source = QueueSource(client, plan.accepted, plan.config.lease, plan.only_tasks, full_names(plan.tasks))

@@ -19,6 +19,7 @@ import stat
 import tempfile
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import asdict, dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any
@@ -210,7 +211,7 @@ class StateFile:
         return True
 
     def wanted_ranks(self) -> int | None:
-        """Return the number of ranks that `scale_pool` requested before sending SIGUSR1, or None if it did not."""
+        """Return the number of ranks that was requested with SIGUSR1, which is 0 for `retire_pool`, or None."""
         try:
             return int(_wanted_file(self.path).read_text())
         except FileNotFoundError:
@@ -336,6 +337,24 @@ def stop_pool(name_or_pid: str | int, state_dir: Path | None = None, timeout_s: 
     return replace(pool, phase="ended", processes={}, running=[])
 
 
+def retire_pool(pid: int) -> bool:
+    """Make a pool exit once its running jobs have finished. Return False if it has not started yet, or has exited."""
+    with suppress(NotFound, OSError):
+        path, pool = _find_pool(pid, None)
+        if pool.phase != "starting":
+            _ask_for_ranks(path, pid, 0)
+            return True
+    return False
+
+
+def _ask_for_ranks(path: Path, pid: int, ranks: int) -> None:
+    wanted = _wanted_file(path)
+    draft = wanted.with_suffix(".new-ranks")
+    draft.write_text(str(ranks))
+    os.replace(draft, wanted)
+    os.kill(pid, signal.SIGUSR1)
+
+
 def scale_pool(name_or_pid: str | int, ranks: int, state_dir: Path | None = None, timeout_s: float = 20.0) -> PoolState:
     """Change a pool's number of ranks, and wait until the new processes are ready. Running jobs are not disturbed.
 
@@ -347,11 +366,7 @@ def scale_pool(name_or_pid: str | int, ranks: int, state_dir: Path | None = None
         raise InvalidArgument(f"a task of the pool {pool.name} needs {pool.ranks_min} ranks", "give at least as many")
     hosts = max(1, len({*pool.processes.get("hosts", ())}))
     check_ranks(ranks, hosts, pool.processes.get("launcher") is not None, pool.pid)
-    wanted = _wanted_file(path)
-    draft = wanted.with_suffix(".new-ranks")
-    draft.write_text(str(ranks))
-    os.replace(draft, wanted)
-    os.kill(pool.pid, signal.SIGUSR1)
+    _ask_for_ranks(path, pool.pid, ranks)
 
     def done() -> bool:
         nonlocal pool

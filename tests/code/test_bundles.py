@@ -9,7 +9,7 @@ import sys
 
 import numpy
 import pytest
-from kit.waiting import wait_for_log
+from kit.waiting import wait_for_log, wait_until
 
 import penstock
 from penstock.cli.local.node_folder import node_token
@@ -190,7 +190,7 @@ import os, subprocess, sys, penstock
 
 def look(key):
     subprocess.run(["umount", key], capture_output=True)
-    paths = key, f"/proc/1/root{key}", "daemon.toml", "smtp.password"
+    paths = key, f"/proc/1/root{key}", "daemon.toml", "smtp.password", "new.password"
     readable = [open(path).read() for path in paths if os.access(path, os.R_OK)]
     with penstock.connect() as client:
         return client.whoami().user, "".join(readable), os.listdir("data")
@@ -230,9 +230,15 @@ def test_with_users_calls_cannot_use_the_key_of_the_node_or_change_the_bundles_o
         ana, bob = (admin.users.add_token("t", user=name) for name in ("ana", "bob"))
     done = desk.run(sys.executable, desk.write("study.py", ATTACK), key, PENSTOCK_TOKEN=ana)
     assert (done.stdout, done.stderr) == ("('penstock-up', '', [])\n", "")
-    desk.write("draft", "another secret")
-    (desk.directory / "draft").replace(desk.directory / "smtp.password")  # Many editors save a file in this way.
-    wait_for_log(desk.directory / "up.log", "smtp.password was replaced")
+    with penstock.connect(token=ana) as client, penstock.Executor(client, bundle=False) as executor:
+        # This call lasts longer than the grace period of a pool that is stopped.
+        running = executor.submit(subprocess.getoutput, "echo >> starts; sleep 12; wc -l < starts")
+        wait_until((desk.directory / "starts").exists, "the call to start")
+        desk.write("new.password", "another secret")
+        desk.write("draft", f"[security]\nauth = true\n{mail.replace('smtp.', 'new.')}")
+        (desk.directory / "draft").replace(desk.directory / "daemon.toml")  # Many editors save a file in this way.
+        wait_for_log(desk.directory / "up.log", "new.password is new or was replaced")
+        assert running.result(60) == "1"
     wait_for_log(desk.directory / "up.log", "was stopped; restart in")
     assert desk.run(sys.executable, "study.py", key, PENSTOCK_TOKEN=ana).stdout == done.stdout
     name = "functions.penstock-code"

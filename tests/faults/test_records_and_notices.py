@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import signal
+import subprocess
 import threading
 from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, HTTPServer
@@ -16,7 +17,7 @@ from kit.waiting import wait_until
 
 import penstock
 from penstock.cli.local.private_cluster import PrivateCluster
-from penstock.cli.local.processes import spawn, stop
+from penstock.cli.local.processes import PENSTOCK, spawn, stop
 from penstock.client.connection.operations import ask
 from penstock.client.stats.reading import read_periods
 from penstock.compute.process.process_table import family
@@ -135,3 +136,22 @@ def test_a_notice_outlives_killed_senders_and_a_killed_primary(cluster: PrivateC
         wait_until(lambda: not [*client.table("penstock.notices").scan()], "the end of the notice", 120)
     assert [is_accepted for _, is_accepted in hook.got[:3]] == [False, False, True]
     assert len({id for id, _ in hook.got}) == 1
+
+
+def test_health_at_a_replica_says_that_the_primary_lacks_a_destination(cluster: PrivateCluster) -> None:
+    replica = cluster.settle()
+    bare = cluster.nodes[number := replica % 3 + 1]
+    with penstock.connect(cluster.endpoints, retry_for=120) as client:
+        client.submit("study", {}, create=True)
+        client._run(ask("job_notify", queue="study", jobs=[(0, 1)], to="me"))
+    bare.stop()
+    bare._settings = bare._settings.replace("[notify.me]", "[notify.other]")
+    bare.start()
+
+    def warnings() -> str:
+        at_replica = [*PENSTOCK, "--endpoint", cluster.nodes[replica].endpoint]
+        if cluster.settle() != number:
+            subprocess.run([*at_replica, "cluster", "transfer", str(number)], check=False)
+        return subprocess.run([*at_replica, "health"], capture_output=True, text=True, check=True).stderr
+
+    wait_until(lambda: "has no [notify.me]" in warnings(), "the warning", 120)
