@@ -35,7 +35,7 @@ REASONS: Final = [
         ("InvalidAccount", "the account is not valid", False),  # See NO_ACCOUNT.
         ("InvalidQOS", "the quality of service is not valid", True),
         ("MaxMemPerLimit", "a node, or a CPU, may not have so much memory", True),
-        ("PartitionConfig", "the partition does not allow so much time, or so many nodes", True),
+        ("PartitionConfig", "the partition does not allow so much time, or so many nodes or CPUs", True),
         ("PartitionTimeLimit", "the partition does not allow so much time", True),
         ("QOSNotAllowed", "the partition does not accept this quality of service", True),
         ("Reservation(Deleted|Invalid)", "its reservation is gone", True),

@@ -156,6 +156,8 @@ def look(options: Options, folder: Path, command: tuple[str, ...]) -> int:
     with shown_study(folder.absolute() / OWN) if (folder / OWN / DATA).is_dir() else shown(folder) as broker:
         if words := [word for at, word in enumerate(command) if at or word != "--"]:
             words = [*PENSTOCK, *(words[1:] if words[0] == "penstock" else words)]
+            if broker.moment is not None and words[len(PENSTOCK) :][:1] in (["web"], ["top"]):
+                output.note(f"this shows {folder} as of {broker.moment:%Y-%m-%d %H:%M:%S}, and no later changes")
         else:
             when = "" if broker.moment is None else f" as of {broker.moment:%Y-%m-%d %H:%M:%S}"
             output.note(f"`penstock` shows {folder}{when} now, until `exit`")

@@ -9,14 +9,14 @@ from __future__ import annotations
 import json
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator
-from functools import cache
+from functools import cache, cached_property
 from hashlib import sha256
 from itertools import groupby
 from typing import TYPE_CHECKING, Final
 
 from ...client.connection.steps import Steps
 from ...client.session.request import Request
-from ...peers import wire
+from ...peers import values, wire
 from ...peers.access import ADMIN
 from ...peers.errors import AlreadyExists, InvalidArgument, PenstockError, PermissionDenied, shown
 from ...peers.kinds import Name
@@ -303,12 +303,22 @@ class Importer:
             case {"notice": id}:
                 args = {"notice": [id, body_of(record)]}
                 self._counts["notices"] += id.startswith(OUTBOX)
+                match values.unpack(body_of(record)):
+                    case [_, str(destination), *_]:
+                        self._check_destination(destination)
             case {"watch": queue, "user": user, **fields}:
                 args = {"queue": queue, "watch": [user, fields]}
                 self._counts["watches"] += 1
-                if fields["to"] not in self._client._run(_request("destinations", {}, None))["names"]:
-                    self._warn(f"notices for {fields['to']} wait until you add [notify.{fields['to']}] to daemon.toml")
+                self._check_destination(fields["to"])
         self._change("restore_other", args)
+
+    def _check_destination(self, name: str) -> None:
+        if name not in self._destinations:
+            self._warn(f"notices for {name} wait until you add [notify.{name}] to daemon.toml")
+
+    @cached_property
+    def _destinations(self) -> list[str]:
+        return [*self._client._run(_request("destinations", {}, None))["names"]]
 
     def _add_schedule(self, record: Record) -> None:
         name, header = record["schedule"], headers_of(record)

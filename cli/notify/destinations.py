@@ -73,7 +73,8 @@ def deliver(notice: Notice, destination: Destination, directory: Path, recipient
 
 def _refused(code: int, text: bytes | str) -> NotDelivered:
     words = text if isinstance(text, str) else text.decode(errors="replace")
-    return NotDelivered(f"the mail server has answered {code} {words}")
+    hint = " (a server on this machine gets TLS only with ca_file)" * (code == 538 or "STARTTLS" in words)
+    return NotDelivered(f"the mail server has answered {code} {words}{hint}")
 
 
 def _tls(destination: Destination, directory: Path) -> ssl.SSLContext:

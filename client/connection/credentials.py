@@ -78,7 +78,7 @@ def mismatch(endpoint: str, credentials: Credentials | None, greeting: bytes | N
         )
         return Unauthenticated(
             f"the node at {endpoint} takes encrypted connections only",
-            f"log in: {how}, or give a token: PENSTOCK_TOKEN_FILE",
+            f"log in: {how}, or give a token that is newer than this node: PENSTOCK_TOKEN_FILE",
         )
     if credentials is not None and mechanism == "NULL":
         return Unauthenticated(f"the node at {endpoint} has no users", "connect without a token")

@@ -50,7 +50,7 @@ def double(number: int) -> int:
             Listed(
                 "7",
                 WAITING,
-                "the partition does not allow so much time, or so many nodes (PartitionConfig)",
+                "the partition does not allow so much time, or so many nodes or CPUs (PartitionConfig)",
                 is_hopeless=True,
             ),
         ),
