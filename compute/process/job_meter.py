@@ -40,6 +40,7 @@ class JobMeter:
 
     def __init__(self) -> None:
         self.thread_id = 0  # The native id of the thread that takes samples.
+        self.also: Callable[[], None] = lambda: None  # That thread calls this function before each sample.
         self._is_enabled = False
         self._publish: Callable[[Used], None] | None = None
         self._lock = threading.Lock()
@@ -134,6 +135,7 @@ class JobMeter:
         idle, pause_s, known = 0, SAMPLE_S, dict[int, int]()
         while True:
             time.sleep(pause_s)
+            self.also()
             since_s, cpu_s = self._since_s, time.thread_time()
             idle = idle + 1 if since_s is None else 0
             if idle >= IDLE_SAMPLES:

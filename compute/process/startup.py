@@ -26,7 +26,7 @@ def prepare_process(stack_file: Path, notice: Handler, note: Handler, parent: in
 
     The process exits with its parent, prints whole lines, and keeps freed memory. It ignores Ctrl-C and the signals of
     batch systems, because the supervisor also receives them and shuts this process down cleanly. The handler
-    `note` learns of the signals of batch systems, and of SIGCHLD.
+    `note` learns of the signals of batch systems.
 
     If the process crashes with a signal such as SIGSEGV, or receives STACK_SIGNAL, it dumps its Python stack to
     `stack_file`. STACK_SIGNAL is then passed on to the handler `notice`.
@@ -52,14 +52,13 @@ def _ignore_notices(note: Handler) -> None:
     """
 
     def in_child() -> None:
-        for number in (*NOTICES, signal.SIGCHLD):
+        for number in NOTICES:
             if signal.getsignal(number) is note:  # The task may have installed its own handler.
                 signal.signal(number, signal.SIG_DFL)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, NOTICES)
 
-    for number in (*NOTICES, signal.SIGCHLD):
+    for number in NOTICES:
         signal.signal(number, note)
-    signal.siginterrupt(signal.SIGCHLD, False)  # Compiled code may not expect its system calls to be interrupted.
     os.register_at_fork(
         before=lambda: signal.pthread_sigmask(signal.SIG_BLOCK, NOTICES),
         after_in_parent=lambda: signal.pthread_sigmask(signal.SIG_UNBLOCK, NOTICES),

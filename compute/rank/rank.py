@@ -24,9 +24,10 @@ from ..protocol.cancel_flags import CancelFlags
 from ..protocol.frames import Frame, Kind, pack
 from ..protocol.pool_settings import PoolSettings
 from ..protocol.watcher_link import LinkSettings
-from ..tasks.current_job import Running, note_signal
+from ..tasks.current_job import Running
 from ..tasks.ending import Killed, pool_stop
 from ..tasks.programs import programs
+from ..tasks.subprocesses import SubprocessWatch
 from ..tasks.task import Task
 from .bundled_jobs import BundledJobs
 from .calling import Calling
@@ -51,7 +52,7 @@ def main() -> None:
     settings = PoolSettings.from_environment()
     notice, cancel_flags = KillNotice(), CancelFlags(settings.cancel_file)
     pool_stop.deadline_s = cancel_flags.stop_deadline_s
-    prepare_process(settings.stack_file(os.getpid()), notice, note_signal)
+    prepare_process(settings.stack_file(os.getpid()), notice, SubprocessWatch().note)
     prepare_place()
     # Otherwise MPICH's MPI_Abort returns to compiled code, and the job may succeed before the launcher kills it.
     before = os.environ.get(ABORT_AT_ONCE)

@@ -45,12 +45,13 @@ from ..protocol.cancel_flags import CancelFlags
 from ..protocol.frames import Frame, Jobs, Kind, read, write
 from ..protocol.pool_settings import PoolSettings
 from ..protocol.running_slots import CONCURRENT, RENEWED, RunningSlots
-from ..tasks.current_job import Reporter, Running, note_signal, open_calls, unlogged
+from ..tasks.current_job import Reporter, Running, open_calls, unlogged
 from ..tasks.ending import Killed, pool_stop
 from ..tasks.forks import OnlyParent
 from ..tasks.functions import bundle_to_enter
 from ..tasks.programs import programs
 from ..tasks.recorded_calls import holds_old_inputs, start_recorder
+from ..tasks.subprocesses import SubprocessWatch
 from ..tasks.task import Task, without_mpi
 from .bundled_jobs import BundledJobs
 from .calling import Calling
@@ -253,7 +254,7 @@ def main(stream: int, parent: int, is_for_bundle: bool) -> None:
     """Run a worker process. A process for a code bundle imports the pool's tasks only after loading the bundle."""
     settings = PoolSettings.from_environment()
     notice = KillNotice()
-    prepare_process(settings.stack_file(os.getpid()), notice, note_signal, parent)
+    prepare_process(settings.stack_file(os.getpid()), notice, SubprocessWatch().note, parent)
     if settings.logs_prints or settings.keeps_prints:
         log_what_jobs_print()
     prepare_logging(settings.log_level, bool(settings.module))

@@ -22,7 +22,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from ...client.types.job_ids import array_id
-from ...peers.errors import InvalidArgument, JobCancelled
+from ...peers.errors import Interrupted, InvalidArgument, JobCancelled
 from ...peers.headers import (
     AFTER,
     BUNDLED,
@@ -46,7 +46,6 @@ from .ending import Killed, pool_stop
 from .job_metadata import JobMetadata, needs_of
 from .progress import LINE_MAX, clean
 from .saved_values import JobOrigin, SavedValues, check_loop, check_name
-from .subprocesses import Signals
 
 if TYPE_CHECKING:
     import asyncio
@@ -396,7 +395,8 @@ class Running:
     is_killed = False  # Whether the task was interrupted. If so, the block raises `Killed`, whatever the task does.
     notices = 0  # How often the process has tried to interrupt the task.
     polls_notices = False  # Whether the task watches `notices`, and needs no exception.
-    signals: Signals | None = None
+    signal = ""  # The name of a signal that has reached the task's subprocesses. See `subprocesses.py`.
+    await_signal: Callable[[], None] | None = None  # Waits for such a signal if one may be on its way.
     coroutine: asyncio.Task[Any] | None = None  # The asyncio task to cancel instead of raising an exception.
     call: int | None = None  # If the job is a block of calls, the number of the running call.
     record_so_far: Callable[[Any], bytes] | None = None  # Returns the inputs of a call that is being recorded.
@@ -487,15 +487,21 @@ class Running:
         """Return the jobs of this call, or the first `count` of them."""
         origin, metadata, reporter, first, limit_s, comm, task = self._call
         if self._saved is None:
-            self._saved = [SavedValues(origin, each, comm, self._inputs, self.call, self._check) for each in metadata]
+            self._saved = [
+                SavedValues(origin, each, comm, self._inputs, self.call, self.check_subprocesses) for each in metadata
+            ]
         return [
             CurrentJob(origin, each, saved, reporter, place, limit_s, task)
             for place, (each, saved) in enumerate(zip(metadata[:count], self._saved, strict=False), first)
         ]
 
-    def _check(self) -> None:
-        if self.signals is not None:
-            self.signals.check()
+    def check_subprocesses(self) -> None:
+        """Raise Interrupted if the task may have read the output of a subprocess that was told to stop."""
+        if (wait := self.await_signal) is not None:
+            self.await_signal = None
+            wait()
+        if self.signal:
+            raise Interrupted(f"{self.signal} has reached a subprocess, whose output may be incomplete")
 
     def _inputs(self, comm: Any = None) -> bytes:
         return b"" if self.record_so_far is None else self.record_so_far(comm)
@@ -529,15 +535,8 @@ def mark_returned() -> None:
         running.has_returned = True
         if running.is_killed:
             raise Killed
-        if running.signals is not None:
-            running.signals.check()
-
-
-def note_signal(number: int, frame: object) -> None:
-    """Handle SIGCHLD and the signals of batch systems. A command is left out, because its exit code decides."""
-    for running in [each for each in open_calls if not each.polls_notices]:
-        running.signals = running.signals or Signals()
-        running.signals.note(number)
+        if running.signal or running.await_signal:
+            running.check_subprocesses()
 
 
 def mark_coroutine() -> None:

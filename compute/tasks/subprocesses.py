@@ -1,7 +1,10 @@
-"""Notices that a signal to all processes has ended a task's subprocess, so that its output may be cut off.
+"""Notices that a signal to all processes has reached a task's subprocess, whose output may then be cut off.
 
 Slurm, PBS and systemd send such signals. A worker survives them, and a task that ignores an exit code or catches the
 error would then return or save a wrong value.
+
+The subprocess may be gone before the worker handles its own signal, so the meter's thread watches the subprocesses.
+A handler for SIGCHLD would be simpler, but would interrupt calls such as `poll` in compiled code.
 """
 
 from __future__ import annotations
@@ -9,56 +12,94 @@ from __future__ import annotations
 import math
 import os
 import signal
-import sys
 import time
-from typing import Final
+from resource import RUSAGE_CHILDREN, getrusage
+from typing import Any, Final
 
-from ...peers.errors import Interrupted
+from ...peers.system import system
+from ..process.audit import listen
+from ..process.job_meter import meter
+from .current_job import Running, open_calls
+from .ending import pool_stop
 
+STARTS: Final = ("subprocess.Popen", "os.system", "os.posix_spawn", "os.fork", "os.forkpty")
 APART_S: Final = 0.5  # One signal reaches all processes within this time.
-# Slurm may signal a subprocess before its parent. So in a batch job, a result is held back for a share of the time
-# since the previous exit of a subprocess, within these bounds.
+# Slurm may signal a subprocess before its parent. So in a batch job, a value is held back for a share of the time for
+# which the subprocess has run, within these bounds.
 HELD_SHARE, HELD_MIN_S, HELD_MAX_S = 0.05, 0.01, 0.2
 
 
-class Signals:
-    """The signals that a process has received during one call."""
-
-    _exit_s = time.monotonic()  # The class has the latest exit of any call's subprocess.
+class SubprocessWatch:
+    """Sets `Running.signal` for the calls whose subprocesses a signal has reached. Create only one in a process."""
 
     def __init__(self) -> None:
-        self._own_exit_s = self._notice_until_s = self._held_until_s = -math.inf
-        self._name, self._usage = "", 0
-        self._is_hit = False
+        self._is_in_batch_job = "SLURM_JOB_ID" in os.environ or "PBS_JOBID" in os.environ
+        self._usage = _usage_of_children()
+        # The latest times at which a subprocess was started, was known to exist, and was found to have exited.
+        self._start_s = self._alive_s = self._exit_s = -math.inf
+        self._warning = "", -math.inf  # The latest signal other than SIGTERM, and its time.
+        self._is_watching = self._is_deaf = self._is_terminated = False
+        listen(STARTS, self._started)
+        meter.also = self._look
 
-    def note(self, number: int) -> None:
-        """Note SIGCHLD, or one of the signals of a batch system."""
+    def note(self, number: int, frame: object) -> None:
+        """Handle a signal of a batch system. Unlike SIGTERM, the others count only if a subprocess dies of them."""
+        if number != signal.SIGTERM:
+            self._warning = signal.Signals(number).name, time.monotonic()
+        self._look()
+        if number == signal.SIGTERM:
+            self._terminated()
+
+    def _started(self, event: str, about: tuple[Any, ...]) -> None:
+        if open_calls and not _calls():
+            return
+        self._start_s = self._alive_s = time.monotonic()
+        for call in _calls():
+            call.await_signal = self._hold
+        self._look_at_handler()
+        self._is_watching = True
+
+    def _look(self) -> None:
         now_s = time.monotonic()
-        if (name := signal.Signals(number).name) == "SIGCHLD":
-            if "SLURM_JOB_ID" in os.environ or "PBS_JOBID" in os.environ:
-                self._held_until_s = now_s + min(HELD_MAX_S, max(HELD_MIN_S, HELD_SHARE * (now_s - Signals._exit_s)))
-            self._own_exit_s = Signals._exit_s = now_s
-            self._is_hit |= now_s < self._notice_until_s
-        elif self._name != "SIGTERM":
-            # A program may take its time to stop after SIGTERM. If it survives another signal, it goes on.
-            self._notice_until_s = math.inf if name == "SIGTERM" else now_s + APART_S
-            self._name, self._usage = name, _usage_of_children()
-            self._held_until_s = now_s + HELD_MAX_S  # A pipe closes before SIGCHLD arrives.
-            self._is_hit |= now_s < self._own_exit_s + APART_S
+        if (usage := _usage_of_children()) != self._usage:
+            self._usage, self._alive_s, self._exit_s = usage, now_s, now_s
+        elif self._is_watching and system.has_children():
+            self._alive_s = now_s
+        elif now_s > self._alive_s + APART_S:
+            self._is_watching = self._is_deaf = False
+        if now_s - min(self._exit_s, self._warning[1]) < APART_S:
+            _mark(self._warning[0])
+        self._look_at_handler()
+        if self._is_deaf and self._is_in_batch_job and not self._is_terminated and pool_stop.deadline_s() < math.inf:
+            self._terminated()
 
-    def check(self) -> None:
-        """Raise Interrupted if a subprocess has exited at or after such a signal."""
-        if (wait_s := self._held_until_s - time.monotonic()) > 0:
-            time.sleep(wait_s)
-        # In another thread than the main one, the handler of SIGCHLD may not have run yet.
-        if self._is_hit or (self._name == "SIGTERM" and self._usage != _usage_of_children()):
-            raise Interrupted(f"{self._name} has ended a subprocess, whose output may be incomplete")
+    def _look_at_handler(self) -> None:
+        """Note whether the task handles SIGTERM itself. Only the stop of the pool shows that signal then."""
+        self._is_deaf |= signal.getsignal(signal.SIGTERM) != self.note
+
+    def _terminated(self) -> None:
+        self._is_terminated = True
+        if time.monotonic() < self._alive_s + APART_S:
+            _mark("SIGTERM")
+
+    def _hold(self) -> None:
+        self._look()
+        if self._is_in_batch_job:
+            held_s = HELD_MAX_S if self._is_deaf else HELD_SHARE * (self._alive_s - self._start_s)
+            time.sleep(max(0.0, self._alive_s + min(HELD_MAX_S, max(HELD_MIN_S, held_s)) - time.monotonic()))
+            self._look()
+
+
+def _calls() -> list[Running]:
+    """Return the running calls except commands, for which the exit code decides."""
+    return [call for call in open_calls if not call.polls_notices]
+
+
+def _mark(name: str) -> None:
+    for call in _calls():
+        call.signal = name
 
 
 def _usage_of_children() -> int:
     """Return a number that grows whenever this process has waited for a subprocess."""
-    if sys.platform == "win32":
-        return 0
-    import resource
-
-    return resource.getrusage(resource.RUSAGE_CHILDREN).ru_minflt
+    return getrusage(RUSAGE_CHILDREN).ru_minflt
