@@ -10,7 +10,7 @@ import sys
 from collections.abc import Mapping
 from tempfile import TemporaryFile
 
-from ...client.reuse.inputs import OF_SETUP, SETUP, digest_of_variable
+from ...client.reuse.inputs import OF_SETUP, PATH_BEFORE, SETUP, digest_of_variable
 from ...peers.errors import InvalidArgument
 
 
@@ -35,3 +35,4 @@ def mark_variables(before: Mapping[str, str]) -> None:
     """Tell the workers which variables `setup` has changed, since the program cannot check these for reuse."""
     changed = (item for item in os.environ.items() if item[0] != SETUP and before.get(item[0]) != item[1])
     os.environ[OF_SETUP] = " ".join(digest_of_variable(*item).hex() for item in changed)
+    os.environ[PATH_BEFORE] = before.get("PATH", "")

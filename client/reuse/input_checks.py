@@ -75,6 +75,8 @@ class InputCheck:
         return not self._of_reads(record) and all(map(os.path.exists, outputs))
 
     def _of_reads(self, record: Record) -> str:
+        if record.setup and self._view.setup not in ("", record.setup):
+            return self._label(VARIABLE, inputs.SETUP)
         for kind, name, state in record.inputs:
             if kind != WRITTEN and not self._holds(record, kind, name, state):
                 return self._label(kind, name)

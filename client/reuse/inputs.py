@@ -31,6 +31,13 @@ _END: Final = b"\0inputs"  # No pickle ends like this.
 # On the nodes of `Executor.cluster`, these variables have the digest of `setup`, and those of the variables that it has
 # set. A call that reads a variable or runs a command depends on SETUP, and not on the variables in OF_SETUP.
 SETUP, OF_SETUP = "PENSTOCK_SETUP", "PENSTOCK_OF_SETUP"
+PATH_BEFORE: Final = "PENSTOCK_PATH_BEFORE_SETUP"
+_SOURCED: Final = re.compile(r"(?:^|[\s;&])(?:source|\.)\s+([^\s;&]+)")
+# The pool or the batch system sets these variables, or they differ in every session.
+VOLATILE: Final = re.compile(
+    r"(PENSTOCK|PMIX?|OMPI|MPI|HYDRA|SSH|XDG|PYTEST)_|.*_(NUM_THREADS|MAX(IMUM)?_THREADS|VISIBLE_DEVICES)$"
+    r"|SLURM_(?!ARRAY_TASK_ID)|PBS_(?!ARRAY)|LSB_(?!JOBINDEX)|(TMPDIR|TEMP|TMP|HOSTNAME|PWD|OLDPWD|JOB_ID|PYTHONPATH|_)$"
+)
 IN_PATH: Final = "PATH, at the program "  # With this prefix, a VARIABLE stands for the place of that program.
 
 Stamp = tuple[int, int, int, int]  # a file's size, modification time, change time and inode
@@ -47,6 +54,7 @@ class Record(NamedTuple):
     host: str
     prefix: str  # the worker's `sys.prefix`
     is_incomplete: bool  # true if the call has read data from an unknown source
+    setup: str = ""  # the digest of the commands that have prepared the node, which may choose compiled libraries
 
     def pack(self) -> bytes:
         return zlib.compress(msgpack.packb(self, unicode_errors="surrogateescape"), 1)
@@ -160,10 +168,18 @@ def digest_of_program(name: str, path: str | None) -> bytes:
 
 
 def digest_of_setup(setup: str) -> str:
-    """Return the digest of some shell commands, and of the files that they read with `source`."""
-    names = re.findall(r"""(?:^|[\s;&])(?:source|\.)\s+["']?([^\s;&"']+)""", setup)
-    files = [state_of(READ, os.path.expanduser(os.path.expandvars(name)))[1] for name in names]
-    return digest_of_text(repr([setup, files])).hex()
+    """Return the digest of some shell commands, of the files that they `source`, and of the variables that they use."""
+    texts, seen = [setup], set[str]()
+    for text in texts:  # The list grows while the files are read.
+        for name in _SOURCED.findall(text):
+            path = os.path.expanduser(os.path.expandvars(name.replace('"', "").replace("'", "")))
+            if path not in seen and os.path.isfile(path):
+                seen.add(path)
+                texts.append(text_in("", path))
+    # Files such as a virtual environment's `activate` also test many variables that do not matter.
+    used = re.findall(r"\$\{?(\w+)", "\n".join([setup, *re.findall(r"(?m)^export \w+=.*", "\n".join(texts[1:]))]))
+    values = [os.environ.get(name) for name in used if not (VOLATILE.match(name) or name.endswith("PATH"))]
+    return digest_of_text(repr([texts, values])).hex()
 
 
 def canonical(distribution: str) -> str:

@@ -18,8 +18,8 @@ SCRIPT_BYTES: Final = 256 << 10
 SCRIPTS_MAX: Final = 50
 # The files with these endings are scripts or settings, whose text may name further files.
 _SCRIPTS: Final = re.compile(r"\.((ba)?sh|py|[rR]|jl|m|pl|awk|gp|tex|inp?|nml|cfg|conf|ini|toml|ya?ml)$")
-_PROGRAM: Final = re.compile(r"(?:^|[;&|(\n])\s*(?:\w+=\S*\s+)*([\w.+-]+)")  # the first word of a shell command
-_LAUNCHERS: Final = frozenset({"mpiexec", "mpirun", "srun", "env", "nice", "time", "timeout", "exec", "taskset"})
+# After these words, any word of a shell command may name a program.
+_LAUNCHERS: Final = re.compile(r"(.*/)?(mpiexec|mpirun|srun|env|nice|time|timeout|exec|taskset|do|then|else|if)|\w+=.*")
 _IMPORT: Final = re.compile(r"^\s*(?:from|import)\s+([\w.]+)", re.MULTILINE)
 _VARIABLE: Final = re.compile(r"""\$\{?([A-Z]\w+)|(?:environ|environ\.get|getenv|ENV)\s*[(\[{]\s*["'](\w+)""")
 
@@ -36,19 +36,26 @@ def used_by_command(event: str, about: tuple[Any, ...]) -> tuple[list[str], list
     modules = [after.replace(".", "/") for word, after in pairwise(parts) if word == "-m"]
     names += [os.path.join(directory, each + ending) for each in modules for ending in (".py", "/__main__.py")]
     shell = words if event == "os.system" else [after for word, after in pairwise(words) if word == "-c"]
-    programs = [*parts[:1], *(name for text in shell for name in _PROGRAM.findall(text[:4096]))]
-    programs += parts[:20] if _LAUNCHERS.intersection(map(os.path.basename, programs)) else []
-    found = {name: path for name in programs if (path := shutil.which(name))}
+    found = _programs_in("\n".join([" ".join(parts), *shell]))
     names += found.values()
     texts, seen = [*words], {*names}
     for name in names:  # The list grows while the scripts are read.
         if len(texts) - len(words) < SCRIPTS_MAX and (text := _script(name)):
             texts.append(text)
-            names += (new := [each for each in _files_in(text, [directory, os.path.dirname(name)]) if each not in seen])
+            found |= _programs_in(text) if name.endswith("sh") or re.match(r"#!.*sh\b", text) else {}
+            named = [*_files_in(text, [directory, os.path.dirname(name)]), *found.values()]
+            names += (new := [each for each in named if each not in seen])
             seen.update(new)
     variables = {"".join(groups) for text in texts for groups in _VARIABLE.findall(text)}
-    variables.update(IN_PATH + name for name in found if os.sep not in name)
+    variables.update(IN_PATH + name for name in found)
     return [*names, *filter(None, [directory])], [SETUP, *sorted(variables)]
+
+
+def _programs_in(text: str) -> dict[str, str]:
+    """Return the programs that some shell commands find through PATH, with their paths."""
+    commands = filter(None, map(str.split, re.split(r"[;&|()`\n]", text[:SCRIPT_BYTES])))
+    names = {name for words in commands for name in words[: 20 if _LAUNCHERS.fullmatch(words[0]) else 1]}
+    return {name: path for name in sorted(names) if re.fullmatch(r"\w[\w.+-]*", name) and (path := shutil.which(name))}
 
 
 def _script(name: str) -> str:

@@ -22,10 +22,12 @@ from ...client.reuse.inputs import (
     LISTED,
     MEASURED,
     OF_SETUP,
+    PATH_BEFORE,
     READ,
     SETUP,
     TESTED,
     VARIABLE,
+    VOLATILE,
     digest_of_program,
     digest_of_variable,
     digest_of_variables,
@@ -43,11 +45,6 @@ _EVENTS: Final = (
     "sqlite3.connect", "subprocess.Popen", "os.system", "os.posix_spawn", "ctypes.dlopen", "os.putenv", "os.unsetenv",
     "import",
 )  # fmt: skip
-# The pool or the batch system sets these variables, or they differ in every session.
-_VOLATILE: Final = re.compile(
-    r"(PENSTOCK|PMIX?|OMPI|MPI|HYDRA|SSH|XDG|PYTEST)_|.*_(NUM_THREADS|MAX(IMUM)?_THREADS|VISIBLE_DEVICES)$"
-    r"|SLURM_(?!ARRAY_TASK_ID)|PBS_(?!ARRAY)|LSB_(?!JOBINDEX)|(TMPDIR|TEMP|TMP|HOSTNAME|PWD|OLDPWD|JOB_ID|PYTHONPATH|_)$"
-)
 _FILE_SYSTEM: Final = re.compile(r"^(ufs|nfs|lustre|gpfs|xfs|panfs|pvfs2|daos|ime):", re.I)  # prefixes of MPI-IO
 _GETTERS: Final = frozenset({"get", "getenv", "__contains__", "setdefault", "pop", "expandvars", "repl"})
 _MAPPING_LIBRARIES: Final = ("polars", "pyarrow")  # They map files into memory, and accept directories and patterns.
@@ -243,14 +240,14 @@ class Observer:
         self._note_variables(frame, names)
 
     def _note_variables(self, frame: FrameType, names: Sequence[str | None]) -> None:
-        counted = [each for each in names if isinstance(each, str) and (each == SETUP or not _VOLATILE.match(each))]
+        counted = [each for each in names if isinstance(each, str) and (each == SETUP or not VOLATILE.match(each))]
         for each in [SETUP, *counted] if counted else ():
-            variable = "PATH" if each.startswith(IN_PATH) else each
-            digest = digest_of_variable(variable, self._original(variable))
+            digest = digest_of_variable(each, self._original(each))
             if digest.hex() in (self._original(OF_SETUP) or ""):
                 continue
-            if variable != each:
-                digest = digest_of_program(each.removeprefix(IN_PATH), self._original(variable))
+            if each.startswith(IN_PATH):
+                path = self._original(PATH_BEFORE) or self._original("PATH")
+                digest = digest_of_program(each.removeprefix(IN_PATH), path)
             elif each.endswith("*"):
                 digest = digest_of_variables(each[:-1], {it: self._original(it) for it in {*os.environ, *self._set}})
             for footprint, is_kept in self._each(frame):

@@ -24,6 +24,7 @@ from ...client.reuse.inputs import (
     LIBRARY,
     MISSING,
     READ,
+    SETUP,
     UNKNOWN,
     VARIABLE,
     WRITTEN,
@@ -333,9 +334,9 @@ class Recorder:
             for (kind, name), state in found.items()
             if not name.startswith(self._private)
         ]
-        if not inputs and not recording.is_incomplete:
+        if not (setup := os.environ.get(SETUP, "")) and not inputs and not recording.is_incomplete:
             return b""
-        return Record((*inputs,), self.project, _host(), sys.prefix, recording.is_incomplete).pack()
+        return Record((*inputs,), self.project, _host(), sys.prefix, recording.is_incomplete, setup).pack()
 
     def _relative(self, name: str) -> str:
         if self.is_portable and name.startswith(f"{self.project}\0"):

@@ -380,11 +380,12 @@ def test_a_result_is_not_reused_if_the_path_finds_another_program(desk):
         def solve(command): return subprocess.check_output(command, shell=type(command) is str, text=True).strip()
 
         with penstock.Executor.local("study") as executor:
-            print(*executor.map(solve, [["solver"], "true && A=1 solver | cat", ["nice", "solver"]]))
+            print(*executor.map(solve, [["solver"], "true && A=1 solver | cat", ["nice", "solver"], "sh wrapper.sh"]))
     """
+    desk.write("wrapper.sh", "if true; then solver; fi")
     for version in "12":
         desk.write(f"v{version}/solver", f"#!/bin/sh\necho {version}")
         (desk.directory / f"v{version}/solver").chmod(0o755)
     runs = [desk.python(script, PATH=f"{desk.directory}/v{version}:/usr/bin:/bin") for version in "122"]
-    assert [each.stdout for each in runs] == ["1 1 1\n", "2 2 2\n", "2 2 2\n"]
-    assert "3 reused" in runs[2].stderr
+    assert [each.stdout for each in runs] == ["1 1 1 1\n", "2 2 2 2\n", "2 2 2 2\n"]
+    assert "4 reused" in runs[2].stderr
