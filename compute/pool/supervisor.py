@@ -225,6 +225,9 @@ class Supervisor:
             # modules do not run again in each worker.
             if not (self._plan.config.is_private and self._stops):
                 self._close()
+            elif self._worlds is not None and not self._dispatcher.running:
+                self._worlds.close(at_once=False)  # MPI ranks do run their exit handlers, as under mpiexec.
+                self._output.close()
         return self._error
 
     def _time_is_over(self) -> bool:

@@ -282,47 +282,58 @@ def test_an_mpi_call_can_use_all_cpus_of_a_batch_job_whose_nodes_differ(guest):
 
 
 WITH_SOLVER = """
-    import os, subprocess, penstock
+    import os, signal, subprocess, penstock
 
     def solve(how):
         command = f"echo early; touch started{how}; until test -e $(echo ga)te; do sleep 0.1; done; echo late"
         run = lambda: subprocess.run(command, shell=True, capture_output=True, text=True).stdout.split()[-1]
-        if how == 0:
+        if how == 4:
+            signal.signal(signal.SIGTERM, lambda *_: None)
+        if how in (0, 4):
             return run()
+        if how == 5:
+            lingering = f"trap 'echo partial; sleep 9' TERM; {command}"
+            lines = subprocess.Popen(lingering, shell=True, stdout=subprocess.PIPE, text=True).stdout
+            return next(lines) and next(lines).strip()
         if how == 1:
             return penstock.current_job().step("solver", run)
         return os.popen(command).read().split()[-1] if how == 2 else os.system(command)
 
     with penstock.Executor.cluster("study", time="10m", cpus=4, max_nodes=1) as executor:
-        print(*executor.map(solve, range(4)))
+        print(*executor.map(solve, range(6)))
 """
 
 
 def test_the_result_of_a_call_whose_subprocess_slurm_has_ended_is_not_kept(guest):
     write(guest, "solve.py", WITH_SOLVER)
-    guest.ok("head", "sbatch -N2 -c2 --wrap 'python solve.py'")
-    wait_until(lambda: len([*guest.home.glob("started*")]) == 4, "the solvers to start")
+    guest.ok("head", "sbatch -N2 -c3 --wrap 'python solve.py'")
+    wait_until(lambda: len([*guest.home.glob("started*")]) == 6, "the solvers to start")
     guest.ok("head", f"scancel {jobs(guest)[0]}")
     until_all_is_free(guest)
-    assert guest.ok("head", "touch gate && python solve.py").splitlines()[-1] == "late late late 0"
+    assert guest.ok("head", "touch gate && python solve.py").splitlines()[-1] == "late late late 0 late late"
 
 
 def test_setup_applies_in_a_batch_job_too_and_decides_which_results_are_reused(guest):
     script = """
-        import os, sys, penstock
+        import os, defaults, penstock
 
-        def basis(): return os.environ["BASIS"]
+        def basis(): return os.environ["BASIS"] or defaults.BASIS
 
         with penstock.Executor.cluster("study", time="10m", cpus=1, setup="source basis.sh") as executor:
             print(executor.submit(basis).result(), executor.submit(abs, -1).result())
     """
     write(guest, "basis.py", script)
+    write(guest, "defaults.py", "import os; BASIS = os.getenv('BASIS')")
+    write(guest, "basis.sh", "source site.sh")
+    write(guest, "site.sh", "export BASIS=$SIZE")
 
     def run(value, start=""):
-        return guest.ok("head", f"echo export BASIS={value} > basis.sh && {start} python basis.py 2>&1")
+        return guest.ok("head", f"SIZE={value} {start} python basis.py 2>&1")
 
     assert "small 1" in run("small")
     assert "basis: 1 reused" in run("small", "salloc -N1")
     changed = run("large", "salloc -N1")
-    assert all(each in changed for each in ("large 1", "the setup of the nodes", "abs: 1 reused")), changed
+    assert all(each in changed for each in ("large 1", "the setup of the nodes", "calls get defaults.BASIS from")), (
+        changed
+    )
     assert "basis: 1 reused" in run("large")

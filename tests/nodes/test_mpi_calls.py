@@ -387,3 +387,39 @@ def test_each_rank_keeps_the_logging_and_the_variables_that_a_module_derives_fro
     )
     assert [(desk.directory / f"{rank}.log").read_text() for rank in (0, 1)] == ["[0] I am 0\n", "[1] I am 1\n"]
     assert done.stderr.count("replaces its own") == 1
+
+
+def test_ranks_run_the_exit_handlers_of_a_module_and_log_as_the_script_says(desk):
+    module = """
+        import atexit, logging, os
+        from mpi4py import MPI
+
+        rank, size, log = MPI.COMM_WORLD.rank, MPI.COMM_WORLD.size, logging.getLogger(__name__)
+        log.addHandler(logging.NullHandler())
+        atexit.register(os.mkdir, f"{rank} of {size}")
+
+        def work(): log.info("rank %d works", rank)
+    """
+    desk.write("library.py", module)
+    done = desk.python("""
+        import library, logging, penstock
+
+        logging.basicConfig(level="INFO")
+        with penstock.Executor.local(ranks=2) as executor:
+            executor.submit(library.work).result()
+    """)
+    assert sorted(path.name for path in desk.directory.glob("? of ?")) == ["0 of 1", "0 of 2", "1 of 2"]
+    assert all(each in done.stderr for each in ("rank 0 works", "rank 1 works", "as rank 0 of 1")), done.stderr
+
+
+def test_the_exit_of_a_subprocess_does_not_interrupt_compiled_code(desk):
+    desk.python("""
+        import ctypes, subprocess, penstock
+
+        def pause():
+            with subprocess.Popen(["sleep", "0.1"]):
+                return ctypes.CDLL(None).usleep(500_000)
+
+        with penstock.Executor.local() as executor:
+            assert [it.submit(pause).result() for it in (executor, executor.options(ranks=1))] == [pause()] * 2
+    """)

@@ -17,6 +17,7 @@ Logger = tuple[str, str, int, bool, list[Any], list[Any]]  # the name, library, 
 Configuration = tuple[dict[str, int], list[Logger], bool, Any]
 
 _taken: dict[str, bytes] = {}  # in a worker, the digest of each logger's configuration that it has last taken
+_own: dict[str, bool] = {}  # the loggers that an MPI rank has configured itself, and whether that needs a warning
 
 
 def configuration(module: object) -> Configuration:
@@ -38,6 +39,13 @@ def configuration(module: object) -> Configuration:
     return logging.getLevelNamesMapping(), found, captures, factory if is_users else None
 
 
+def keep_own(warns: bool) -> None:
+    """Keep `configure` from changing the loggers that the modules of this MPI rank have configured."""
+    for name, _, level, _, handlers, _ in configuration(None)[1]:
+        if name not in _taken and (name or handlers or level != logging.INFO):  # The pool sets the root's level.
+            _own[name] = warns
+
+
 def configure(module: object, found: Configuration) -> None:
     for name in found[0].keys() - logging.getLevelNamesMapping().keys():
         logging.addLevelName(found[0][name], name)
@@ -46,7 +54,11 @@ def configure(module: object, found: Configuration) -> None:
     for each in found[1]:  # A library may have to create its logger itself, with a class of its own.
         if _taken.get(each[0]) != (digest := Contents((), each, {}).result):  # Calls may have changed the others.
             _taken[each[0]] = digest
-            when_imported(each[1], partial(_configure_logger, each[0], *each[2:]))
+            if each[0] not in _own:
+                when_imported(each[1], partial(_configure_logger, each[0], *each[2:]))
+            elif _own[each[0]]:
+                name = each[0] or "root"
+                sys.stderr.write(f"penstock: an MPI rank configures the logger {name} itself, without the script\n")
 
 
 def _configure_logger(name: str, level: int, propagates: bool, handlers: list[Any], own_filters: list[Any]) -> None:

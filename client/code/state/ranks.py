@@ -197,6 +197,7 @@ def surroundings_of_ranks() -> dict[str, Any]:
     return {
         "variables": sorted(name for it in filter(is_importable, loaded_modules()) for name in _derived(it).variables),
         "has_logging": bool(suspects & _SETS_LOGGING),
+        "script_has_logging": any(it in os.fsdecode(text) for it in _SETS_LOGGING for text in script_texts()),
         "configured": sorted({key[0].partition(".")[0] for key in (*assigned_keys(), *dict(setter_calls()))}),
     }
 
@@ -239,8 +240,8 @@ def check_mpi_call(roots: Iterable[Any]) -> None:
                 f"the script changes {name}, which a module uses together with MPI on import, so the ranks may get "
                 "other values than under mpiexec: change it and import that module inside the call"
             )
-    if suspects & _SETS_LOGGING and any(it in os.fsdecode(text) for it in _SETS_LOGGING for text in script_texts()):
-        warn_once("a module configures logging on each MPI rank, so the ranks ignore the script's logging settings")
+    if "atexit" in suspects:
+        warn_once("the exit handlers of an MPI module run on its ranks, and then in the script as rank 0 of 1")
     is_seeded = seeds_at_top_level() and reach.names & {"random", "torch"} and not reach.names & {"seed", "manual_seed"}
     if is_seeded or any(is_generator(value_at(key)) for key in read):
         warn_once("MPI ranks do not repeat how the script seeds its random numbers: seed them inside the function")

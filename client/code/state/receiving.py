@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import pickle
+import re
 import sys
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
@@ -14,9 +15,12 @@ from typing import Any, Final, NamedTuple
 
 import msgpack
 
+from ...reuse.inputs import OF_SETUP, digest_of_variable
 from .. import unpickling
+from ..modules import sources_of
 from ..statements import MISSING, Key, value_at
 from ..unpickling import Fetch, Namespace
+from . import loggers
 from .contents import ABSENT, Contents, holds_data, homes_in, is_own_module
 from .imports import when_imported
 from .merging import Filler, Gap, update_in_place
@@ -50,6 +54,18 @@ def _is_on_ranks() -> bool:
     """Return whether this process is one of several MPI ranks."""
     mpi = sys.modules.get("mpi4py.MPI")
     return mpi is not None and mpi.Is_initialized() and not mpi.Is_finalized() and mpi.COMM_WORLD.Get_size() > 1
+
+
+def _warn_of_setup(keys: Iterable[Key]) -> None:
+    """Name the values that this node is about to replace although they may come from the `setup` of its cluster."""
+    variables = {it[0] for it in os.environ.items() if digest_of_variable(*it).hex() in os.environ[OF_SETUP]}
+    for key in (it for it in keys if it[0] in sys.modules and is_own_module(it[0])):
+        for source in sources_of({key[0]: sys.modules[key[0]]}).values():
+            if read := variables.intersection(re.findall(r"""["'$]\{?([A-Za-z]\w*)""", os.fsdecode(source.text))):
+                sys.stderr.write(
+                    f"penstock: calls get {'.'.join(key)} from the script, which has not run `setup`. If that value "
+                    f"depends on {min(read)}, read the variable inside the call, or set it before the script starts.\n"
+                )
 
 
 def read_description(data: Any) -> dict[str, Any]:
@@ -109,8 +125,7 @@ class Receiver:
     def take(self, described: Mapping[str, Any]) -> None:
         if around := _is_on_ranks() and described.get("around_ranks"):
             variables = {**described.get("variables", {}), **dict.fromkeys(around["variables"])}
-            changes = [it for it in described["changes"] if not (around["has_logging"] and it[2][0] == "logging")]
-            described = {**described, "variables": variables, "changes": changes}
+            described = {**described, "variables": variables}
         self._take_surroundings(described)
         values = {each[0]: _Value(*each) for each in described["values"]}
         of_rank = described.get("of_ranks", ()) if _is_on_ranks() else ()
@@ -122,6 +137,8 @@ class Receiver:
                 self._import(name, [it for it in new.values() if it.is_replaced and it.key[0] == name])
         if around:
             self._warn_of_settings(described["changes"], around["configured"])
+            if around["has_logging"]:
+                loggers.keep_own(warns=around["script_has_logging"])
         # The settings come before the values, because a constant such as `mpmath.pi` follows them.
         self._take_changes([it for it in described["changes"] if it[0] == "setting"])
         self._homes = homes_in(described["modules"])
@@ -129,6 +146,8 @@ class Receiver:
         self._waiting = {key: it for key, it in new.items() if key not in self._initialized and self._differs(it)}
         if _is_on_ranks():
             self._warn_on_rank(kept, described.get("of_script", ()))
+        if OF_SETUP in os.environ:
+            _warn_of_setup([key for key in self._waiting if key not in self._values and not new[key].is_replaced])
         for _ in range(3):  # A value that refers to a replaced object is taken again.
             self._replaced = {}
             while self._waiting:
