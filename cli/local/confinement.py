@@ -46,6 +46,7 @@ class Confinement:
         self._source, self._changed_ns = source, 0
         self._token = ""
         self._covered: dict[Path, int | None] = {}  # The secret files stay open, so their inodes are not reused.
+        self._earlier: list[int] = []  # The replaced files, which an editor may have renamed to backups.
         self.replaced_secrets()
         # Create the directory for saved logins now, so that it can be hidden even if nobody has logged in yet.
         logins.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -76,8 +77,10 @@ class Confinement:
                 if old is None or not os.path.samestat(os.fstat(old), path.stat()):
                     self._covered[path] = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
                     found.append(str(path))
-                    if old is not None:
-                        os.close(old)
+                    self._earlier += [] if old is None else [old]
+        for deleted in [each for each in self._earlier if not os.fstat(each).st_nlink]:
+            self._earlier.remove(deleted)
+            os.close(deleted)
         return found
 
     def _named_secrets(self) -> list[Path]:
@@ -111,5 +114,6 @@ class Confinement:
         return bool(self._token)
 
     def _hiding(self, command: Sequence[str]) -> list[str]:
-        paths = [str(path.resolve()) for path in (*self._covered, *self._hidden)]
+        opened = (Path(f"/dev/fd/{each}") for each in (*self._covered.values(), *self._earlier) if each is not None)
+        paths = dict.fromkeys(str(path.resolve()) for path in (*opened, *self._covered, *self._hidden))
         return [sys.executable, "-I", "-S", hiding.__file__, *paths, "--", *command]

@@ -196,8 +196,8 @@ def _hide_replaced_secrets(confined: Confinement | None, pool_processes: Sequenc
     """Stop the pools if they can read a new secret file. Their restart hides it."""
     if confined is not None and (names := ", ".join(confined.replaced_secrets())):
         log.warning(
-            "%s is new or was replaced, so the running jobs can read it. The pool lets them finish, and then restarts "
-            "to hide the file from further jobs.",
+            "the running jobs can read new or replaced files (%s). The pool lets these jobs finish, and then restarts "
+            "to hide the files. Other jobs wait until then.",
             names,
         )
         for each in pool_processes:

@@ -190,7 +190,7 @@ import os, subprocess, sys, penstock
 
 def look(key):
     subprocess.run(["umount", key], capture_output=True)
-    paths = key, f"/proc/1/root{key}", "daemon.toml", "smtp.password", "new.password"
+    paths = key, f"/proc/1/root{key}", "daemon.toml", "smtp.password", "new.password", "daemon.toml~"
     readable = [open(path).read() for path in paths if os.access(path, os.R_OK)]
     with penstock.connect() as client:
         return client.whoami().user, "".join(readable), os.listdir("data")
@@ -236,8 +236,9 @@ def test_with_users_calls_cannot_use_the_key_of_the_node_or_change_the_bundles_o
         wait_until((desk.directory / "starts").exists, "the call to start")
         desk.write("new.password", "another secret")
         desk.write("draft", f"[security]\nauth = true\n{mail.replace('smtp.', 'new.')}")
+        (desk.directory / "daemon.toml").rename(desk.directory / "daemon.toml~")
         (desk.directory / "draft").replace(desk.directory / "daemon.toml")  # Many editors save a file in this way.
-        wait_for_log(desk.directory / "up.log", "new.password is new or was replaced")
+        wait_for_log(desk.directory / "up.log", "new.password). The pool lets")
         assert running.result(60) == "1"
     wait_for_log(desk.directory / "up.log", "was stopped; restart in")
     assert desk.run(sys.executable, "study.py", key, PENSTOCK_TOKEN=ana).stdout == done.stdout
