@@ -18,7 +18,7 @@ from django.db import connections
 
 from ...compute.tasks.current_job import cancellable
 from ...peers.errors import Timeout
-from .tenants import chosen_tenants, with_tenants
+from .tenants import chosen_tenants, warn_of_outer_schema, with_tenants
 
 T = TypeVar("T")
 BUSY_S: Final = 5.0
@@ -60,7 +60,11 @@ def _has_connections(thread: Executor | None) -> bool:
     """Return whether this thread has a transaction, or is itself the `thread` that runs the queries."""
     blocks = (block for each in connections.all(initialized_only=True) for block in each.atomic_blocks)
     threads = *getattr(thread, "_threads", ()), getattr(thread, "_work_thread", None)
-    return threading.current_thread() in threads or not all(it._from_testcase for it in blocks)
+    if threading.current_thread() in threads:
+        return True
+    if has_transaction := not all(it._from_testcase for it in blocks):
+        warn_of_outer_schema()
+    return has_transaction
 
 
 def _with_schema(function: Callable[[], T]) -> Callable[[], T]:

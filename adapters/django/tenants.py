@@ -24,6 +24,15 @@ def chosen_tenants() -> dict[str, Any]:
     return {it.alias: it.tenant for it in known if hasattr(it, "set_tenant") and it.schema_name != public}
 
 
+def warn_of_outer_schema() -> None:
+    """Say that a job gets the schema from around the event loop. The coroutine may have chosen another."""
+    if any(hasattr(it, "set_tenant") for it in connections.all(initialized_only=True)):
+        warn_once(
+            "a job from inside asyncio.run gets the schema of the code around that call, whichever schema the "
+            "coroutine's queries use: with async_to_sync instead of asyncio.run, they share one schema"
+        )
+
+
 def with_tenants(function: Callable[[], T], around: Mapping[str, Any], of_loop: Mapping[str, Any]) -> T:
     """Call a function with the tenants from `around` the event loop, unless this thread has tenants of its own.
 
@@ -33,6 +42,7 @@ def with_tenants(function: Callable[[], T], around: Mapping[str, Any], of_loop: 
         for alias in around.keys() - chosen_tenants().keys():
             stack.callback(connections[alias].set_tenant, connections[alias].tenant)
             connections[alias].set_tenant(around[alias])
+            warn_of_outer_schema()
         for alias, tenant in {**around, **of_loop}.items():
             if (schema := connections[alias].schema_name) != tenant.schema_name:
                 warn_once(

@@ -195,6 +195,16 @@ TENANTS = {
 
         asyncio.run(main())
     """,
+    "outer.py": """
+        import asyncio
+        from django.db.transaction import atomic
+        from django_tenants.utils import schema_context
+        from mysite.urls import plain
+
+        def enqueue(block):
+            with block:
+                asyncio.run(plain.aenqueue())
+    """,
     "prepare.py": """
         from django.contrib.auth.models import User
         from django.core.management import call_command
@@ -231,6 +241,8 @@ def test_a_job_runs_in_the_schema_of_its_request(project, new_database):
         results = project.client.jobs("default", tenant=tenant).results(60)
         assert [it["return_value"] if isinstance(it, dict) else it for it in results] == [tenant] * 40
     assert "not in 'acme'" in project.run(*MANAGE, "shell", "-c", "import ignored").stderr
+    for block in "atomic()", "schema_context('acme')":
+        assert "code around" in project.run(*MANAGE, "shell", "-c", f"from outer import *; enqueue({block})").stderr
     configure(project, TENANT_APPS=shared)
     assert "must be only in SHARED_APPS" in project.run(*MANAGE, "check").stderr
 
