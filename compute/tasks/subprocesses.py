@@ -12,6 +12,7 @@ from __future__ import annotations
 import math
 import os
 import signal
+import sys
 import time
 from resource import RUSAGE_CHILDREN, getrusage
 from typing import Any, Final
@@ -34,7 +35,7 @@ class SubprocessWatch:
 
     def __init__(self) -> None:
         self._is_in_batch_job = "SLURM_JOB_ID" in os.environ or "PBS_JOBID" in os.environ
-        self._usage = _usage_of_children()
+        self._usage, self._processes = _usage_of_children(), set[int]()
         # The latest times at which a subprocess was started, was known to exist, and was found to have exited.
         self._start_s = self._alive_s = self._exit_s = -math.inf
         self._warning = "", -math.inf  # The latest signal other than SIGTERM, and its time.
@@ -51,16 +52,25 @@ class SubprocessWatch:
             self._terminated()
 
     def _started(self, event: str, about: tuple[Any, ...]) -> None:
-        if open_calls and not _calls():
-            return
+        if _calls() or not open_calls:
+            self._note_start()
+            self._is_watching = True
+
+    def _note_start(self) -> None:
         self._start_s = self._alive_s = time.monotonic()
         for call in _calls():
             call.await_signal = self._hold
         self._look_at_handler()
-        self._is_watching = True
 
     def _look(self) -> None:
         now_s = time.monotonic()
+        # The start methods "spawn" and "forkserver" raise no audit event, and the latter makes grandchildren.
+        processes = {*map(id, [*getattr(sys.modules.get("multiprocessing.process"), "_children", ())])}
+        if processes - self._processes:
+            self._note_start()
+        elif self._processes:
+            self._alive_s = now_s
+        self._processes = processes
         if (usage := _usage_of_children()) != self._usage:
             self._usage, self._alive_s, self._exit_s = usage, now_s, now_s
         elif self._is_watching and system.has_children():
