@@ -22,7 +22,8 @@ from ...client import Client, connect
 from ...client.code.cluster import Nodes
 from ...client.code.study import LOGS, READERS_KEY
 from ...client.login.keys import KEY_FILE
-from ...client.reuse.inputs import SETUP, digest_of_setup
+from ...client.reuse.inputs import SETUP
+from ...client.reuse.node_setup import digest_of_setup
 from ...compute.process.resources import gpus_of, memory_of
 from ...peers.errors import InvalidArgument
 from ...peers.job_needs import Room

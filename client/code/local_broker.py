@@ -25,7 +25,7 @@ from ...peers.job_needs import NEED_OPTIONS, Room, pack_needs
 from ...peers.units import size_text
 from ..jobs.spec import JobSpec
 from ..jobs.support import warn_once
-from ..reuse.inputs import digest_of_setup
+from ..reuse.node_setup import digest_of_setup, warn_of_early_reads
 from .cluster import Nodes, is_in_a_call, needs_in
 from .study import DATA, has_earlier_results, lock
 
@@ -110,7 +110,10 @@ class LocalBroker:
         self.secrets: str = reply["directory"]
         self._room: list[int] = reply["room"]
         self.nodes: Nodes | None = None
-        self.setup = digest_of_setup(cluster["setup"]) if cluster and cluster["setup"] and reply["nodes"] else ""
+        self.setup = ""  # the digest of the commands that prepare the nodes
+        if cluster and cluster["setup"] and reply["nodes"]:
+            self.setup = digest_of_setup(cluster["setup"])
+            warn_of_early_reads(cluster["setup"])
         if reply["nodes"] is not None:
             self.prints = False
             self._learn(reply["nodes"])

@@ -80,6 +80,11 @@ class InputCheck:
         for kind, name, state in record.inputs:
             if kind != WRITTEN and not self._holds(record, kind, name, state):
                 return self._label(kind, name)
+        if record.setup != (self._view.setup or os.environ.get(inputs.SETUP, "")):
+            self._warn(
+                f"results of {self._view.name} are reused from a run {'with' if record.setup else 'without'} `setup`: "
+                "if that changes their compiled libraries, pass reuse=False once"
+            )
         if record.is_incomplete:
             self._warn(inputs.unseen_warning(self._view.name))
         return ""

@@ -32,7 +32,6 @@ _END: Final = b"\0inputs"  # No pickle ends like this.
 # set. A call that reads a variable or runs a command depends on SETUP, and not on the variables in OF_SETUP.
 SETUP, OF_SETUP = "PENSTOCK_SETUP", "PENSTOCK_OF_SETUP"
 PATH_BEFORE: Final = "PENSTOCK_PATH_BEFORE_SETUP"
-_SOURCED: Final = re.compile(r"(?:^|[\s;&])(?:source|\.)\s+([^\s;&]+)")
 # The pool or the batch system sets these variables, or they differ in every session.
 VOLATILE: Final = re.compile(
     r"(PENSTOCK|PMIX?|OMPI|MPI|HYDRA|SSH|XDG|PYTEST)_|.*_(NUM_THREADS|MAX(IMUM)?_THREADS|VISIBLE_DEVICES)$"
@@ -165,21 +164,6 @@ def digest_of_program(name: str, path: str | None) -> bytes:
     found = shutil.which(name, path=path)
     usual = "/bin/", "/sbin/", "/usr/bin/", "/usr/sbin/", f"{sys.prefix}/bin/"
     return FILE if found is None or found.startswith(usual) else digest_of_text(os.path.realpath(found))
-
-
-def digest_of_setup(setup: str) -> str:
-    """Return the digest of some shell commands, of the files that they `source`, and of the variables that they use."""
-    texts, seen = [setup], set[str]()
-    for text in texts:  # The list grows while the files are read.
-        for name in _SOURCED.findall(text):
-            path = os.path.expanduser(os.path.expandvars(name.replace('"', "").replace("'", "")))
-            if path not in seen and os.path.isfile(path):
-                seen.add(path)
-                texts.append(text_in("", path))
-    # Files such as a virtual environment's `activate` also test many variables that do not matter.
-    used = re.findall(r"\$\{?(\w+)", "\n".join([setup, *re.findall(r"(?m)^export \w+=.*", "\n".join(texts[1:]))]))
-    values = [os.environ.get(name) for name in used if not (VOLATILE.match(name) or name.endswith("PATH"))]
-    return digest_of_text(repr([texts, values])).hex()
 
 
 def canonical(distribution: str) -> str:

@@ -282,7 +282,7 @@ def test_an_mpi_call_can_use_all_cpus_of_a_batch_job_whose_nodes_differ(guest):
 
 
 WITH_SOLVER = """
-    import os, signal, subprocess, penstock
+    import multiprocessing, os, signal, subprocess, penstock
 
     def solve(how):
         command = f"echo early; touch started{how}; until test -e $(echo ga)te; do sleep 0.1; done; echo late"
@@ -291,6 +291,10 @@ WITH_SOLVER = """
             signal.signal(signal.SIGTERM, lambda *_: None)
         if how in (0, 4):
             return run()
+        if how > 5:
+            context = multiprocessing.get_context("spawn" if how == 6 else "forkserver")
+            (process := context.Process(target=subprocess.getoutput, args=[command])).start()
+            return process.join() or process.exitcode
         if how == 5:
             lingering = f"trap 'echo partial; sleep 9' TERM; {command}"
             lines = subprocess.Popen(lingering, shell=True, stdout=subprocess.PIPE, text=True).stdout
@@ -299,18 +303,19 @@ WITH_SOLVER = """
             return penstock.current_job().step("solver", run)
         return os.popen(command).read().split()[-1] if how == 2 else os.system(command)
 
-    with penstock.Executor.cluster("study", time="10m", cpus=4, max_nodes=1) as executor:
-        print(*executor.map(solve, range(6)))
+    if __name__ == "__main__":
+        with penstock.Executor.cluster("study", time="10m", cpus=4, max_nodes=1) as executor:
+            print(*executor.map(solve, range(8)))
 """
 
 
 def test_the_result_of_a_call_whose_subprocess_slurm_has_ended_is_not_kept(guest):
     write(guest, "solve.py", WITH_SOLVER)
-    guest.ok("head", "sbatch -N2 -c3 --wrap 'python solve.py'")
-    wait_until(lambda: len([*guest.home.glob("started*")]) == 6, "the solvers to start")
+    guest.ok("head", "sbatch -N2 -c4 --wrap 'python solve.py'")
+    wait_until(lambda: len([*guest.home.glob("started*")]) == 8, "the solvers to start")
     guest.ok("head", f"scancel {jobs(guest)[0]}")
     until_all_is_free(guest)
-    assert guest.ok("head", "touch gate && python solve.py").splitlines()[-1] == "late late late 0 late late"
+    assert guest.ok("head", "touch gate && python solve.py").splitlines()[-1] == "late late late 0 late late 0 0"
 
 
 def test_setup_applies_in_a_batch_job_too_and_decides_which_results_are_reused(guest):
@@ -337,3 +342,5 @@ def test_setup_applies_in_a_batch_job_too_and_decides_which_results_are_reused(g
         changed
     )
     assert "basis: 1 reused" in run("large")
+    local = "import penstock; penstock.Executor.local('study').submit(abs, -1).result()"
+    assert "from a run with `setup`" in guest.ok("head", f'python -c "{local}" 2>&1')

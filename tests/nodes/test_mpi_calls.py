@@ -396,7 +396,9 @@ def test_ranks_run_the_exit_handlers_of_a_module_and_log_as_the_script_says(desk
 
         rank, size, log = MPI.COMM_WORLD.rank, MPI.COMM_WORLD.size, logging.getLogger(__name__)
         log.addHandler(logging.NullHandler())
-        atexit.register(os.mkdir, f"{rank} of {size}")
+
+        @atexit.register
+        def leave(): os.mkdir(f"{rank} of {size}")
 
         def work(): log.info("rank %d works", rank)
     """

@@ -70,6 +70,7 @@ class _Derived:
         self.suspects |= Reach([it for it in called if isinstance(it, type | FunctionType)], (), True).names
         self.suspects |= {name for it in nodes if it not in constants for name in dotted(it)}
         self.suspects |= {it.name for it in defaults}
+        self.suspects |= {"atexit"} & {*re.findall(r"\w+", ast.unparse(tree))}  # It may also be a decorator.
 
     def _uses(self, nodes: Iterable[ast.AST]) -> bool:
         """Return whether some nodes do more with a communicator than to give it a name."""
@@ -241,7 +242,10 @@ def check_mpi_call(roots: Iterable[Any]) -> None:
                 "other values than under mpiexec: change it and import that module inside the call"
             )
     if "atexit" in suspects:
-        warn_once("the exit handlers of an MPI module run on its ranks, and then in the script as rank 0 of 1")
+        warn_once(
+            "the exit handlers of an MPI module get only a few seconds on its ranks, and run again in the script as "
+            "rank 0 of 1: write the output at the end of the call instead"
+        )
     is_seeded = seeds_at_top_level() and reach.names & {"random", "torch"} and not reach.names & {"seed", "manual_seed"}
     if is_seeded or any(is_generator(value_at(key)) for key in read):
         warn_once("MPI ranks do not repeat how the script seeds its random numbers: seed them inside the function")

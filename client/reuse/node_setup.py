@@ -1,0 +1,55 @@
+"""Reads the `setup` of `Executor.cluster` without running it, since it may work only on the nodes."""
+
+from __future__ import annotations
+
+import ast
+import os
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+from string import Template
+from typing import Final
+
+from ..code.statements import script_texts, top_level
+from ..jobs.support import warn_once
+from .inputs import VOLATILE, digest_of_text, text_in
+
+# This matches a file that is read with `source`, or the name and the value of an assignment.
+_STEP: Final = re.compile(r"(?:^|[\s;&])(?:(?:source|\.)\s+([^\s;&]+)|(\w+)=([^\s;&]*))")
+_EXTENDED: Final = re.compile(r"\b(\w*PATH)=\S*?\$\{?\1\b")  # as in PATH=/opt/bin:$PATH
+_READS: Final = re.compile(r"(?:os\.)?(?:environ\[|environ\.get\(|getenv\()'(\w+)'")
+
+
+def digest_of_setup(setup: str) -> str:
+    """Return the digest of some shell commands, of the files that they `source`, and of the variables that they use."""
+    whole = "\n".join(_with_sourced(setup, dict(os.environ), set()))
+    # Files such as a virtual environment's `activate` also test many variables that do not matter.
+    used = re.findall(r"\$\{?(\w+)", "\n".join([setup, *re.findall(r"(?m)^export \w+=.*", whole)]))
+    values = [
+        os.environ.get(name) for name in used if not VOLATILE.match(name) and name not in _EXTENDED.findall(whole)
+    ]
+    return digest_of_text(repr([whole, values])).hex()
+
+
+def warn_of_early_reads(setup: str) -> None:
+    """Warn about each variable that `setup` may set, but that the script reads itself."""
+    whole = "\n".join(_with_sourced(setup, dict(os.environ), set()))
+    for text in script_texts():
+        with suppress(SyntaxError, ValueError):  # A notebook's cell may have a mistake.
+            reads = (it for it in top_level(ast.parse(text)) if isinstance(it, ast.Call | ast.Subscript))
+            for name in (found[1] for it in reads if (found := _READS.match(ast.unparse(it)))):
+                may_be_loaded = "module " in whole and name not in os.environ and not VOLATILE.match(name)
+                if may_be_loaded or re.search(rf"\b{name}=", whole):
+                    warn_once(f"the script reads {name} without `setup`, which applies only inside the calls")
+
+
+def _with_sourced(text: str, variables: dict[str, str], seen: set[str]) -> Iterator[str]:
+    """Yield some shell commands, and the text of each file that they read with `source`."""
+    yield text
+    for file, name, value in _STEP.findall(text):
+        word = os.path.expanduser(Template(re.sub("[\"']", "", file or value)).safe_substitute(variables))
+        if name:
+            variables[name] = word[:4096]
+        elif word not in seen and os.path.isfile(word):
+            seen.add(word)
+            yield from _with_sourced(text_in("", word), variables, seen)
