@@ -20,10 +20,10 @@ from ...alloc.manager import Manager, Node, passed_on, run_program
 from ...alloc.managers import MANAGERS, check_options, found_manager
 from ...client import Client, connect
 from ...client.code.cluster import Nodes
+from ...client.code.node_setup import digest_of_setup
 from ...client.code.study import LOGS, READERS_KEY
+from ...client.code.variables import SETUP
 from ...client.login.keys import KEY_FILE
-from ...client.reuse.inputs import SETUP
-from ...client.reuse.node_setup import digest_of_setup
 from ...compute.process.resources import gpus_of, memory_of
 from ...peers.errors import InvalidArgument
 from ...peers.job_needs import Room

@@ -10,7 +10,7 @@ import sys
 from collections.abc import Mapping
 from tempfile import TemporaryFile
 
-from ...client.reuse.inputs import OF_SETUP, PATH_BEFORE, SETUP, digest_of_variable
+from ...client.code.variables import OF_SETUP, PATH_BEFORE, SETUP, digest_of_variable
 from ...peers.errors import InvalidArgument
 
 

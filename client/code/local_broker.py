@@ -25,8 +25,8 @@ from ...peers.job_needs import NEED_OPTIONS, Room, pack_needs
 from ...peers.units import size_text
 from ..jobs.spec import JobSpec
 from ..jobs.support import warn_once
-from ..reuse.node_setup import digest_of_setup, warn_of_early_reads
 from .cluster import Nodes, is_in_a_call, needs_in
+from .node_setup import digest_of_setup, warn_of_early_reads
 from .study import DATA, has_earlier_results, lock
 
 log = logging.getLogger("penstock")

@@ -10,8 +10,9 @@ from concurrent.futures import Future
 from functools import cache, cached_property
 from typing import Any, Final, NamedTuple
 
+from ..code.variables import MISSING, SETUP, digest_of_variable
 from . import inputs
-from .inputs import LIBRARY, MISSING, TESTED, VARIABLE, WRITTEN, Record, State
+from .inputs import LIBRARY, TESTED, VARIABLE, WRITTEN, Record, State
 
 _LABELS: Final = {VARIABLE: "the environment variable ", LIBRARY: "the library "}
 
@@ -76,11 +77,11 @@ class InputCheck:
 
     def _of_reads(self, record: Record) -> str:
         if record.setup and self._view.setup not in ("", record.setup):
-            return self._label(VARIABLE, inputs.SETUP)
+            return self._label(VARIABLE, SETUP)
         for kind, name, state in record.inputs:
             if kind != WRITTEN and not self._holds(record, kind, name, state):
                 return self._label(kind, name)
-        if record.setup != (self._view.setup or os.environ.get(inputs.SETUP, "")):
+        if record.setup != (self._view.setup or os.environ.get(SETUP, "")):
             self._warn(
                 f"results of {self._view.name} are reused from a run {'with' if record.setup else 'without'} `setup`: "
                 "if that changes their compiled libraries, pass reuse=False once"
@@ -127,14 +128,14 @@ class InputCheck:
         return [ours + name.removeprefix(theirs), *([name] if os.path.isdir(theirs) else [])]
 
     def _compare(self, kind: int, name: str, state: State) -> bool:
-        if kind == VARIABLE and name == inputs.SETUP and self._view.setup:
-            return inputs.digest_of_variable(name, self._view.setup) == state[1]
+        if kind == VARIABLE and name == SETUP and self._view.setup:
+            return digest_of_variable(name, self._view.setup) == state[1]
         if kind == VARIABLE and name.startswith(inputs.IN_PATH):
             return inputs.digest_of_program(name.removeprefix(inputs.IN_PATH), None) == state[1]
         if kind == VARIABLE and name.endswith("*"):
             return inputs.digest_of_variables(name[:-1], os.environ) == state[1]
         if kind == VARIABLE:
-            return inputs.digest_of_variable(name, os.environ.get(name)) == state[1]
+            return digest_of_variable(name, os.environ.get(name)) == state[1]
         if kind == LIBRARY:
             return name in self._distributions and inputs.version_in(self._distributions[name]) == state[1]
         return inputs.is_unchanged(kind, name, state)
@@ -145,4 +146,4 @@ class InputCheck:
 
     def _label(self, kind: int, name: str) -> str:
         path = os.path.join(*name.split("\0")).removeprefix(self._view.directory + os.sep).removeprefix(f".{os.sep}")
-        return "the setup of the nodes" if (kind, name) == (VARIABLE, inputs.SETUP) else _LABELS.get(kind, "") + path
+        return "the setup of the nodes" if (kind, name) == (VARIABLE, SETUP) else _LABELS.get(kind, "") + path

@@ -22,21 +22,14 @@ from typing import Final, NamedTuple
 
 import msgpack
 
+from ..code.variables import MISSING, digest_of_text
+
 # The kinds of inputs. The name of a LISTED input is a directory, a null character, and a glob pattern.
 READ, WRITTEN, TESTED, MEASURED, LISTED, VARIABLE, LIBRARY, LINK = range(8)
-MISSING, DIRECTORY, FILE, UNREADABLE = b"missing", b"directory", b"file", b"unreadable"
+DIRECTORY, FILE, UNREADABLE = b"directory", b"file", b"unreadable"
 HASHED_BYTES: Final = 256 << 20  # A larger file counts as changed as soon as its stamp differs.
 SMALL_BYTES: Final = 1 << 20
 _END: Final = b"\0inputs"  # No pickle ends like this.
-# On the nodes of `Executor.cluster`, these variables have the digest of `setup`, and those of the variables that it has
-# set. A call that reads a variable or runs a command depends on SETUP, and not on the variables in OF_SETUP.
-SETUP, OF_SETUP = "PENSTOCK_SETUP", "PENSTOCK_OF_SETUP"
-PATH_BEFORE: Final = "PENSTOCK_PATH_BEFORE_SETUP"
-# The pool or the batch system sets these variables, or they differ in every session.
-VOLATILE: Final = re.compile(
-    r"(PENSTOCK|PMIX?|OMPI|MPI|HYDRA|SSH|XDG|PYTEST)_|.*_(NUM_THREADS|MAX(IMUM)?_THREADS|VISIBLE_DEVICES)$"
-    r"|SLURM_(?!ARRAY_TASK_ID)|PBS_(?!ARRAY)|LSB_(?!JOBINDEX)|(TMPDIR|TEMP|TMP|HOSTNAME|PWD|OLDPWD|JOB_ID|PYTHONPATH|_)$"
-)
 IN_PATH: Final = "PATH, at the program "  # With this prefix, a VARIABLE stands for the place of that program.
 
 Stamp = tuple[int, int, int, int]  # a file's size, modification time, change time and inode
@@ -143,14 +136,6 @@ def _digest_of_file(path: str, stamp: Stamp) -> bytes:
             return (sha256(file.read()) if stamp[0] < SMALL_BYTES else file_digest(file, "sha256")).digest()[:16]
     except OSError:
         return UNREADABLE
-
-
-def digest_of_text(text: str) -> bytes:
-    return sha256(text.encode(errors="surrogatepass")).digest()[:16]
-
-
-def digest_of_variable(name: str, value: str | None) -> bytes:
-    return MISSING if value is None else digest_of_text(f"{name}={value}")
 
 
 def digest_of_variables(prefix: str, variables: Mapping[str, str | None]) -> bytes:

@@ -11,7 +11,8 @@ from contextlib import suppress
 from itertools import pairwise
 from typing import Any, Final
 
-from ...client.reuse.inputs import IN_PATH, SETUP
+from ...client.code.variables import SETUP
+from ...client.reuse.inputs import IN_PATH
 from .origins import is_data
 
 SCRIPT_BYTES: Final = 256 << 10

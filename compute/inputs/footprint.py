@@ -10,12 +10,12 @@ from collections.abc import Iterable
 from itertools import chain, islice
 from typing import Final
 
+from ...client.code.variables import MISSING
 from ...client.reuse.inputs import (
     DIRECTORY,
     LINK,
     LISTED,
     MEASURED,
-    MISSING,
     READ,
     TESTED,
     UNKNOWN,

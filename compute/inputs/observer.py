@@ -16,20 +16,16 @@ from typing import Any, Final
 from urllib.parse import unquote
 
 from ...client.code.modules import attributes_of, codes_in
+from ...client.code.variables import OF_SETUP, PATH_BEFORE, SETUP, VOLATILE, digest_of_variable
 from ...client.reuse.inputs import (
     IN_PATH,
     LINK,
     LISTED,
     MEASURED,
-    OF_SETUP,
-    PATH_BEFORE,
     READ,
-    SETUP,
     TESTED,
     VARIABLE,
-    VOLATILE,
     digest_of_program,
-    digest_of_variable,
     digest_of_variables,
 )
 from ...peers.system import system

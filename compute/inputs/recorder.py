@@ -19,12 +19,11 @@ from itertools import islice
 from typing import Any, Final
 
 from ...client.code.modules import own_path
+from ...client.code.variables import MISSING, SETUP
 from ...client.reuse.inputs import (
     DIRECTORY,
     LIBRARY,
-    MISSING,
     READ,
-    SETUP,
     UNKNOWN,
     VARIABLE,
     WRITTEN,

@@ -16,7 +16,7 @@ def where():
 
 settings = {"cpus": 1, "setup": "export FROM_SETUP=yes", "manager": "pbs", "address": "127.0.0.1"}
 with penstock.Executor.cluster("study", **settings) as executor:
-    assert executor.options(reuse=False).submit(where).result(100) == ("a 'b'", SETUP, os.getcwd())
+    assert executor.options(reuse=False).submit(where).result(100) == ("a 'b'", "yes", os.getcwd())
     assert executor.num_workers == WORKERS
 """
 
@@ -32,12 +32,12 @@ def path(desk):
 
 
 def test_a_script_on_a_login_node_submits_a_job_that_gets_its_environment(desk, path):
-    desk.python(SCRIPT.replace("SETUP,", "'yes',").replace("WORKERS", "10"), PATH=path, DATA_SET="a 'b'")
+    desk.python(SCRIPT.replace("WORKERS", "10"), PATH=path, DATA_SET="a 'b'")
     assert len([*desk.directory.glob("*.pbs")]) == 1
     assert desk.run(f"{desk.directory}/bin/qselect").stdout == ""
 
 
 def test_a_script_in_a_job_starts_a_pool_on_each_node(desk, path):
     job = {"PBS_JOBID": "7.pbs", "PBS_NODEFILE": str(desk.write("nodes", "a\na\nb\nb\n")), "NCPUS": "2"}
-    desk.python(SCRIPT.replace("SETUP,", "None,").replace("WORKERS", "4"), PATH=path, DATA_SET="a 'b'", **job)
+    desk.python(SCRIPT.replace("WORKERS", "4"), PATH=path, DATA_SET="a 'b'", **job)
     assert sorted((desk.directory / "nodes-used").read_text().split()) == ["0", "2"]

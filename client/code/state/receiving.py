@@ -15,11 +15,11 @@ from typing import Any, Final, NamedTuple
 
 import msgpack
 
-from ...reuse.inputs import OF_SETUP, digest_of_variable
 from .. import unpickling
 from ..modules import sources_of
 from ..statements import MISSING, Key, value_at
 from ..unpickling import Fetch, Namespace
+from ..variables import OF_SETUP, digest_of_variable
 from . import loggers
 from .contents import ABSENT, Contents, holds_data, homes_in, is_own_module
 from .imports import when_imported

@@ -7,12 +7,13 @@ import os
 import re
 from collections.abc import Iterator
 from contextlib import suppress
+from pathlib import Path
 from string import Template
 from typing import Final
 
-from ..code.statements import script_texts, top_level
 from ..jobs.support import warn_once
-from .inputs import VOLATILE, digest_of_text, text_in
+from .statements import script_texts, top_level
+from .variables import VOLATILE, digest_of_text
 
 # This matches a file that is read with `source`, or the name and the value of an assignment.
 _STEP: Final = re.compile(r"(?:^|[\s;&])(?:(?:source|\.)\s+([^\s;&]+)|(\w+)=([^\s;&]*))")
@@ -50,6 +51,6 @@ def _with_sourced(text: str, variables: dict[str, str], seen: set[str]) -> Itera
         word = os.path.expanduser(Template(re.sub("[\"']", "", file or value)).safe_substitute(variables))
         if name:
             variables[name] = word[:4096]
-        elif word not in seen and os.path.isfile(word):
+        elif word not in seen and os.path.isfile(word) and os.access(word, os.R_OK):
             seen.add(word)
-            yield from _with_sourced(text_in("", word), variables, seen)
+            yield from _with_sourced(os.fsdecode(Path(word).read_bytes()), variables, seen)

@@ -1,0 +1,26 @@
+"""The digests of environment variables, and the variables that reuse treats specially."""
+
+from __future__ import annotations
+
+import re
+from hashlib import sha256
+from typing import Final
+
+MISSING: Final = b"missing"
+# On the nodes of `Executor.cluster`, these variables have the digest of `setup`, and those of the variables that it has
+# set. A call that reads a variable or runs a command depends on SETUP, and not on the variables in OF_SETUP.
+SETUP, OF_SETUP = "PENSTOCK_SETUP", "PENSTOCK_OF_SETUP"
+PATH_BEFORE: Final = "PENSTOCK_PATH_BEFORE_SETUP"
+# The pool or the batch system sets these variables, or they differ in every session.
+VOLATILE: Final = re.compile(
+    r"(PENSTOCK|PMIX?|OMPI|MPI|HYDRA|SSH|XDG|PYTEST)_|.*_(NUM_THREADS|MAX(IMUM)?_THREADS|VISIBLE_DEVICES)$"
+    r"|SLURM_(?!ARRAY_TASK_ID)|PBS_(?!ARRAY)|LSB_(?!JOBINDEX)|(TMPDIR|TEMP|TMP|HOSTNAME|PWD|OLDPWD|JOB_ID|PYTHONPATH|_)$"
+)
+
+
+def digest_of_text(text: str) -> bytes:
+    return sha256(text.encode(errors="surrogatepass")).digest()[:16]
+
+
+def digest_of_variable(name: str, value: str | None) -> bytes:
+    return MISSING if value is None else digest_of_text(f"{name}={value}")
