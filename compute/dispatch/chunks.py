@@ -177,10 +177,15 @@ class ChunkScheduler:
 
     def take_surplus(self, keep_s: float) -> list[Span]:
         """Keep the first `keep_s` seconds of waiting work, and remove and return the remaining jobs."""
-        # The ranks of a running MPI batch all become free at once. So the next MPI batch does not have to stay in this
-        # pool just to have ranks reserved for it.
-        holds_batch = self.free_ranks > 0 or not any(each.waiting.shape.is_batch for each in self._running.values())
-        return self._waiting.take_surplus(keep_s, self._work_s, holds_batch)
+        # The ranks of a running wide job all become free at once. If they are enough for the next wide job, that job
+        # does not have to stay in this pool just to have ranks reserved for it, while another pool may be idle.
+        running = [each.waiting.shape for each in self._running.values()]
+        widest = max((each.shape for each in self._waiting.wide), key=lambda each: each.ranks, default=None)
+        if widest is None or widest.is_batch:
+            holds = self.free_ranks > 0 or not any(each.is_batch for each in running)
+        else:
+            holds = keep_s > 0 or min((each.ranks for each in running), default=0) < max(2, widest.ranks)
+        return self._waiting.take_surplus(keep_s, self._work_s, holds)
 
     def chunks_of(self, rank: int) -> list[Assignment]:
         """Return the chunks that this rank's worker process holds, in the order in which it runs them."""

@@ -102,14 +102,14 @@ class WaitingJobs:
             self.wide.remove(each)
         return [Span(each.batch, each.first, each.count) for each in found]
 
-    def take_surplus(self, keep_s: float, work_s: Callable[[Waiting], float], holds_batch: bool) -> list[Span]:
+    def take_surplus(self, keep_s: float, work_s: Callable[[Waiting], float], holds: bool) -> list[Span]:
         """Keep the first `keep_s` seconds of work, and remove and return the remaining jobs.
 
         `work_s` returns the estimated seconds of work for one job of an entry.
 
-        The job that needs the most ranks is always kept, because ranks may be reserved for it. Jobs that may have
-        crashed a process are also kept, because another pool would mix them with other jobs. If the job that needs the
-        most ranks belongs to an MPI batch, one job per rank is kept, but only if `holds_batch` is true.
+        With `holds`, the job that needs the most ranks is kept, because ranks may be reserved for it. Of an MPI batch,
+        one job per rank is kept then. Jobs that may have crashed a process are always kept, because another pool would
+        mix them with other jobs.
         """
         surplus = []
         for line in (self.wide, self.narrow):
@@ -118,7 +118,7 @@ class WaitingJobs:
             for each in every:
                 each_s = work_s(each)
                 count = each.count if each.single or each.suspects else min(each.count, int(keep_s / each_s))
-                if line is self.wide and not line and (holds_batch or not each.shape.is_batch):
+                if line is self.wide and not line and holds:
                     count = max(count, min(each.count, each.shape.jobs))
                 keep_s = max(0.0, keep_s - count * each_s)
                 if count:

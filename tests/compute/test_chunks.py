@@ -212,6 +212,13 @@ def test_jobs_that_wait_can_be_taken_away_but_for_a_wide_one_that_waits_for_rank
     assert scheduler.take_waiting() == []
 
 
+def test_a_wide_job_is_not_kept_behind_a_job_that_is_as_wide() -> None:
+    scheduler = ChunkScheduler(2)
+    scheduler.add(1, "all", 2, 10, 0, ALL)
+    scheduler.assign(0)
+    assert scheduler.take_surplus(0.0) == [Span(1, 1, 1)]
+
+
 def test_jobs_beyond_some_seconds_of_work_can_be_taken_away() -> None:
     scheduler = learned(1, 0.1)
     scheduler.add(1, "map", 4, 10, 0)
