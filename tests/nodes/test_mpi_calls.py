@@ -414,6 +414,13 @@ def test_ranks_run_the_exit_handlers_of_a_module_and_log_as_the_script_says(desk
     assert all(each in done.stderr for each in ("rank 0 works", "rank 1 works", "as rank 0 of 1")), done.stderr
 
 
+def test_exit_handlers_get_a_warning_even_if_their_module_does_not_use_mpi_on_import(desk):
+    desk.write("report.py", "from atexit import register\nregister(print)")
+    desk.write("solver.py", "import report\ndef work(): return 1")
+    script = "import penstock, solver\nwith penstock.Executor.local(ranks=2) as it: it.submit(solver.work).result()"
+    assert "as rank 0 of 1" in desk.python(script).stderr
+
+
 def test_the_exit_of_a_subprocess_does_not_interrupt_compiled_code(desk):
     desk.python("""
         import ctypes, subprocess, penstock

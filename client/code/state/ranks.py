@@ -22,7 +22,7 @@ from typing import Any
 
 from ....peers.errors import InvalidArgument
 from ...jobs.support import warn_once
-from ..modules import loaded_modules, sources_of
+from ..modules import imports_in, loaded_modules, reachable, sources_of
 from ..statements import (
     Key,
     assigned_keys,
@@ -70,7 +70,6 @@ class _Derived:
         self.suspects |= Reach([it for it in called if isinstance(it, type | FunctionType)], (), True).names
         self.suspects |= {name for it in nodes if it not in constants for name in dotted(it)}
         self.suspects |= {it.name for it in defaults}
-        self.suspects |= {"atexit"} & {*re.findall(r"\w+", ast.unparse(tree))}  # It may also be a decorator.
 
     def _uses(self, nodes: Iterable[ast.AST]) -> bool:
         """Return whether some nodes do more with a communicator than to give it a name."""
@@ -241,7 +240,7 @@ def check_mpi_call(roots: Iterable[Any]) -> None:
                 f"the script changes {name}, which a module uses together with MPI on import, so the ranks may get "
                 "other values than under mpiexec: change it and import that module inside the call"
             )
-    if "atexit" in suspects:
+    if any("atexit" in imports_in(it.text) for it in reachable({}, reach.modules).values()):
         warn_once(
             "the exit handlers of an MPI module get only a few seconds on its ranks, and run again in the script as "
             "rank 0 of 1: write the output at the end of the call instead"
