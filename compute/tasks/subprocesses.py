@@ -11,9 +11,11 @@ from __future__ import annotations
 
 import math
 import os
+import re
 import signal
 import sys
 import time
+from contextlib import suppress
 from resource import RUSAGE_CHILDREN, getrusage
 from typing import Any, Final
 
@@ -28,6 +30,9 @@ APART_S: Final = 0.5  # One signal reaches all processes within this time.
 # Slurm may signal a subprocess before its parent. So in a batch job, a value is held back for a share of the time for
 # which the subprocess has run, within these bounds.
 HELD_SHARE, HELD_MIN_S, HELD_MAX_S = 0.05, 0.01, 0.2
+_OF_POOLS: Final = re.compile(
+    r"\bpenstock(\.\w|$)|/program_runner\.py$"
+)  # This matches an argument of our own programs.
 
 
 class SubprocessWatch:
@@ -36,6 +41,8 @@ class SubprocessWatch:
     def __init__(self) -> None:
         self._is_in_batch_job = "SLURM_JOB_ID" in os.environ or "PBS_JOBID" in os.environ
         self._usage, self._processes = _usage_of_children(), set[int]()
+        self._orphans: dict[int, int] = {}  # the start times of the processes that subprocesses have left running
+        self._searched_s = -math.inf
         # The latest times at which a subprocess was started, was known to exist, and was found to have exited.
         self._start_s = self._alive_s = self._exit_s = -math.inf
         self._warning = "", -math.inf  # The latest signal other than SIGTERM, and its time.
@@ -71,6 +78,7 @@ class SubprocessWatch:
         elif self._processes:
             self._alive_s = now_s
         self._processes = processes
+        self._look_at_orphans(now_s)
         if (usage := _usage_of_children()) != self._usage:
             self._usage, self._alive_s, self._exit_s = usage, now_s, now_s
         elif self._is_watching and system.has_children():
@@ -82,6 +90,15 @@ class SubprocessWatch:
         self._look_at_handler()
         if self._is_deaf and self._is_in_batch_job and not self._is_terminated and pool_stop.deadline_s() < math.inf:
             self._terminated()
+
+    def _look_at_orphans(self, now_s: float) -> None:
+        """Follow the processes that run in the background, as after `os.system("solver &")`."""
+        if self._searched_s <= self._exit_s < now_s - APART_S / 2:
+            self._searched_s, self._orphans = now_s, _orphans(self._is_in_batch_job)
+        if known := self._orphans:
+            self._alive_s, self._orphans = now_s, {it: start for it, start in known.items() if _start_of(it) == start}
+            if self._orphans != known:
+                self._exit_s = now_s
 
     def _look_at_handler(self) -> None:
         """Note whether the task handles SIGTERM itself. Only the stop of the pool shows that signal then."""
@@ -108,6 +125,32 @@ def _calls() -> list[Running]:
 def _mark(name: str) -> None:
     for call in _calls():
         call.signal = name
+
+
+def _orphans(has_daemons: bool) -> dict[int, int]:
+    """Return the start times of the other processes in this worker's group, by pid.
+
+    A daemon leaves that group, and nothing shows who has started it. So `has_daemons` adds all of the user's programs
+    that are younger than this process, and that one of its ancestors may have adopted.
+    """
+    own, found = os.getpid(), {}
+    ancestors, own_start = [os.getppid()], _start_of(own)
+    while has_daemons and (parent := system.parent_of(ancestors[-1])):
+        ancestors.append(parent)
+    for pid in {*system.pids()} - {own}:
+        with suppress(ProcessLookupError, PermissionError):
+            os.kill(pid, 0)
+            is_adopted = has_daemons and system.parent_of(pid) in ancestors
+            is_daemon = is_adopted and not any(map(_OF_POOLS.search, system.command_line(pid)))
+            if (is_daemon or os.getpgid(pid) == own) and (start := _start_of(pid)) >= own_start:
+                found[pid] = start
+    return found
+
+
+def _start_of(pid: int) -> int:
+    with suppress(PermissionError):
+        return system.started(pid) or -1
+    return -1
 
 
 def _usage_of_children() -> int:

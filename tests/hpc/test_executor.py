@@ -344,3 +344,51 @@ def test_setup_applies_in_a_batch_job_too_and_decides_which_results_are_reused(g
     assert "basis: 1 reused" in run("large")
     local = "import penstock; penstock.Executor.local('study').submit(abs, -1).result()"
     assert "from a run with `setup`" in guest.ok("head", f'python -c "{local}" 2>&1')
+
+
+@pytest.mark.parametrize(("start", "expected"), [("setsid", "whole"), ("nohup", "whole"), ("true", "saved")])
+def test_a_solver_in_the_background_counts_as_a_subprocess_but_a_finished_one_does_not(guest, start, expected):
+    script = """
+        import os, pathlib, time, penstock
+
+        def solve(start):
+            job, output = penstock.current_job(), pathlib.Path(f"out-{start}")
+            loop = "until test -e $(echo ga)te; do sleep 0.1; done"
+            os.system(f"{start} sh -c 'trap \\"echo partial; exit\\" TERM; {loop}; echo whole' >{output} &")
+            time.sleep(2)  # This is longer than the time for which the exit of a subprocess counts.
+            os.symlink("yes", f"started {time.time_ns()}")
+            while not (text := output.read_text().strip() or job.saved):
+                if start == "true" and job.ending:
+                    job.save("saved")
+                    raise penstock.Interrupted
+                time.sleep(0.05)
+            return text
+
+        with penstock.Executor.cluster("study", time="10m", cpus=1, max_nodes=1) as executor:
+            print(executor.submit(solve, os.environ["START"]).result())
+    """
+    write(guest, "solve.py", script)
+    guest.ok("head", f"START={start} python solve.py >printed 2>errors </dev/null &")
+    wait_until(lambda: [*guest.home.glob("started*")], "the solver to start")
+    guest.ok("head", f"scancel {(first := jobs(guest)[0])}")
+    wait_until(lambda: first not in jobs(guest), "the allocation to end")
+    guest.ok("head", "touch gate")
+    wait_until(lambda: read(guest, "printed"), "the result")
+    assert read(guest, "printed").strip() == expected
+
+
+def test_a_waiting_mpi_call_moves_to_an_idle_node(guest):
+    script = """
+        import os, time, penstock
+
+        def meet(number):
+            os.makedirs(f"here/{number}", exist_ok=True)
+            while len(os.listdir("here")) < 2:
+                time.sleep(0.05)
+            return os.environ["SLURM_JOB_ID"]
+
+        with penstock.Executor.cluster("study", time="10m", cpus=2, max_nodes=2) as executor:
+            print(len({*executor.options(ranks=2).map(meet, range(2), timeout=60)}))
+    """
+    write(guest, "meet.py", script)
+    assert guest.ok("head", "python meet.py") == "2"
