@@ -22,6 +22,7 @@ from ...compute.process import program_runner
 from ...peers.errors import PenstockError
 from ...peers.system import system
 from .run import NAME, RETIRE, STOP, TABLE, Run
+from .setup import path_after_setup
 
 LOOK_S: Final = 0.25
 REACH_S: Final = 20.0  # How long a new pool tries to reach the program.
@@ -36,7 +37,7 @@ UNREACHABLE: Final = (
 
 def run_node_pool(run: Run, tag: str, id: str, cpus: int, hosts: str = "") -> NoReturn:
     """Run a pool on this node, or on `hosts` with at least `cpus` each. Exit with 0 unless the pool has failed."""
-    sys.path[:] = run.path
+    sys.path[:] = path_after_setup(run.path)
     usual = tempfile.gettempdir()
     directory = tempfile.tempdir = tempfile.mkdtemp(
         prefix="penstock-", dir=usual if len(usual) <= PATH_BYTES_MAX else "/tmp"

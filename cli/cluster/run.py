@@ -72,7 +72,7 @@ class Run:
         if settings.setup:
             os.environ[SETUP] = digest_of_setup(settings.setup)
             if job:
-                run_setup(settings.setup)
+                run_setup(settings.setup, asked["path"])
         gpus = len(gpus_of(os.environ)[1]) if job else settings.gpus
         fields |= {"cpus": 1} if job else {}
         settings = Allocator(**fields | {"ranks": settings.ranks or gpus or None}, manager=given)

@@ -45,12 +45,20 @@ def warn_of_early_reads(setup: str) -> None:
 
 
 def _with_sourced(text: str, variables: dict[str, str], seen: set[str]) -> Iterator[str]:
-    """Yield some shell commands, and the text of each file that they read with `source`."""
+    """Yield some shell commands, the files that they `source`, and the targets of the links that they assign."""
     yield text
+    inherited = dict.fromkeys(_EXTENDED.findall(text), "")  # Search paths differ between shells.
     for file, name, value in _STEP.findall(text):
-        word = os.path.expanduser(Template(re.sub("[\"']", "", file or value)).safe_substitute(variables))
+        word = _expanded(file or value, variables | inherited)
         if name:
             variables[name] = word[:4096]
+            for path in (it for it in word.split(os.pathsep) if "/" in it and "\0" not in it):
+                if (target := os.path.realpath(path)) != os.path.abspath(path):
+                    yield f"# {target}"
         elif word not in seen and os.path.isfile(word) and os.access(word, os.R_OK):
             seen.add(word)
             yield from _with_sourced(os.fsdecode(Path(word).read_bytes()), variables, seen)
+
+
+def _expanded(word: str, variables: dict[str, str]) -> str:
+    return os.path.expanduser(Template(re.sub("[\"']", "", word)).safe_substitute(variables))

@@ -13,7 +13,19 @@ from typing import Final
 
 from ...client.code import modules
 from ...client.code.modules import attributes_of
-from ...client.reuse.inputs import LIBRARY, UNKNOWN, canonical, distributions, status_of, text_in, version_in
+from ...client.code.variables import SETUP, SETUP_PATH, digest_of_variable
+from ...client.reuse.inputs import (
+    LIBRARY,
+    TESTED,
+    UNKNOWN,
+    VARIABLE,
+    canonical,
+    distributions,
+    state_of,
+    status_of,
+    text_in,
+    version_in,
+)
 from ...peers.system import system
 from .footprint import Inputs
 from .origins import task_packages
@@ -39,6 +51,13 @@ def libraries_of(names: frozenset[str], loaded: int) -> Inputs:
             is_older = status is not None and not _STARTED_S <= status.st_mtime <= time.time()
             found[LIBRARY, name] = (None, version_in(_installed()[name])) if is_older else UNKNOWN
             waiting += _imported_by(name, loaded)
+    # The program does not see the libraries that the `setup` of a cluster adds, but it can check their files.
+    if of_setup := os.environ.get(SETUP_PATH):
+        found[VARIABLE, SETUP] = None, digest_of_variable(SETUP, os.environ.get(SETUP))
+        for name, metadata in _installed().items():
+            if os.path.dirname(metadata) in of_setup.split(os.pathsep) and (LIBRARY, name) in found:
+                del found[LIBRARY, name]
+                found[TESTED, metadata] = state_of(TESTED, metadata)  # Its name includes the version.
     return found
 
 

@@ -41,3 +41,34 @@ def test_a_script_in_a_job_starts_a_pool_on_each_node(desk, path):
     job = {"PBS_JOBID": "7.pbs", "PBS_NODEFILE": str(desk.write("nodes", "a\na\nb\nb\n")), "NCPUS": "2"}
     desk.python(SCRIPT.replace("WORKERS", "4"), PATH=path, DATA_SET="a 'b'", **job)
     assert sorted((desk.directory / "nodes-used").read_text().split()) == ["0", "2"]
+
+
+def test_calls_import_the_libraries_of_the_setup(desk, path):
+    script = """
+        import penstock
+
+        def version():
+            import physics
+            return physics.VERSION
+
+        setup = "export PYTHONPATH=$PWD/current/site-packages:$PYTHONPATH"
+        with penstock.Executor.cluster("study", cpus=1, setup=setup, manager="pbs", address="127.0.0.1") as executor:
+            print(executor.submit(version).result(100))
+    """
+    for number in (1, 2):
+        desk.write(f"v{number}/site-packages/physics.py", f"VERSION = {number}")
+        desk.write(f"v{number}/site-packages/physics-{number}.dist-info/METADATA", f"Name: physics\nVersion: {number}")
+    (link := desk.directory / "current").symlink_to("v1")
+    first = desk.python(script, PATH=path)
+    assert (first.stdout, "another copy" in first.stderr) == ("1\n", False)
+    assert "1 reused" in desk.python(script, PATH=path).stderr
+    link.unlink()
+    link.symlink_to("v2")
+    other = desk.python(script, PATH=path, PYTHONPATH=f"{desk.directory}/v1/site-packages")
+    assert (other.stdout, other.stderr.count("another copy of physics")) == ("2\n", 1)
+
+
+def test_a_setup_that_selects_another_python_gets_a_warning(desk, path):
+    desk.run(sys.executable, "-m", "venv", "--without-pip", "other")
+    script = SCRIPT.replace("export FROM", ". other/bin/activate; export FROM").replace("WORKERS", "10")
+    assert "other/bin/python, but calls run on" in desk.python(script, PATH=path, DATA_SET="a 'b'").stderr

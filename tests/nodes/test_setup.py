@@ -29,3 +29,14 @@ def test_a_variable_that_the_script_reads_too_early_gets_a_warning(monkeypatch, 
     monkeypatch.setattr(node_setup, "script_texts", lambda: [script])
     node_setup.warn_of_early_reads("export EARLY=2 LATE=3")
     assert ("reads EARLY" in caplog.text, "LATE" in caplog.text) == (True, False)
+
+
+def test_the_digest_follows_the_links_that_the_setup_names_but_not_those_that_it_inherits(tmp_path, monkeypatch):
+    setup = f"ROOT={tmp_path}; OLD=$PATH; export PATH=$ROOT/current/bin:$PATH"
+    (link := tmp_path / "current").symlink_to("v1")
+    before = node_setup.digest_of_setup(setup)
+    monkeypatch.setenv("PATH", str(link))
+    assert node_setup.digest_of_setup(setup) == before
+    link.unlink()
+    link.symlink_to("v2")
+    assert node_setup.digest_of_setup(setup) != before

@@ -19,7 +19,7 @@ from .. import unpickling
 from ..modules import sources_of
 from ..statements import MISSING, Key, value_at
 from ..unpickling import Fetch, Namespace
-from ..variables import OF_SETUP, digest_of_variable
+from ..variables import OF_SETUP, SETUP_WARNINGS, digest_of_variable
 from . import loggers
 from .contents import ABSENT, Contents, holds_data, homes_in, is_own_module
 from .imports import when_imported
@@ -57,7 +57,8 @@ def _is_on_ranks() -> bool:
 
 
 def _warn_of_setup(keys: Iterable[Key]) -> None:
-    """Name the values that this node is about to replace although they may come from the `setup` of its cluster."""
+    """Say where the `setup` of a cluster cannot apply. This node is about to replace the values with these keys."""
+    sys.stderr.write(os.environ.get(SETUP_WARNINGS, ""))
     variables = {it[0] for it in os.environ.items() if digest_of_variable(*it).hex() in os.environ[OF_SETUP]}
     for key in (it for it in keys if it[0] in sys.modules and is_own_module(it[0])):
         for source in sources_of({key[0]: sys.modules[key[0]]}).values():
