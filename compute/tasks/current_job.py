@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 import math
+import sys
 import time
 import traceback
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
@@ -495,13 +496,18 @@ class Running:
             for place, (each, saved) in enumerate(zip(metadata[:count], self._saved, strict=False), first)
         ]
 
-    def check_subprocesses(self) -> None:
-        """Raise Interrupted if the task may have read the output of a subprocess that was told to stop."""
+    def check_subprocesses(self, comm: Any = None) -> None:
+        """Raise Interrupted if the task may have read the output of a subprocess that was told to stop.
+
+        With `comm`, all ranks have to call this method, and the subprocesses of all ranks count.
+        """
         if (wait := self.await_signal) is not None:
             self.await_signal = None
             wait()
-        if self.signal:
-            raise Interrupted(f"{self.signal} has reached a subprocess, whose output may be incomplete")
+        if name := self.signal if comm is None else max(comm.allgather(self.signal)):
+            self.signal, reason = name, f"{name} has reached a subprocess, whose output may be incomplete"
+            sys.stderr.write(f"penstock: {reason}, so the job will continue from its last save before that signal.\n")
+            raise Interrupted(reason)
 
     def _inputs(self, comm: Any = None) -> bytes:
         return b"" if self.record_so_far is None else self.record_so_far(comm)

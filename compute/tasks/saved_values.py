@@ -151,7 +151,7 @@ class SavedValues:
 
     def __init__(
         self, origin: JobOrigin, job: JobMetadata, comm: Any = None, inputs: Callable[..., bytes] = lambda *_: b"",
-        call: int | None = None, check_signals: Callable[[], None] = lambda: None,
+        call: int | None = None, check_signals: Callable[..., None] = lambda *_: None,
     ) -> None:  # fmt: skip
         self.call, self._check_signals = call, check_signals
         self.is_used = False  # Whether the broker has a value of this call.
@@ -236,7 +236,8 @@ class SavedValues:
 
     def save(self, name: str, make: Callable[[], Any]) -> Saved:
         """Call `make`, save its result under `name`, and return the packed result."""
-        if self._comm is not None:  # The value may depend on a file that only another rank has read.
+        if self._comm is not None:  # The value may depend on a subprocess or a file of another rank.
+            self._check_signals(self._comm)
             self._inputs(self._comm)
         saved: Saved = self._on_first_rank(lambda: self._save(name, make()))
         self._names.add(name)

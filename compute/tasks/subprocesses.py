@@ -141,7 +141,8 @@ def _orphans(has_daemons: bool) -> dict[int, int]:
         with suppress(ProcessLookupError, PermissionError):
             os.kill(pid, 0)
             is_adopted = has_daemons and system.parent_of(pid) in ancestors
-            is_daemon = is_adopted and not any(map(_OF_POOLS.search, system.command_line(pid)))
+            words = (word for it in (pid, os.getpgid(pid)) for word in system.command_line(it))
+            is_daemon = is_adopted and not any(map(_OF_POOLS.search, words))  # Other workers follow their own groups.
             if (is_daemon or os.getpgid(pid) == own) and (start := _start_of(pid)) >= own_start:
                 found[pid] = start
     return found

@@ -421,6 +421,25 @@ def test_exit_handlers_get_a_warning_even_if_their_module_does_not_use_mpi_on_im
     assert "as rank 0 of 1" in desk.python(script).stderr
 
 
+@pytest.mark.parametrize("save", ["job.save(total)", "job.step('sum', lambda: total)"])
+def test_no_rank_saves_a_value_after_a_signal_has_reached_the_subprocess_of_another_rank(desk, save):
+    done = desk.python(f"""
+        import os, subprocess, penstock
+
+        def solve():
+            from mpi4py import MPI
+
+            job, comm = penstock.current_job(), MPI.COMM_WORLD
+            command = f"mkdir tried 2>/dev/null && echo 4 && kill {{os.getpid()}} $$; echo 10"
+            total = job.saved or comm.allreduce(comm.rank and int(subprocess.getoutput(command)))
+            return {save} or total
+
+        with penstock.Executor.local(ranks=2) as executor:
+            print(executor.submit(solve).result())
+    """)
+    assert (done.stdout, "SIGTERM has reached a subprocess" in done.stderr) == ("10\n", True)
+
+
 def test_the_exit_of_a_subprocess_does_not_interrupt_compiled_code(desk):
     desk.python("""
         import ctypes, subprocess, penstock
