@@ -14,7 +14,15 @@ from collections.abc import Iterator, Mapping
 from importlib.machinery import PathFinder
 from tempfile import TemporaryFile
 
-from ...client.code.variables import OF_SETUP, PATH_BEFORE, SETUP, SETUP_PATH, SETUP_WARNINGS, digest_of_variable
+from ...client.code.variables import (
+    LIBRARY_PATH_BEFORE,
+    OF_SETUP,
+    PATH_BEFORE,
+    SETUP,
+    SETUP_PATH,
+    SETUP_WARNINGS,
+    digest_of_variable,
+)
 from ...peers.errors import InvalidArgument
 
 
@@ -40,6 +48,7 @@ def mark_variables(before: Mapping[str, str], path: list[str]) -> None:
     changed = (item for item in os.environ.items() if item[0] != SETUP and before.get(item[0]) != item[1])
     os.environ[OF_SETUP] = " ".join(digest_of_variable(*item).hex() for item in changed)
     os.environ[PATH_BEFORE] = before.get("PATH", "")
+    os.environ[LIBRARY_PATH_BEFORE] = before.get("LD_LIBRARY_PATH", "")
     old, new = _entries(before.get("PYTHONPATH", "")), _entries(os.environ.get("PYTHONPATH", ""))
     added = [] if new == old else [it for it in new if it not in old or new.index(it) < old.index(it)]
     os.environ[SETUP_PATH] = os.pathsep.join(added)

@@ -11,6 +11,7 @@ MISSING: Final = b"missing"
 # set. A call that reads a variable or runs a command depends on SETUP, and not on the variables in OF_SETUP.
 SETUP, OF_SETUP = "PENSTOCK_SETUP", "PENSTOCK_OF_SETUP"
 PATH_BEFORE: Final = "PENSTOCK_PATH_BEFORE_SETUP"
+LIBRARY_PATH_BEFORE: Final = "PENSTOCK_LIBRARY_PATH_BEFORE_SETUP"
 # These have the directories that `setup` has put into PYTHONPATH, and the warnings that workers pass on to the program.
 SETUP_PATH, SETUP_WARNINGS = "PENSTOCK_SETUP_PATH", "PENSTOCK_SETUP_WARNINGS"
 # The pool or the batch system sets these variables, or they differ in every session.

@@ -93,6 +93,7 @@ def _submit(target: Target, planned: Sequence[Planned], tally: Tally, begun: Beg
     if is_pickled and (records := {at: it for at, each in results.items() if (it := _record_of(each.data or b""))}):
         recorded = [call for call in calls if call.offset in records]
         stored.check_inputs(recorded, [records[call.offset] for call in recorded])
+    stored.check_setup(calls)
     futures: list[JobFuture | StoredResult | None] = [None] * len(calls)
     for index, call in enumerate(calls):
         if call.offset in results:

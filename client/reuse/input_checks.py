@@ -10,7 +10,7 @@ from concurrent.futures import Future
 from functools import cache, cached_property
 from typing import Any, Final, NamedTuple
 
-from ..code.variables import MISSING, SETUP, digest_of_variable
+from ..code.variables import MISSING, SETUP, digest_of_text, digest_of_variable
 from . import inputs
 from .inputs import LIBRARY, TESTED, VARIABLE, WRITTEN, Record, State
 
@@ -35,6 +35,13 @@ class Verdict(NamedTuple):
 
     changed: str = ""
     outputs: Sequence[str] = ()
+
+
+def setup_warning(name: str, had_setup: bool) -> str:
+    return (
+        f"results of {name} are reused from a run {'with' if had_setup else 'without'} `setup`: "
+        "if that changes their libraries, pass reuse=False once"
+    )
 
 
 class InputCheck:
@@ -82,10 +89,7 @@ class InputCheck:
             if kind != WRITTEN and not self._holds(record, kind, name, state):
                 return self._label(kind, name)
         if record.setup != (self._view.setup or os.environ.get(SETUP, "")):
-            self._warn(
-                f"results of {self._view.name} are reused from a run {'with' if record.setup else 'without'} `setup`: "
-                "if that changes their compiled libraries, pass reuse=False once"
-            )
+            self._warn(setup_warning(self._view.name, bool(record.setup)))
         if record.is_incomplete:
             self._warn(inputs.unseen_warning(self._view.name))
         return ""
@@ -132,6 +136,8 @@ class InputCheck:
             return digest_of_variable(name, self._view.setup) == state[1]
         if kind == VARIABLE and name.startswith(inputs.IN_PATH):
             return inputs.digest_of_program(name.removeprefix(inputs.IN_PATH), None) == state[1]
+        if kind == VARIABLE and name.startswith(inputs.IN_LIBRARY_PATH):
+            return digest_of_text(inputs.library_file(name.removeprefix(inputs.IN_LIBRARY_PATH))) == state[1]
         if kind == VARIABLE and name.endswith("*"):
             return inputs.digest_of_variables(name[:-1], os.environ) == state[1]
         if kind == VARIABLE:

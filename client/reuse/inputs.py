@@ -31,6 +31,7 @@ HASHED_BYTES: Final = 256 << 20  # A larger file counts as changed as soon as it
 SMALL_BYTES: Final = 1 << 20
 _END: Final = b"\0inputs"  # No pickle ends like this.
 IN_PATH: Final = "PATH, at the program "  # With this prefix, a VARIABLE stands for the place of that program.
+IN_LIBRARY_PATH: Final = "LD_LIBRARY_PATH, at the library "
 
 Stamp = tuple[int, int, int, int]  # a file's size, modification time, change time and inode
 # An equal stamp proves that a file is unchanged. Otherwise the digest decides, and an empty digest matches nothing.
@@ -149,6 +150,13 @@ def digest_of_program(name: str, path: str | None) -> bytes:
     found = shutil.which(name, path=path)
     usual = "/bin/", "/sbin/", "/usr/bin/", "/usr/sbin/", f"{sys.prefix}/bin/"
     return FILE if found is None or found.startswith(usual) else digest_of_text(os.path.realpath(found))
+
+
+def library_file(name: str) -> str:
+    """Return the file that the search path for shared libraries has for a name, or "" if it has none."""
+    entries = os.environ.get("DYLD_LIBRARY_PATH" if sys.platform == "darwin" else "LD_LIBRARY_PATH", "")
+    paths = (os.path.abspath(os.path.join(it, name)) for it in entries.split(os.pathsep) if entries and "/" not in name)
+    return next(filter(os.path.isfile, paths), "")
 
 
 def canonical(distribution: str) -> str:

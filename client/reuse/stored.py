@@ -29,7 +29,7 @@ from ..messages.in_order import args_of
 from ..messages.producer import BaseProducer
 from ..session.request import Request
 from .code import Digests, Parts, digest_of_parts
-from .input_checks import InputCheck, Viewpoint
+from .input_checks import InputCheck, Viewpoint, setup_warning
 from .options import ANY_AGE_MS
 from .reports import CHANGED, FORCED, UNFIT
 
@@ -57,6 +57,7 @@ class Wanted:
     state: str = FORCED  # what was stored for the call
     offset: Any = None  # the offset of the call's job, once it has one
     has_saved: bool = False  # true if an earlier job has left saved values, with which a study can continue
+    has_record: bool = False  # whether the earlier job has a record of its inputs
     earlier: str = ""  # the id that Penstock 0.4.0 gave the call
     first: Wanted | None = None  # an equal call in the same request, whose job this call joins
     outdated: int | None = None  # the offset of an earlier job whose inputs have changed
@@ -142,8 +143,16 @@ class StoredResults:
         """Check the packed records of the calls' stored results. A call whose input has changed loses its result."""
         check = InputCheck(self.viewpoint, self._warn_once, self.writers)
         for call, (changed, outputs) in zip(calls, check.verdicts(records), strict=True):
+            call.has_record = True
             if changed:
                 call.outdated, call.offset, call.state, call.outputs = call.offset, None, CHANGED + changed, outputs
+
+    def check_setup(self, calls: Sequence[Wanted]) -> None:
+        """Warn about results and checkpoints without a record, because a run with a `setup` always leaves one."""
+        if self.viewpoint.setup and any(
+            (it.state == Stored.DONE or it.has_saved) and not it.has_record for it in calls
+        ):
+            self._warn_once(setup_warning(self.viewpoint.name, False))
 
     def _check_saved_inputs(self, found: Sequence[tuple[Wanted, int]]) -> Steps[None]:
         """Check the records that the calls' earlier jobs, whose offsets are given, have saved."""
@@ -152,6 +161,7 @@ class StoredResults:
         marks = yield from self._saved_values(OTHER_CODE, marked)
         check, done = InputCheck(self.viewpoint, self._warn_once, {}), list[Wanted]()
         for call, offset in found:
+            call.has_record = offset in records
             if marks.get(offset) is False:
                 call.state, call.offset = Stored.DONE, offset
             if offset in records and call.has_saved:

@@ -13,8 +13,9 @@ from typing import Final
 
 from ...client.code import modules
 from ...client.code.modules import attributes_of
-from ...client.code.variables import SETUP, SETUP_PATH, digest_of_variable
+from ...client.code.variables import LIBRARY_PATH_BEFORE, SETUP, SETUP_PATH, digest_of_text, digest_of_variable
 from ...client.reuse.inputs import (
+    IN_LIBRARY_PATH,
     LIBRARY,
     TESTED,
     UNKNOWN,
@@ -80,6 +81,15 @@ def compiled_files(directories: Collection[str], has_sources: bool) -> dict[str,
         path = mapped.removesuffix(" (deleted)")
         if path.startswith(inside) and re.search(r"\.(so(\.\d+)*|dylib)$", path):
             found[path] = found.get(path, False) or path != mapped
+    return found
+
+
+def choice_of_library(name: str, path: str) -> Inputs:
+    """Return the variables that have made the loader choose the file `path` for the name of a shared library."""
+    found: Inputs = {(VARIABLE, SETUP): (None, digest_of_variable(SETUP, os.environ.get(SETUP)))}
+    before = os.environ.get(LIBRARY_PATH_BEFORE)
+    if before is None or os.path.dirname(path) in map(os.path.abspath, filter(None, before.split(os.pathsep))):
+        found[VARIABLE, IN_LIBRARY_PATH + name] = None, digest_of_text(path)
     return found
 
 

@@ -58,6 +58,7 @@ class Observer:
 
     def __init__(self, footprints: Callable[[bool], Sequence[Footprint]]) -> None:
         self.compiled: set[str] = set()
+        self.searched: set[str] = set()  # the names that `ctypes` has loaded without a directory
         self.resources: set[str] = set()  # the data files of libraries and of the system that have been opened
         self.opens = 0  # how many files the process has opened for reading
         self._footprints = footprints
@@ -103,7 +104,8 @@ class Observer:
                 footprint.extensions += MPI_EXTENSIONS if about[0] == "mpi4py.MPI" else 1
         elif event == "ctypes.dlopen":
             if about[0] is not None and origin_of(frame) is not Origin.NOBODY:
-                self.compiled.add(os.path.abspath(os.fsdecode(about[0])))
+                self.compiled.add(os.path.abspath(library := os.fsdecode(about[0])))
+                self.searched.update([library] if "/" not in library else [])
         elif event in ("os.putenv", "os.unsetenv"):
             if origin_of(frame) is not Origin.NOBODY:
                 name, value = [*map(os.fsdecode, about), None][:2]

@@ -29,6 +29,7 @@ from ...client.reuse.inputs import (
     WRITTEN,
     Record,
     is_unchanged,
+    library_file,
     state_of,
     status_of,
 )
@@ -36,7 +37,7 @@ from ...peers.reuse import DECLARES_FILES, VERSIONED
 from ...peers.system import system
 from ..process.job_meter import meter
 from .footprint import REREADS, Footprint, Inputs
-from .libraries import compiled_files, libraries_of
+from .libraries import choice_of_library, compiled_files, libraries_of
 from .objects import NUMBERS, Findings, user_state
 from .observer import Observer, path_in
 from .origins import is_data
@@ -312,6 +313,11 @@ class Recorder:
         found = dict.fromkeys(self._observer.compiled.copy(), False) | compiled_files(
             [directory, *own_path()], bool(self.project)
         )
+        for name in self._observer.searched.copy():
+            if (path := library_file(name)) and is_data(path, directory):
+                found.setdefault(path, False)
+                with self._lock:
+                    self._compiled, self._usual = choice_of_library(name, path) | self._compiled, {}
         with self._lock:
             for path, is_replaced in found.items():
                 if (READ, path) not in self._compiled and is_data(path, directory) and os.path.isfile(path):

@@ -72,3 +72,17 @@ def test_a_setup_that_selects_another_python_gets_a_warning(desk, path):
     desk.run(sys.executable, "-m", "venv", "--without-pip", "other")
     script = SCRIPT.replace("export FROM", ". other/bin/activate; export FROM").replace("WORKERS", "10")
     assert "other/bin/python, but calls run on" in desk.python(script, PATH=path, DATA_SET="a 'b'").stderr
+
+
+def test_results_from_before_a_setup_was_added_get_a_warning(desk, path):
+    script = """
+        import penstock
+
+        with penstock.Executor.cluster("study", cpus=1, setup="true", manager="pbs", address="127.0.0.1") as executor:
+            print(*executor.map(abs, range(3)), *executor.map(hex, range(3)))
+    """
+    desk.python("import penstock; print(*penstock.Executor.local('study').map(abs, range(3)))")
+    for _ in range(2):
+        printed = desk.python(script, PATH=path).stderr
+        assert "abs are reused from a run without `setup`" in printed
+        assert "hex are reused from" not in printed

@@ -52,6 +52,23 @@ def test_compiled_code_is_built_again(study, source, script):
     assert "kernel.so" in study.check(computed=3).stderr
 
 
+@needs_compiler
+@on_linux
+def test_a_library_that_the_loader_finds_by_name_counts_with_its_place(desk, tmp_path_factory):
+    script = """
+        import ctypes, penstock
+
+        with penstock.Executor.local("study") as executor:
+            print(executor.submit(lambda: ctypes.CDLL("libstep.so").step()).result())
+    """
+    first, second = tmp_path_factory.mktemp("lib"), tmp_path_factory.mktemp("lib")
+    for step, directory in enumerate([first, first, second]):
+        command = ["cc", "-shared", "-fPIC", "-xc", "-", "-o", directory / "libstep.so"]
+        subprocess.run(command, input=f"int step(void) {{ return {step}; }}", text=True, check=True)
+        assert desk.python(script, LD_LIBRARY_PATH=str(directory)).stdout == f"{step}\n"
+    assert "1 reused" in desk.python(script, LD_LIBRARY_PATH=f"{second}:{first}").stderr
+
+
 def test_a_progress_file_that_all_calls_overwrite_does_not_prevent_reuse(study):
     study.start("""
         from pathlib import Path
