@@ -168,7 +168,7 @@ class Lead:
 def main(run: Run, tag: str) -> int:
     """Lead the pools of an allocation. Return the exit code of its batch script."""
     if run.settings.setup:
-        mark_variables(run.exported(), run.path)
+        mark_variables(run.settings.setup, run.exported(), run.path)
     own = run.own_nodes()
     if len(own) == 1:
         run_node_pool(run, tag, tag, own[0].cpus)

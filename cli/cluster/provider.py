@@ -45,6 +45,7 @@ from . import lead
 from .left_over import cancel, cancel_left_over, remember
 from .node_pool import SAVE_S
 from .run import ENVIRONMENT, NAME, TABLE, Run, last_lines
+from .setup import traced
 
 FIRST_LOOK_S, LOOK_S = 0.02, 0.2  # The pause between turns while there is no allocation, and afterwards.
 LIST_MIN_MS, LIST_MAX_MS = 1_000, 30_000  # The batch system is asked less often the longer nothing has changed.
@@ -233,7 +234,7 @@ class Allocations:
         command = shlex.join([sys.executable, "-P", "-m", lead.__name__, str(run.directory), tag])
         lines = ["#!/bin/bash", *manager.header(settings, job_name(tag), str(run.log_of(tag))), "set -e"]
         lines += [f". {shlex.quote(str(run.directory / ENVIRONMENT))}", f"cd {shlex.quote(settings.folder)}"]
-        lines += [*settings.setup.splitlines(), f"export PENSTOCK_ENDS={manager.ends(settings)}", f"exec {command}", ""]
+        lines += [traced(settings.setup), f"export PENSTOCK_ENDS={manager.ends(settings)}", f"exec {command}", ""]
         made = Allocation(tag, size, settings.time_ms, now_ms, since_ms=now_ms)
         remember(run.study, manager, tag)
         try:

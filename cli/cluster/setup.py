@@ -5,25 +5,45 @@ from __future__ import annotations
 import json
 import os
 import pkgutil
+import re
 import shlex
 import shutil
+import socket
 import subprocess
 import sys
 import sysconfig
 from collections.abc import Iterator, Mapping
 from importlib.machinery import PathFinder
 from tempfile import TemporaryFile
+from typing import Final
 
 from ...client.code.variables import (
     LIBRARY_PATH_BEFORE,
     OF_SETUP,
     PATH_BEFORE,
     SETUP,
+    SETUP_FILES,
     SETUP_PATH,
     SETUP_WARNINGS,
     digest_of_variable,
 )
+from ...client.reuse.inputs import LINK, LISTED, READ, Record, state_of, text_in
+from ...compute.inputs.origins import is_data
 from ...peers.errors import InvalidArgument
+
+_SOURCED: Final = "PENSTOCK_SOURCED"  # Each of its lines has a working directory, a tab, and a file that bash has run.
+
+
+def traced(setup: str) -> str:
+    """Return a bash script that runs `setup`, and exports the names of the files that it has read with `source`."""
+    lines = [
+        f"{_SOURCED}=",
+        f'_penstock_note() {{ [[ $2 = "$0" || ${_SOURCED} = *"$1\t$2\n"* ]] || {_SOURCED}+="$1\t$2\n"; }}',
+        """set -T; trap '_penstock_note "$PWD" "${BASH_SOURCE[0]-}" "$_"' DEBUG""",  # The last argument preserves $_.
+        *setup.splitlines(),
+        f"trap - DEBUG; export {_SOURCED}",
+    ]
+    return "\n".join(lines) if setup else ""
 
 
 def run_setup(setup: str, path: list[str]) -> None:
@@ -31,7 +51,7 @@ def run_setup(setup: str, path: list[str]) -> None:
     before = dict(os.environ)
     with TemporaryFile() as file:
         report = f"import json, os; os.write({file.fileno()}, json.dumps(dict(os.environ)).encode())"
-        script = f"set -e\n{setup}\nexec {shlex.join([sys.executable, '-I', '-S', '-c', report])}"
+        script = f"set -e\n{traced(setup)}\nexec {shlex.join([sys.executable, '-I', '-S', '-c', report])}"
         # The commands are no argument, because all users can read those.
         bash = ["bash", "-c", 'eval "$(cat)"']
         done = subprocess.run(bash, input=os.fsencode(script), stdout=2, pass_fds=[file.fileno()], check=False)
@@ -40,11 +60,13 @@ def run_setup(setup: str, path: list[str]) -> None:
             raise InvalidArgument(f"setup has exited with code {done.returncode}", "its output is on stderr")
     os.environ.clear()
     os.environ.update(json.loads(found))
-    mark_variables(before, path)
+    mark_variables(setup, before, path)
 
 
-def mark_variables(before: Mapping[str, str], path: list[str]) -> None:
+def mark_variables(setup: str, before: Mapping[str, str], path: list[str]) -> None:
     """Tell the workers what `setup` has changed, since the program cannot check that. `path` is its `sys.path`."""
+    files = [(kind, name, state_of(kind, name)) for kind, name in sorted({*_files_used(setup, before)})]
+    os.environ[SETUP_FILES] = Record((*files,), "", socket.gethostname(), "", False).pack().hex() if files else ""
     changed = (item for item in os.environ.items() if item[0] != SETUP and before.get(item[0]) != item[1])
     os.environ[OF_SETUP] = " ".join(digest_of_variable(*item).hex() for item in changed)
     os.environ[PATH_BEFORE] = before.get("PATH", "")
@@ -66,6 +88,25 @@ def path_after_setup(path: list[str]) -> list[str]:
     later = {*entries, sysconfig.get_path("stdlib")}
     place = next((number for number, it in enumerate(path) if number and it in later), len(path))
     return [*dict.fromkeys([*path[:place], *entries, *path[place:]])]
+
+
+def _files_used(setup: str, before: Mapping[str, str]) -> Iterator[tuple[int, str]]:
+    """Yield the scripts and environment modules that `setup` has loaded, and the files that select default modules."""
+    paths = (os.path.join(*line.split("\t")) for line in os.environ.pop(_SOURCED, "").splitlines())
+    # The scripts of the system may differ between nodes.
+    scripts = [it for it in paths if os.path.isfile(it) and is_data(it, os.getcwd())]
+    yield from ((READ, it) for it in scripts)
+    words = {*re.findall(r"[\w./+-]+", "\n".join([setup, *(text_in("", it) for it in scripts)]))}
+    # Both Lmod and Environment Modules set these variables.
+    names, files = (os.environ.get(it, "").split(":") for it in ("LOADEDMODULES", "_LMFILES_"))
+    for name, file in zip(names, files, strict=False):
+        is_default = name not in words and os.path.dirname(name) in words
+        if is_default or name in words or file not in ["", *before.get("_LMFILES_", "").split(":")]:
+            yield READ, file
+        if is_default:
+            directory = os.path.dirname(file)
+            yield from ((LISTED, f"{directory}\0*"), (LINK, f"{directory}/default"))
+            yield from ((READ, f"{directory}/{it}") for it in (".version", ".modulerc", ".modulerc.lua"))
 
 
 def _conflicts(added: list[str], path: list[str]) -> Iterator[str]:

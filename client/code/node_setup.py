@@ -17,6 +17,7 @@ from .variables import VOLATILE, digest_of_text
 
 # This matches a file that is read with `source`, or the name and the value of an assignment.
 _STEP: Final = re.compile(r"(?:^|[\s;&])(?:(?:source|\.)\s+([^\s;&]+)|(\w+)=([^\s;&]*))")
+_INSERTED: Final = re.compile(r"\$\((?:cat\s+|<\s*)(?!/(?:proc|sys|etc)/)([^\s|)]+)")  # as in $(cat version)
 _EXTENDED: Final = re.compile(r"\b(\w*PATH)=\S*?\$\{?\1\b")  # as in PATH=/opt/bin:$PATH
 _READS: Final = re.compile(r"(?:os\.)?(?:environ\[|environ\.get\(|getenv\()'(\w+)'")
 
@@ -48,7 +49,7 @@ def _with_sourced(text: str, variables: dict[str, str], seen: set[str]) -> Itera
     """Yield some shell commands, the files that they `source`, and the targets of the links that they assign."""
     yield text
     inherited = dict.fromkeys(_EXTENDED.findall(text), "")  # Search paths differ between shells.
-    for file, name, value in _STEP.findall(text):
+    for file, name, value in [*_STEP.findall(text), *((it, "", "") for it in _INSERTED.findall(text))]:
         word = _expanded(file or value, variables | inherited)
         if name:
             variables[name] = word[:4096]

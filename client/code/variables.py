@@ -14,6 +14,7 @@ PATH_BEFORE: Final = "PENSTOCK_PATH_BEFORE_SETUP"
 LIBRARY_PATH_BEFORE: Final = "PENSTOCK_LIBRARY_PATH_BEFORE_SETUP"
 # These have the directories that `setup` has put into PYTHONPATH, and the warnings that workers pass on to the program.
 SETUP_PATH, SETUP_WARNINGS = "PENSTOCK_SETUP_PATH", "PENSTOCK_SETUP_WARNINGS"
+SETUP_FILES: Final = "PENSTOCK_SETUP_FILES"  # a packed record of the files that `setup` has used, in hexadecimal
 # The pool or the batch system sets these variables, or they differ in every session.
 VOLATILE: Final = re.compile(
     r"(PENSTOCK|PMIX?|OMPI|MPI|HYDRA|SSH|XDG|PYTEST)_|.*_(NUM_THREADS|MAX(IMUM)?_THREADS|VISIBLE_DEVICES)$"

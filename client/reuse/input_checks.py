@@ -40,7 +40,7 @@ class Verdict(NamedTuple):
 def setup_warning(name: str, had_setup: bool) -> str:
     return (
         f"results of {name} are reused from a run {'with' if had_setup else 'without'} `setup`: "
-        "if that changes their libraries, pass reuse=False once"
+        "if that changes the libraries or programs that they use, pass reuse=False once"
     )
 
 
@@ -53,6 +53,7 @@ class InputCheck:
     def __init__(self, view: Viewpoint, warn: Callable[[str], None], writers: Mapping[str, Future[Any]]) -> None:
         self._view, self._warn, self._writers = view, warn, writers
         self._is_same = cache(self._compare)
+        self._of_setup = cache(self._changed_file_of_setup)
 
     def verdicts(self, packed: Sequence[bytes]) -> list[Verdict]:
         """Check the records of results.
@@ -85,6 +86,8 @@ class InputCheck:
     def _of_reads(self, record: Record) -> str:
         if record.setup and self._view.setup not in ("", record.setup):
             return self._label(VARIABLE, SETUP)
+        if self._view.setup and record.of_setup and (changed := self._of_setup(record.of_setup)):
+            return changed
         for kind, name, state in record.inputs:
             if kind != WRITTEN and not self._holds(record, kind, name, state):
                 return self._label(kind, name)
@@ -93,6 +96,12 @@ class InputCheck:
         if record.is_incomplete:
             self._warn(inputs.unseen_warning(self._view.name))
         return ""
+
+    def _changed_file_of_setup(self, packed: bytes) -> str:
+        """Check the files that a `setup` has used. Unlike the files of calls, they may exist only on the nodes."""
+        check = InputCheck(self._view._replace(is_local=False), self._warn, {})
+        record = Record.unpack(packed)
+        return next((self._label(*each[:2]) for each in record.inputs if not check._holds(record, *each)), "")
 
     def _holds(self, record: Record, kind: int, name: str, state: State) -> bool:
         """Return whether an input is unchanged. An input that this program cannot see passes with a warning."""

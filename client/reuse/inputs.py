@@ -48,6 +48,7 @@ class Record(NamedTuple):
     prefix: str  # the worker's `sys.prefix`
     is_incomplete: bool  # true if the call has read data from an unknown source
     setup: str = ""  # the digest of the commands that have prepared the node, which may choose compiled libraries
+    of_setup: bytes = b""  # the packed record of the files that these commands have used
 
     def pack(self) -> bytes:
         return zlib.compress(msgpack.packb(self, unicode_errors="surrogateescape"), 1)
@@ -152,9 +153,10 @@ def digest_of_program(name: str, path: str | None) -> bytes:
     return FILE if found is None or found.startswith(usual) else digest_of_text(os.path.realpath(found))
 
 
-def library_file(name: str) -> str:
-    """Return the file that the search path for shared libraries has for a name, or "" if it has none."""
-    entries = os.environ.get("DYLD_LIBRARY_PATH" if sys.platform == "darwin" else "LD_LIBRARY_PATH", "")
+def library_file(name: str, entries: str | None = None) -> str:
+    """Return the file that a search path, by default the loader's, has for a shared library, or "" if it has none."""
+    if entries is None:
+        entries = os.environ.get("DYLD_LIBRARY_PATH" if sys.platform == "darwin" else "LD_LIBRARY_PATH", "")
     paths = (os.path.abspath(os.path.join(it, name)) for it in entries.split(os.pathsep) if entries and "/" not in name)
     return next(filter(os.path.isfile, paths), "")
 

@@ -8,15 +8,17 @@ import re
 import shutil
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import lru_cache
 from itertools import pairwise
 from typing import Any, Final
 
 from ...client.code.variables import SETUP
-from ...client.reuse.inputs import IN_PATH
+from ...client.reuse.inputs import IN_LIBRARY_PATH, IN_PATH, Stamp, library_file, stamp_in
 from .origins import is_data
 
 SCRIPT_BYTES: Final = 256 << 10
 SCRIPTS_MAX: Final = 50
+ELF_BYTES: Final = 16 << 20  # Linkers put the names of the needed libraries near the start of a file.
 # The files with these endings are scripts or settings, whose text may name further files.
 _SCRIPTS: Final = re.compile(r"\.((ba)?sh|py|[rR]|jl|m|pl|awk|gp|tex|inp?|nml|cfg|conf|ini|toml|ya?ml)$")
 # After these words, any word of a shell command may name a program.
@@ -49,7 +51,33 @@ def used_by_command(event: str, about: tuple[Any, ...]) -> tuple[list[str], list
             seen.update(new)
     variables = {"".join(groups) for text in texts for groups in _VARIABLE.findall(text)}
     variables.update(IN_PATH + name for name in found)
+    for name in names:  # The list grows again, since libraries need further libraries.
+        for library, path in _linked_to(name).items():
+            variables.add(IN_LIBRARY_PATH + library)
+            names += {path} - seen
+            seen.add(path)
     return [*names, *filter(None, [directory])], [SETUP, *sorted(variables)]
+
+
+def _linked_to(name: str) -> dict[str, str]:
+    """Return the paths of the user's shared libraries that one of the user's ELF files needs, by their names."""
+    if not os.path.isfile(name) or not is_data(path := os.path.realpath(name), os.getcwd()):
+        return {}
+    libraries, own_path = _named_in_elf(path, stamp_in(os.stat(path)))
+    found = {it: library_file(it) or library_file(it, own_path) for it in libraries}
+    return {it: path for it, path in found.items() if path and is_data(path, os.getcwd())}
+
+
+@lru_cache(maxsize=1_000)
+def _named_in_elf(path: str, stamp: Stamp) -> tuple[list[str], str]:
+    """Return the libraries among the strings of an ELF file, and the directories, which include its search path."""
+    text = ""
+    with suppress(OSError), open(path, "rb") as file:
+        text = os.fsdecode(file.read(ELF_BYTES)) if file.read(4) == b"\x7fELF" else ""
+    strings = ":".join(re.findall(r"\0((?:[/.]|\$\{?ORIGIN)[ -~]*)(?=\0)", text))
+    entries = re.sub(r"\$\{?ORIGIN\}?", lambda _: os.path.dirname(path), strings).split(":")
+    directories = filter(os.path.isdir, dict.fromkeys(entries))
+    return re.findall(r"\0(lib[\w.+-]+\.so[.\d]*)(?=\0)", text), ":".join(directories)
 
 
 def _programs_in(text: str) -> dict[str, str]:

@@ -22,6 +22,7 @@ from ...client.reuse.inputs import (
     VARIABLE,
     canonical,
     distributions,
+    library_file,
     state_of,
     status_of,
     text_in,
@@ -84,13 +85,11 @@ def compiled_files(directories: Collection[str], has_sources: bool) -> dict[str,
     return found
 
 
-def choice_of_library(name: str, path: str) -> Inputs:
-    """Return the variables that have made the loader choose the file `path` for the name of a shared library."""
-    found: Inputs = {(VARIABLE, SETUP): (None, digest_of_variable(SETUP, os.environ.get(SETUP)))}
-    before = os.environ.get(LIBRARY_PATH_BEFORE)
-    if before is None or os.path.dirname(path) in map(os.path.abspath, filter(None, before.split(os.pathsep))):
-        found[VARIABLE, IN_LIBRARY_PATH + name] = None, digest_of_text(path)
-    return found
+def choice_of_library(name: str) -> Inputs:
+    """Return the variables that decide which file the loader finds for the name of a shared library."""
+    path = library_file(name, os.environ.get(LIBRARY_PATH_BEFORE))
+    setup = digest_of_variable(SETUP, os.environ.get(SETUP))
+    return {(VARIABLE, SETUP): (None, setup), (VARIABLE, IN_LIBRARY_PATH + name): (None, digest_of_text(path))}
 
 
 def _foreign(names: Iterable[str]) -> set[str]:

@@ -16,8 +16,17 @@ from typing import Any, Final
 from urllib.parse import unquote
 
 from ...client.code.modules import attributes_of, codes_in
-from ...client.code.variables import OF_SETUP, PATH_BEFORE, SETUP, VOLATILE, digest_of_variable
+from ...client.code.variables import (
+    LIBRARY_PATH_BEFORE,
+    OF_SETUP,
+    PATH_BEFORE,
+    SETUP,
+    VOLATILE,
+    digest_of_text,
+    digest_of_variable,
+)
 from ...client.reuse.inputs import (
+    IN_LIBRARY_PATH,
     IN_PATH,
     LINK,
     LISTED,
@@ -27,6 +36,7 @@ from ...client.reuse.inputs import (
     VARIABLE,
     digest_of_program,
     digest_of_variables,
+    library_file,
 )
 from ...peers.system import system
 from ..process.audit import listen
@@ -246,6 +256,9 @@ class Observer:
             if each.startswith(IN_PATH):
                 path = self._original(PATH_BEFORE) or self._original("PATH")
                 digest = digest_of_program(each.removeprefix(IN_PATH), path)
+            elif each.startswith(IN_LIBRARY_PATH):
+                path = self._original(LIBRARY_PATH_BEFORE if self._original(SETUP) else "LD_LIBRARY_PATH")
+                digest = digest_of_text(library_file(each.removeprefix(IN_LIBRARY_PATH), path or ""))
             elif each.endswith("*"):
                 digest = digest_of_variables(each[:-1], {it: self._original(it) for it in {*os.environ, *self._set}})
             for footprint, is_kept in self._each(frame):

@@ -19,7 +19,7 @@ from itertools import islice
 from typing import Any, Final
 
 from ...client.code.modules import own_path
-from ...client.code.variables import MISSING, SETUP
+from ...client.code.variables import MISSING, SETUP, SETUP_FILES
 from ...client.reuse.inputs import (
     DIRECTORY,
     LIBRARY,
@@ -317,7 +317,7 @@ class Recorder:
             if (path := library_file(name)) and is_data(path, directory):
                 found.setdefault(path, False)
                 with self._lock:
-                    self._compiled, self._usual = choice_of_library(name, path) | self._compiled, {}
+                    self._compiled, self._usual = choice_of_library(name) | self._compiled, {}
         with self._lock:
             for path, is_replaced in found.items():
                 if (READ, path) not in self._compiled and is_data(path, directory) and os.path.isfile(path):
@@ -341,7 +341,8 @@ class Recorder:
         ]
         if not (setup := os.environ.get(SETUP, "")) and not inputs and not recording.is_incomplete:
             return b""
-        return Record((*inputs,), self.project, _host(), sys.prefix, recording.is_incomplete, setup).pack()
+        of_setup = bytes.fromhex(os.environ.get(SETUP_FILES, ""))
+        return Record((*inputs,), self.project, _host(), sys.prefix, recording.is_incomplete, setup, of_setup).pack()
 
     def _relative(self, name: str) -> str:
         if self.is_portable and name.startswith(f"{self.project}\0"):

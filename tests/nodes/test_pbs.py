@@ -1,6 +1,7 @@
 """`Executor.cluster` with stand-ins for the commands of PBS, which run everything on this machine."""
 
 import os
+import shutil
 import sys
 from pathlib import Path
 
@@ -86,3 +87,29 @@ def test_results_from_before_a_setup_was_added_get_a_warning(desk, path):
         printed = desk.python(script, PATH=path).stderr
         assert "abs are reused from a run without `setup`" in printed
         assert "hex are reused from" not in printed
+
+
+@pytest.mark.skipif(not shutil.which("modulecmd"), reason="Environment Modules is not installed")
+def test_results_follow_the_scripts_and_modules_that_a_setup_really_loads(desk, path):
+    setup = "set -u; mkdir -p site; cd $_; . ./main.sh; cd .."
+    script = f"""
+        import os, penstock
+
+        with penstock.Executor.cluster("study", cpus=1, setup={setup!r}, manager="pbs", address="127.0.0.1") as it:
+            print(it.submit(lambda: os.environ["MESH"] + os.environ["SOLVER"]).result(100))
+    """
+    desk.write("site/main.sh", '. "$(dirname "$BASH_SOURCE")/mesh.sh"; eval "$(modulecmd bash load solver fixed/1)"')
+    desk.write("site/mesh.sh", "export MESH=a")
+    desk.write("modules/fixed/1", "#%Module\n")
+    variables = {"PATH": path, "MODULEPATH": f"{desk.directory}/modules"}
+    job = {"PBS_JOBID": "7.pbs", "PBS_NODEFILE": str(desk.write("nodes", "a\n")), "NCPUS": "1"}
+    for name, text, place in [
+        ("modules/solver/1", "#%Module\nsetenv SOLVER 1", {}),
+        ("site/mesh.sh", "export MESH=b", job),
+        ("modules/solver/2", "#%Module\nsetenv SOLVER 2", job),
+        ("modules/fixed/2", "#%Module\n", {}),
+    ]:
+        desk.write(name, text)
+        done = desk.python(script, **variables, **place)
+        assert done.stdout == desk.run("bash", "-c", f"{setup}; echo $MESH$SOLVER", **variables).stdout
+    assert (done.stdout, "1 reused" in done.stderr) == ("b2\n", True)

@@ -8,7 +8,13 @@ from penstock.client.code import node_setup
 
 
 @pytest.mark.parametrize(
-    "setup", ['ROOT=$PWD; . "$ROOT/site.sh"', "export MODE=$DATA_PATH/mesh", "export PATH=/opt:${PATH} MODE=1"]
+    "setup",
+    [
+        'ROOT=$PWD; . "$ROOT/site.sh"',
+        "export MODE=$DATA_PATH/mesh",
+        'eval "$(cat site.sh)"',
+        "export PATH=/opt:${PATH} MODE=1",
+    ],
 )
 @pytest.mark.parametrize("change", ["file", "DATA_PATH", "PATH"])
 def test_the_digest_follows_the_effect(setup, change, tmp_path, monkeypatch):
@@ -19,7 +25,7 @@ def test_the_digest_follows_the_effect(setup, change, tmp_path, monkeypatch):
     monkeypatch.setenv("PWD", str(tmp_path))
     (site := tmp_path / "site.sh").write_text("export MODE=a")
     before = observe()
-    site.write_text("export MODE=b") if change == "file" else monkeypatch.setenv(change, "/other")
+    site.write_text("export MODE=b") if change == "file" else monkeypatch.setenv(change, "/other:/bin")
     after = observe()
     assert (before[0] == after[0]) == (before[1] == after[1])
 

@@ -54,19 +54,36 @@ def test_compiled_code_is_built_again(study, source, script):
 
 @needs_compiler
 @on_linux
-def test_a_library_that_the_loader_finds_by_name_counts_with_its_place(desk, tmp_path_factory):
-    script = """
-        import ctypes, penstock
+@pytest.mark.parametrize("call", ["ctypes.CDLL('libstep.so').step()", "subprocess.call(['./solver'])"])
+def test_a_library_that_the_loader_finds_by_name_counts_with_its_place(desk, tmp_path_factory, call):
+    desk.write("solver.c", "int step(void); int main(void) { return step(); }")
+    script = f"""
+        import ctypes, subprocess, penstock
 
         with penstock.Executor.local("study") as executor:
-            print(executor.submit(lambda: ctypes.CDLL("libstep.so").step()).result())
+            print(executor.submit(lambda: {call}).result())
     """
     first, second = tmp_path_factory.mktemp("lib"), tmp_path_factory.mktemp("lib")
     for step, directory in enumerate([first, first, second]):
         command = ["cc", "-shared", "-fPIC", "-xc", "-", "-o", directory / "libstep.so"]
         subprocess.run(command, input=f"int step(void) {{ return {step}; }}", text=True, check=True)
+        if not step:
+            desk.run("cc", "solver.c", f"-L{first}", "-lstep", "-o", "solver")
         assert desk.python(script, LD_LIBRARY_PATH=str(directory)).stdout == f"{step}\n"
     assert "1 reused" in desk.python(script, LD_LIBRARY_PATH=f"{second}:{first}").stderr
+
+
+@needs_compiler
+@on_linux
+def test_a_library_in_the_search_path_of_a_program_is_built_again(study):
+    source = "int step(void) { return STEP; }"
+    build(study, "libstep.so", source, 1)
+    command = ["cc", "-xc", "-", "-L.", "-lstep", "-Wl,-rpath,$ORIGIN", "-o", "solver"]
+    subprocess.run(command, input=b"int step(void); int main(void) { return step(); }", cwd=study.ours, check=True)
+    shutil.copy(study.ours / "solver", study.control)
+    study.start("import subprocess\ndef work(x): return x + subprocess.call(['./solver'])\n")
+    build(study, "libstep.so", source, 2)
+    assert "libstep.so" in study.check(computed=3).stderr
 
 
 def test_a_progress_file_that_all_calls_overwrite_does_not_prevent_reuse(study):
