@@ -204,7 +204,7 @@ def world(desk: Desk, host_timeout: str = "6s") -> Iterator[Path]:
 def error_of(job: Job) -> JobFailed:
     with pytest.raises(JobFailed) as caught:
         job.result(LIMIT_S)
-    assert (job.describe().failures, job.describe().attempt) == (1, 1)
+    assert (job.describe().failures, len(job.describe().runs)) == (1, 1)
     return caught.value
 
 
