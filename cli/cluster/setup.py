@@ -96,9 +96,10 @@ def _files_used(setup: str, before: Mapping[str, str]) -> Iterator[tuple[int, st
     # The scripts of the system may differ between nodes.
     scripts = [it for it in paths if os.path.isfile(it) and is_data(it, os.getcwd())]
     yield from ((READ, it) for it in scripts)
-    words = {*re.findall(r"[\w./+-]+", "\n".join([setup, *(text_in("", it) for it in scripts)]))}
     # Both Lmod and Environment Modules set these variables.
     names, files = (os.environ.get(it, "").split(":") for it in ("LOADEDMODULES", "_LMFILES_"))
+    needs = re.findall(r"\b(?:load|add|depends.on|prereq)\b.*", "\n".join(text_in("", it) for it in files))
+    words = {*re.findall(r"[\w./+-]+", "\n".join([setup, *needs, *(text_in("", it) for it in scripts)]))}
     for name, file in zip(names, files, strict=False):
         is_default = name not in words and os.path.dirname(name) in words
         if is_default or name in words or file not in ["", *before.get("_LMFILES_", "").split(":")]:

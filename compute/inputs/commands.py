@@ -6,7 +6,7 @@ import glob
 import os
 import re
 import shutil
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from itertools import pairwise
@@ -35,6 +35,10 @@ def used_by_command(event: str, about: tuple[Any, ...]) -> tuple[list[str], list
         part.strip("'\"") for word in words for part in re.findall(r"""'[^']*'|"[^"]*"|[^\s=<>|;&()'"]+""", word[:4096])
     ]
     names = [os.path.join(directory, each) for each in dict.fromkeys([*words, *parts]) if 0 < len(each) < 4096]
+    places = [directory]
+    for place in [after for word, after in pairwise(parts) if word == "cd"][:SCRIPTS_MAX]:
+        places.append(os.path.join(places[-1], place))
+        names += filter(os.path.isfile, (os.path.join(places[-1], each) for each in parts))
     names += [match for each in names if "*" in each for match in glob.glob(each)]
     modules = [after.replace(".", "/") for word, after in pairwise(parts) if word == "-m"]
     names += [os.path.join(directory, each + ending) for each in modules for ending in (".py", "/__main__.py")]
@@ -45,31 +49,46 @@ def used_by_command(event: str, about: tuple[Any, ...]) -> tuple[list[str], list
     for name in names:  # The list grows while the scripts are read.
         if len(texts) - len(words) < SCRIPTS_MAX and (text := _script(name)):
             texts.append(text)
+            places.append(os.path.dirname(name))
             found |= _programs_in(text) if name.endswith("sh") or re.match(r"#!.*sh\b", text) else {}
             named = [*_files_in(text, [directory, os.path.dirname(name)]), *found.values()]
             names += (new := [each for each in named if each not in seen])
             seen.update(new)
     variables = {"".join(groups) for text in texts for groups in _VARIABLE.findall(text)}
     variables.update(IN_PATH + name for name in found)
+    searched = _library_directories(about[-1] if isinstance(about[-1], Mapping) else os.environ, texts, places)
     for name in names:  # The list grows again, since libraries need further libraries.
-        for library, path in _linked_to(name).items():
+        for library, path in _linked_to(name, searched):
             variables.add(IN_LIBRARY_PATH + library)
             names += {path} - seen
             seen.add(path)
     return [*names, *filter(None, [directory])], [SETUP, *sorted(variables)]
 
 
-def _linked_to(name: str) -> dict[str, str]:
-    """Return the paths of the user's shared libraries that one of the user's ELF files needs, by their names."""
+def _library_directories(environment: Mapping[Any, Any], texts: Sequence[str], places: Sequence[str]) -> list[str]:
+    """Return the directories that a command or its scripts may have in LD_LIBRARY_PATH.
+
+    An unknown start of a path, as in `$HERE/lib`, may stand for any of the directories in `places`.
+    """
+    entries = [*filter(None, os.fsdecode(environment.get("LD_LIBRARY_PATH", "")).split(":"))]
+    for value in re.findall(r"\bLD_LIBRARY_PATH=(.*)", "\n".join(texts)):
+        unknown = re.sub(r"\$\w+", " ", value)
+        for word in [".", *re.findall(r"[\w.~/+-]+", f"{os.path.expandvars(value)} {unknown}")]:
+            entries += os.path.expanduser(word), f"./{word}"
+    return [*filter(os.path.isdir, dict.fromkeys(os.path.join(place, it) for it in entries for place in places))]
+
+
+def _linked_to(name: str, searched: Sequence[str]) -> list[tuple[str, str]]:
+    """Return the name and path of each copy of the user's shared libraries that one of their ELF files may load."""
     if not os.path.isfile(name) or not is_data(path := os.path.realpath(name), os.getcwd()):
-        return {}
-    libraries, own_path = _named_in_elf(path, stamp_in(os.stat(path)))
-    found = {it: library_file(it) or library_file(it, own_path) for it in libraries}
-    return {it: path for it, path in found.items() if path and is_data(path, os.getcwd())}
+        return []
+    libraries, own = _named_in_elf(path, stamp_in(os.stat(path)))
+    found = ((it, library_file(it, directory)) for it in libraries for directory in [*searched, *own])
+    return [(it, path) for it, path in found if path and is_data(path, os.getcwd())]
 
 
 @lru_cache(maxsize=1_000)
-def _named_in_elf(path: str, stamp: Stamp) -> tuple[list[str], str]:
+def _named_in_elf(path: str, stamp: Stamp) -> tuple[list[str], list[str]]:
     """Return the libraries among the strings of an ELF file, and the directories, which include its search path."""
     text = ""
     with suppress(OSError), open(path, "rb") as file:
@@ -77,7 +96,7 @@ def _named_in_elf(path: str, stamp: Stamp) -> tuple[list[str], str]:
     strings = ":".join(re.findall(r"\0((?:[/.]|\$\{?ORIGIN)[ -~]*)(?=\0)", text))
     entries = re.sub(r"\$\{?ORIGIN\}?", lambda _: os.path.dirname(path), strings).split(":")
     directories = filter(os.path.isdir, dict.fromkeys(entries))
-    return re.findall(r"\0(lib[\w.+-]+\.so[.\d]*)(?=\0)", text), ":".join(directories)
+    return re.findall(r"\0(lib[\w.+-]+\.so[.\d]*)(?=\0)", text), [*directories]
 
 
 def _programs_in(text: str) -> dict[str, str]:

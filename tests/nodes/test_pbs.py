@@ -98,9 +98,9 @@ def test_results_follow_the_scripts_and_modules_that_a_setup_really_loads(desk, 
         with penstock.Executor.cluster("study", cpus=1, setup={setup!r}, manager="pbs", address="127.0.0.1") as it:
             print(it.submit(lambda: os.environ["MESH"] + os.environ["SOLVER"]).result(100))
     """
-    desk.write("site/main.sh", '. "$(dirname "$BASH_SOURCE")/mesh.sh"; eval "$(modulecmd bash load solver fixed/1)"')
+    desk.write("site/main.sh", '. "$(dirname "$BASH_SOURCE")/mesh.sh"; eval "$(modulecmd bash load fixed/1)"')
     desk.write("site/mesh.sh", "export MESH=a")
-    desk.write("modules/fixed/1", "#%Module\n")
+    desk.write("modules/fixed/1", "#%Module\nmodule load solver")
     variables = {"PATH": path, "MODULEPATH": f"{desk.directory}/modules"}
     job = {"PBS_JOBID": "7.pbs", "PBS_NODEFILE": str(desk.write("nodes", "a\n")), "NCPUS": "1"}
     for name, text, place in [

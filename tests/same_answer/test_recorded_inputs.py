@@ -86,6 +86,29 @@ def test_a_library_in_the_search_path_of_a_program_is_built_again(study):
     assert "libstep.so" in study.check(computed=3).stderr
 
 
+@needs_compiler
+@on_linux
+def test_a_command_that_chooses_its_own_directory_or_libraries_runs_again_after_a_build(desk):
+    desk.write("solver.c", "int step(void); int main(void) { return step(); }")
+    desk.write("run/wrapper.sh", 'export LD_LIBRARY_PATH="$(dirname "$0")/../lib"\n./solver')
+    script = """
+        import subprocess, penstock
+
+        def run(command, env): return subprocess.call(command, shell=True, env=env)
+
+        commands = ["./solver", "sh run/wrapper.sh", "cd run && LD_LIBRARY_PATH=$PWD/../lib ../solver"]
+        with penstock.Executor.local("study") as executor:
+            print(*executor.map(run, commands, [{"LD_LIBRARY_PATH": "lib"}, None, None]))
+    """
+    for step in (1, 2):
+        desk.write("lib/step.c", f"int step(void) {{ return {step}; }}")
+        desk.run("cc", "-shared", "-fPIC", "lib/step.c", "-o", "lib/libstep.so")
+        if step == 1:
+            desk.run("cc", "solver.c", "-Llib", "-lstep", "-o", "solver")
+        assert desk.python(script).stdout == f"{step} {step} {step}\n"
+    assert "3 reused" in desk.python(script).stderr
+
+
 def test_a_progress_file_that_all_calls_overwrite_does_not_prevent_reuse(study):
     study.start("""
         from pathlib import Path
