@@ -86,7 +86,7 @@ class InputCheck:
     def _of_reads(self, record: Record) -> str:
         if record.setup and self._view.setup not in ("", record.setup):
             return self._label(VARIABLE, SETUP)
-        if self._view.setup and record.of_setup and (changed := self._of_setup(record.of_setup)):
+        if self._view.setup and record.of_setup and (changed := self._of_setup(record.of_setup, record.directory)):
             return changed
         for kind, name, state in record.inputs:
             if kind != WRITTEN and not self._holds(record, kind, name, state):
@@ -97,10 +97,10 @@ class InputCheck:
             self._warn(inputs.unseen_warning(self._view.name))
         return ""
 
-    def _changed_file_of_setup(self, packed: bytes) -> str:
+    def _changed_file_of_setup(self, packed: bytes, directory: str) -> str:
         """Check the files that a `setup` has used. Unlike the files of calls, they may exist only on the nodes."""
         check = InputCheck(self._view._replace(is_local=False), self._warn, {})
-        record = Record.unpack(packed)
+        record = Record.unpack(packed)._replace(directory=directory)  # The project may have been copied from there.
         return next((self._label(*each[:2]) for each in record.inputs if not check._holds(record, *each)), "")
 
     def _holds(self, record: Record, kind: int, name: str, state: State) -> bool:

@@ -70,7 +70,8 @@ def _library_directories(environment: Mapping[Any, Any], texts: Sequence[str], p
 
     An unknown start of a path, as in `$HERE/lib`, may stand for any of the directories in `places`.
     """
-    entries = [*filter(None, os.fsdecode(environment.get("LD_LIBRARY_PATH", "")).split(":"))]
+    inherited = next((environment[it] for it in environment if os.fsdecode(it) == "LD_LIBRARY_PATH"), "")
+    entries = [*filter(None, os.fsdecode(inherited).split(":"))]
     for value in re.findall(r"\bLD_LIBRARY_PATH=(.*)", "\n".join(texts)):
         unknown = re.sub(r"\$\w+", " ", value)
         for word in [".", *re.findall(r"[\w.~/+-]+", f"{os.path.expandvars(value)} {unknown}")]:

@@ -113,3 +113,24 @@ def test_results_follow_the_scripts_and_modules_that_a_setup_really_loads(desk, 
         done = desk.python(script, **variables, **place)
         assert done.stdout == desk.run("bash", "-c", f"{setup}; echo $MESH$SOLVER", **variables).stdout
     assert (done.stdout, "1 reused" in done.stderr) == ("b2\n", True)
+
+
+def test_a_copy_of_a_project_checks_its_own_setup_files(desk, path):
+    script = """
+        import os, penstock
+
+        setup = "cd site; . ./mesh.sh; cd .."
+        with penstock.Executor.cluster("study", cpus=1, setup=setup, manager="pbs", address="127.0.0.1") as executor:
+            print(executor.submit(lambda: os.environ["MESH"]).result(100))
+    """
+    desk.write("first/main.py", script)
+    desk.write("first/site/mesh.sh", "export MESH=a")
+
+    def run(project):
+        return desk.run("sh", "-c", f'cd {project} && exec "$0" main.py', sys.executable, PATH=path)
+
+    assert run("first").stdout == "a\n"
+    desk.run("cp", "-a", "first", "copy")
+    assert "1 reused" in run("copy").stderr
+    desk.write("copy/site/mesh.sh", "export MESH=b")
+    assert run("copy").stdout == "b\n"

@@ -109,6 +109,18 @@ def test_a_command_that_chooses_its_own_directory_or_libraries_runs_again_after_
     assert "3 reused" in desk.python(script).stderr
 
 
+def test_the_files_of_a_command_count_if_its_environment_has_bytes(desk):
+    script = """
+        import os, subprocess, penstock
+
+        with penstock.Executor.local("study") as executor:
+            print(executor.submit(lambda: subprocess.call("sh solve.sh", shell=True, env=os.environb)).result())
+    """
+    for code in (1, 2):
+        desk.write("solve.sh", f"exit {code}")
+        assert desk.python(script).stdout == f"{code}\n"
+
+
 def test_a_progress_file_that_all_calls_overwrite_does_not_prevent_reuse(study):
     study.start("""
         from pathlib import Path
