@@ -72,7 +72,7 @@ def mark_variables(setup: str, before: Mapping[str, str], path: list[str]) -> No
     os.environ[PATH_BEFORE] = before.get("PATH", "")
     os.environ[LIBRARY_PATH_BEFORE] = before.get("LD_LIBRARY_PATH", "")
     old, new = _entries(before.get("PYTHONPATH", "")), _entries(os.environ.get("PYTHONPATH", ""))
-    added = [] if new == old else [it for it in new if it not in old or new.index(it) < old.index(it)]
+    added = [it for it in new if it not in old or new.index(it) < old.index(it)]
     os.environ[SETUP_PATH] = os.pathsep.join(added)
     os.environ[SETUP_WARNINGS] = "".join(
         f"penstock: {text}: run the commands of `setup` before you start the script\n"
@@ -111,7 +111,7 @@ def _files_used(setup: str, before: Mapping[str, str]) -> Iterator[tuple[int, st
 
 
 def _conflicts(added: list[str], path: list[str]) -> Iterator[str]:
-    """Describe how the Python environment after `setup` contradicts that of the program."""
+    """Yield a warning if `setup` selects another Python interpreter, or other copies of the program's modules."""
     for name in ("python", "python3"):
         python = shutil.which(name)
         is_new = python != shutil.which(name, path=os.environ[PATH_BEFORE])

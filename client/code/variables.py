@@ -7,8 +7,8 @@ from hashlib import sha256
 from typing import Final
 
 MISSING: Final = b"missing"
-# On the nodes of `Executor.cluster`, these variables have the digest of `setup`, and those of the variables that it has
-# set. A call that reads a variable or runs a command depends on SETUP, and not on the variables in OF_SETUP.
+# On the nodes of `Executor.cluster`, SETUP holds the digest of `setup`. OF_SETUP holds a digest for each variable that
+# `setup` has set. A call that reads a variable or runs a command depends on SETUP instead of these variables.
 SETUP, OF_SETUP = "PENSTOCK_SETUP", "PENSTOCK_OF_SETUP"
 PATH_BEFORE: Final = "PENSTOCK_PATH_BEFORE_SETUP"
 LIBRARY_PATH_BEFORE: Final = "PENSTOCK_LIBRARY_PATH_BEFORE_SETUP"

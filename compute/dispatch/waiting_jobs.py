@@ -107,9 +107,9 @@ class WaitingJobs:
 
         `work_s` returns the estimated seconds of work for one job of an entry.
 
-        With `holds`, the job that needs the most ranks is kept, because ranks may be reserved for it. Of an MPI batch,
-        one job per rank is kept then. Jobs that may have crashed a process are always kept, because another pool would
-        mix them with other jobs.
+        With `holds`, the job that needs the most ranks is kept, because ranks may be reserved for it. If it belongs
+        to an MPI batch, one job per rank is kept. Jobs that may have crashed a process are always kept, because another
+        pool would mix them with other jobs.
         """
         surplus = []
         for line in (self.wide, self.narrow):

@@ -30,9 +30,8 @@ APART_S: Final = 0.5  # One signal reaches all processes within this time.
 # Slurm may signal a subprocess before its parent. So in a batch job, a value is held back for a share of the time for
 # which the subprocess has run, within these bounds.
 HELD_SHARE, HELD_MIN_S, HELD_MAX_S = 0.05, 0.01, 0.2
-_OF_POOLS: Final = re.compile(
-    r"\bpenstock(\.\w|$)|/program_runner\.py$"
-)  # This matches an argument of our own programs.
+# This matches an argument in the command line of Penstock's own processes.
+_OF_POOLS: Final = re.compile(r"\bpenstock(\.\w|$)|/program_runner\.py$")
 
 
 class SubprocessWatch:
@@ -42,7 +41,7 @@ class SubprocessWatch:
         self._is_in_batch_job = "SLURM_JOB_ID" in os.environ or "PBS_JOBID" in os.environ
         self._usage, self._processes = _usage_of_children(), set[int]()
         self._orphans: dict[int, int] = {}  # the start times of the processes that subprocesses have left running
-        self._searched_s = -math.inf
+        self._searched_s = time.monotonic()  # No search is needed until a subprocess has exited.
         # The latest times at which a subprocess was started, was known to exist, and was found to have exited.
         self._start_s = self._alive_s = self._exit_s = -math.inf
         self._warning = "", -math.inf  # The latest signal other than SIGTERM, and its time.
