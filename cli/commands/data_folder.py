@@ -151,9 +151,9 @@ def look(options: Options, folder: Path, command: tuple[str, ...]) -> int:
     """
     from ...client.code.study import DATA, OWN
     from ..local.look import run_in, shown  # Imported late, so that --help does not load lmdb.
-    from ..local.look_at_study import shown_study
+    from ..local.look_at_study import followed_study
 
-    with shown_study(folder.absolute() / OWN) if (folder / OWN / DATA).is_dir() else shown(folder) as broker:
+    with followed_study(folder.absolute() / OWN) if (folder / OWN / DATA).is_dir() else shown(folder) as broker:
         if words := [word for at, word in enumerate(command) if at or word != "--"]:
             words = [*PENSTOCK, *(words[1:] if words[0] == "penstock" else words)]
             if broker.moment is not None and words[len(PENSTOCK) :][:1] in (["web"], ["top"]):

@@ -16,8 +16,9 @@ from ...broker.offline.backup import back_up
 from ...client import connect
 from ...client.code.study import DATA, READERS_KEY, RUN, user_of
 from ...client.connection.credentials import mechanism_of
+from ...client.jobs.functions import FUNCTIONS_QUEUE
 from ...client.login.keys import KEY_FILE
-from ...peers.errors import AlreadyExists, PenstockError
+from ...peers.errors import AlreadyExists, NotFound, PenstockError
 from ...peers.transport.curve import pair_of
 from ...peers.users.addresses import Token
 from ..common import output
@@ -25,6 +26,7 @@ from .look import Shown, shown
 from .node_folder import ENDPOINT_FILE
 
 REACH_S = 5.0
+FOLLOW_S = 0.5
 
 
 @contextmanager
@@ -50,6 +52,47 @@ def shown_study(study: Path) -> Iterator[Shown]:
             return
         back_up(study / DATA, directory / DATA)  # Reading the original would keep the next run from starting.
         yield stack.enter_context(shown(directory / DATA, files_in=study / DATA))
+
+
+@contextmanager
+def followed_study(study: Path) -> Iterator[Shown]:
+    """Like `shown_study`, but if the program ends in the meantime, the endpoint leads to what it has left."""
+    with TemporaryDirectory(prefix="penstock-look-") as directory, ExitStack() as source:
+        link, is_over = Path(directory, "socket"), threading.Event()
+
+        def show() -> Shown:
+            found = source.enter_context(shown_study(study))
+            link.unlink(missing_ok=True)
+            link.symlink_to(found.endpoint.removeprefix("ipc://"))
+            if found.moment is not None:
+                _note_interrupted(found.endpoint)
+            return found
+
+        def follow(found: Shown, user: tuple[str, str] | None) -> None:
+            while found.moment is None and not is_over.wait(FOLLOW_S):
+                if user != user_of(study):
+                    source.close()
+                    try:
+                        user, found = user_of(study), show()
+                    except PenstockError as error:
+                        output.note(f"the script has ended, and its study cannot be shown: {error}")
+                        return
+                    if found.moment is not None:
+                        output.note("the script has ended: this shows what it has left, and no later changes")
+
+        user, first = user_of(study), show()
+        (thread := threading.Thread(target=follow, args=(first, user), name="penstock look")).start()
+        try:
+            yield first._replace(endpoint=f"ipc://{link}")
+        finally:
+            is_over.set()
+            thread.join()
+
+
+def _note_interrupted(endpoint: str) -> None:
+    with suppress(NotFound), connect(endpoint) as client:
+        if any(kind.leased for kind in client.demand(FUNCTIONS_QUEUE)):
+            output.note("the script is not running, so the calls that are shown as running were interrupted")
 
 
 def _on_this_host(study: Path) -> str:

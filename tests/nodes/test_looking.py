@@ -3,6 +3,7 @@
 import json
 import subprocess
 import sys
+import urllib.parse
 import urllib.request
 
 import pytest
@@ -58,19 +59,32 @@ def test_the_commands_work_during_and_after_the_script_and_do_not_keep_it_from_r
         try:
             wait_until(lambda: "running" in looked(desk), "the last call to run")
             look_at_everything(desk, "running")
+            page = console(desk, "early.log")
+            assert b"running" in page("/jobs/functions/2")
         finally:
             desk.write("gate", "")
         assert script.communicate()[0].split("\n") == ["inverting 0", "inverting 1", "waited", ""]
     look_at_everything(desk, "done")
+    assert b"done" in page("/jobs/functions/2")
+    assert "the script has ended" in (desk.directory / "early.log").read_text()
+    assert b"functions" in console(desk, "late.log")("/")
+    desk.python("import penstock\nassert penstock.Executor.local('study').submit(abs, -1).result() == 1")
 
-    log = desk.directory / "web.log"
+
+def console(desk, name):
+    """Start the console of the study, and return a function that fetches a page."""
+    log, browser = desk.directory / name, urllib.request.build_opener(urllib.request.HTTPCookieProcessor())
     with log.open("w") as file:
         words = [*PENSTOCK, "look", "study", "web", "--listen", "127.0.0.1:0"]
         desk.pools.append(subprocess.Popen(words, cwd=desk.directory, stdout=file, stderr=file))
     url = wait_until(lambda: [word for word in log.read_text().split() if word.startswith("http")], "the console")[0]
-    with urllib.request.build_opener(urllib.request.HTTPCookieProcessor()).open(url) as page:
-        assert b"functions" in page.read()
-    desk.python("import penstock\nassert penstock.Executor.local('study').submit(abs, -1).result() == 1")
+
+    def page(path):
+        with browser.open(urllib.parse.urljoin(url, path)) as reply:
+            return reply.read()
+
+    page("")
+    return page
 
 
 def looked(desk):
