@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import re
 import secrets
@@ -27,6 +28,7 @@ from .run import NAME, RETIRE, STOP, TABLE, Run, exports_of, last_lines, write_p
 from .setup import mark_variables
 
 LOOK_S: Final = 0.2
+QUIET_S: Final = 3.0  # A shorter wait for other calls is not mentioned.
 # The variables of the step that the program itself may run in. They would misplace the pools and their MPI ranks.
 _OF_A_STEP: Final = re.compile(
     r"SLURM_(STEP|CPU_BIND|PROCID|LOCALID|GTIDS|SRUN_|TRES_PER_TASK|DISTRIBUTION|NTASKS|NPROCS)"
@@ -53,6 +55,7 @@ class Lead:
         self._children: list[_Child] = []
         self._usable = [*range(len(own))]
         self._error = ""  # why the latest node was given up
+        self._explain_s = math.inf  # when to tell the program that an MPI call is waiting for other calls
         self._environment = {
             name: value for name, value in os.environ.items() if not (_OF_A_STEP.match(name) or OF_A_RANK.match(name))
         }
@@ -79,6 +82,12 @@ class Lead:
             self._order(pools[pool], RETIRE)
         for nodes in start:
             self._start(nodes)
+        width = next((width for kind, width in kinds if kind.ready), 0)
+        if not 1 < width <= len(self._usable) or not any(it.is_busy and it.is_leaving for it in pools):
+            self._explain_s = time.monotonic() + QUIET_S
+        elif time.monotonic() > self._explain_s:
+            self._explain_s = math.inf
+            self._report(f"waiting for {width} nodes: an MPI call starts when the calls on them have finished", 0)
 
     def stop(self, patience_s: float) -> None:
         """Let the running calls save their state, and wait at most `patience_s` for the pools to exit."""

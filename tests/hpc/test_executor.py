@@ -238,6 +238,7 @@ def test_pools_exit_when_all_processes_of_their_script_are_killed_and_the_next_r
         guest.ok("head", f"scontrol hold {jobs(guest, 'pending')[0]}")
         guest.ok("head", "kill -9 $(pgrep -f '[p]rivate_pool') $(pgrep -f '^python run.py')")
         wait_until(lambda: jobs(guest) == ["3"], "the running pools to exit within a minute", 60)
+    assert "shown as running were interrupted" in guest.run("head", "penstock look study job list").stderr
     python(guest, "import penstock; penstock.Executor.local('study').shutdown()")
     until_all_is_free(guest)
 
@@ -392,3 +393,32 @@ def test_a_waiting_mpi_call_moves_to_an_idle_node(guest):
     """
     write(guest, "meet.py", script)
     assert guest.ok("head", "python meet.py") == "2"
+
+
+def test_the_script_says_that_an_mpi_call_is_waiting_for_an_ordinary_call(guest):
+    script = """
+        import logging, os, time, penstock
+
+        def wait_for(name):
+            for _ in range(1_200):
+                if os.path.exists(name):
+                    return name
+                time.sleep(0.05)
+
+        def block():
+            os.mkdir("started")
+            return wait_for("told")
+
+        class Listener(logging.Handler):
+            def emit(self, record):
+                if "waiting for 2 nodes: an MPI call" in record.getMessage():
+                    os.mkdir("told")
+
+        logging.getLogger("penstock").addHandler(Listener())
+        with penstock.Executor.cluster("study") as executor:
+            first = executor.submit(block)
+            wait_for("started")
+            print(executor.options(ranks=2).submit(abs, -2).result(), first.result())
+    """
+    write(guest, "wide.py", script)
+    assert "2 told" in guest.ok("head", "salloc -N2 python wide.py")
