@@ -296,8 +296,9 @@ class Executor(futures.Executor):
             save: How long before the end of an allocation its calls are asked to save their state.
             setup: Shell commands that an allocation runs first, such as `"module load cuda"`. They also run in your own
                 batch job. Results are computed again if these commands, the files that they `source` or the modules
-                that they load have changed. Runs with and without a `setup` share, with a warning, the results of
-                calls that have neither run a command nor read an environment variable.
+                that they load have changed. After any other change of their effect, pass `reuse=False`. Runs
+                with and without a `setup` share, with a warning, the results of calls that have neither run a command
+                nor read an environment variable.
             options: Options for `sbatch` or `qsub`, such as `["--partition=main"]`.
             manager: `"slurm"` or `"pbs"`. By default, the one that is installed.
             address: `"HOST"` or `"HOST:PORT"`, at which the nodes reach this machine. By default, they try all its

@@ -32,6 +32,7 @@ from ...compute.inputs.origins import is_data
 from ...peers.errors import InvalidArgument
 
 _SOURCED: Final = "PENSTOCK_SOURCED"  # Each of its lines has a working directory, a tab, and a file that bash has run.
+_ASSIGNS: Final = re.compile(r"""\s*(export\s+)?(\w+=[\w$/:.,+~{}"'-]*(\s+|$))*""")
 
 
 def traced(setup: str) -> str:
@@ -66,7 +67,10 @@ def run_setup(setup: str, path: list[str]) -> None:
 def mark_variables(setup: str, before: Mapping[str, str], path: list[str]) -> None:
     """Tell the workers what `setup` has changed, since the program cannot check that. `path` is its `sys.path`."""
     files = [(kind, name, state_of(kind, name)) for kind, name in sorted({*_files_used(setup, before)})]
-    os.environ[SETUP_FILES] = Record((*files,), "", socket.gethostname(), "", False).pack().hex() if files else ""
+    only_assigns = all(map(_ASSIGNS.fullmatch, re.split(r"[;\n]", setup)))
+    os.environ[SETUP_FILES] = (
+        "" if only_assigns else Record((*files,), "", socket.gethostname(), "", False).pack().hex()
+    )
     changed = (item for item in os.environ.items() if item[0] != SETUP and before.get(item[0]) != item[1])
     os.environ[OF_SETUP] = " ".join(digest_of_variable(*item).hex() for item in changed)
     os.environ[PATH_BEFORE] = before.get("PATH", "")
@@ -103,7 +107,8 @@ def _files_used(setup: str, before: Mapping[str, str]) -> Iterator[tuple[int, st
     for name, file in zip(names, files, strict=False):
         is_default = name not in words and os.path.dirname(name) in words
         if is_default or name in words or file not in ["", *before.get("_LMFILES_", "").split(":")]:
-            yield READ, file
+            included = re.findall(r"""\b(?:source|dofile)\b[^/\n]*[\s"'](/[^\s"']+)""", text_in("", file))
+            yield from ((READ, it) for it in [file, *included])
         if is_default:
             directory = os.path.dirname(file)
             yield from ((LISTED, f"{directory}\0*"), (LINK, f"{directory}/default"))

@@ -1,8 +1,13 @@
-"""Reads the `setup` of `Executor.cluster` without running it, since it may work only on the nodes."""
+"""Reads the `setup` of `Executor.cluster` without running it, since it may work only on the nodes.
+
+On a login node, a command such as `rm -r $SLURM_TMPDIR/*` could even do harm. The nodes add the files that `setup` has
+really loaded to the records of calls. Links and variables are compared here, because they may differ between machines.
+"""
 
 from __future__ import annotations
 
 import ast
+import glob
 import os
 import re
 from collections.abc import Iterator
@@ -17,7 +22,11 @@ from .variables import VOLATILE, digest_of_text
 
 # This matches a file that is read with `source`, or the name and the value of an assignment.
 _STEP: Final = re.compile(r"(?:^|[\s;&])(?:(?:source|\.)\s+([^\s;&]+)|(\w+)=([^\s;&]*))")
-_INSERTED: Final = re.compile(r"\$\((?:cat\s+|<\s*)(?!/(?:proc|sys|etc)/)([^\s|)]+)")  # as in $(cat version)
+_INSERTED: Final = re.compile(r"[$<]\((?:cat\s+|<\s*)(?!/(?:proc|sys|etc)/)([^\s|)]+)")  # as in $(cat version)
+# This matches the pattern in `for each in env.d/*.sh; do source $each; done`.
+_LOOP: Final = re.compile(
+    r"""\bfor (\w+) in (?!/etc/)([^\s;]+)(?:(?!\bdone\b).)*?\s(?:source|\.) \S*\$\{?\1\b""", re.DOTALL
+)
 _EXTENDED: Final = re.compile(r"\b(\w*PATH)=\S*?\$\{?\1\b")  # as in PATH=/opt/bin:$PATH
 _READS: Final = re.compile(r"(?:os\.)?(?:environ\[|environ\.get\(|getenv\()'(\w+)'")
 
@@ -49,16 +58,18 @@ def _with_sourced(text: str, variables: dict[str, str], seen: set[str]) -> Itera
     """Yield some shell commands, the files that they `source`, and the targets of the links that they assign."""
     yield text
     inherited = dict.fromkeys(_EXTENDED.findall(text), "")  # Search paths differ between shells.
-    for file, name, value in [*_STEP.findall(text), *((it, "", "") for it in _INSERTED.findall(text))]:
+    files = [*_INSERTED.findall(text), *(pattern for _, pattern in _LOOP.findall(text))]
+    for file, name, value in [*_STEP.findall(text), *((it, "", "") for it in files)]:
         word = _expanded(file or value, variables | inherited)
         if name:
             variables[name] = word[:4096]
             for path in (it for it in word.split(os.pathsep) if "/" in it and "\0" not in it):
                 if (target := os.path.realpath(path)) != os.path.abspath(path):
                     yield f"# {target}"
-        elif word not in seen and os.path.isfile(word) and os.access(word, os.R_OK):
-            seen.add(word)
-            yield from _with_sourced(os.fsdecode(Path(word).read_bytes()), variables, seen)
+        for path in (sorted(glob.glob(word)) or [word]) if file else ():
+            if path not in seen and os.path.isfile(path) and os.access(path, os.R_OK):
+                seen.add(path)
+                yield from _with_sourced(os.fsdecode(Path(path).read_bytes()), variables, seen)
 
 
 def _expanded(word: str, variables: dict[str, str]) -> str:

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import re
+import sys
 from hashlib import sha256
 from typing import Final
 
 MISSING: Final = b"missing"
+LIBRARY_PATH: Final = "DYLD_LIBRARY_PATH" if sys.platform == "darwin" else "LD_LIBRARY_PATH"
 # On the nodes of `Executor.cluster`, SETUP holds the digest of `setup`. OF_SETUP holds a digest for each variable that
 # `setup` has set. A call that reads a variable or runs a command depends on SETUP instead of these variables.
 SETUP, OF_SETUP = "PENSTOCK_SETUP", "PENSTOCK_OF_SETUP"

@@ -107,7 +107,9 @@ class Reuser:
         if self._study is not None:  # The workers compare the files too, because this program may be killed.
             spec = spec.with_headers({STUDY: self._study.list_stamps(stamps.values()) if stamps else ""})
         spec = spec.with_headers({RECORDED: record_key(prefix, version, bool(self._files))})
-        stored.viewpoint = Viewpoint(name, self._maker._program._directory, self._calls.is_local, self._calls.setup)
+        stored.viewpoint = Viewpoint(
+            name, self._maker._program._directory, self._calls.is_local, self._calls.setup, tally.unwatched.add
+        )
         for call in calls:
             args, kwargs, inputs = link(*call)
             try:

@@ -21,13 +21,15 @@ class Viewpoint(NamedTuple):
     """The function whose results a program looks up, and the program's directory.
 
     `is_local` means that the pool is the program's own, so it has the program's files, variables and libraries. `setup`
-    is the digest of the commands that prepare its nodes, if there are any.
+    is the digest of the commands that prepare its nodes, if there are any. `unwatched` is told about the code whose
+    inputs a reused record may lack.
     """
 
     name: str = ""
     directory: str = ""
     is_local: bool = False
     setup: str = ""
+    unwatched: Callable[[str], object] = str
 
 
 class Verdict(NamedTuple):
@@ -95,6 +97,11 @@ class InputCheck:
             self._warn(setup_warning(self._view.name, bool(record.setup)))
         if record.is_incomplete:
             self._warn(inputs.unseen_warning(self._view.name))
+        for kind, name, _ in record.inputs:
+            if kind == VARIABLE and name.startswith(inputs.UNWATCHED):
+                self._view.unwatched(name.removeprefix(inputs.UNWATCHED))
+        if record.of_setup and self._view.setup:
+            self._view.unwatched("`setup`")
         return ""
 
     def _changed_file_of_setup(self, packed: bytes, directory: str) -> str:

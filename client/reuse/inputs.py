@@ -22,7 +22,7 @@ from typing import Final, NamedTuple
 
 import msgpack
 
-from ..code.variables import MISSING, digest_of_text
+from ..code.variables import LIBRARY_PATH, MISSING, digest_of_text
 
 # The kinds of inputs. The name of a LISTED input is a directory, a null character, and a glob pattern.
 READ, WRITTEN, TESTED, MEASURED, LISTED, VARIABLE, LIBRARY, LINK = range(8)
@@ -32,6 +32,8 @@ SMALL_BYTES: Final = 1 << 20
 _END: Final = b"\0inputs"  # No pickle ends like this.
 IN_PATH: Final = "PATH, at the program "  # With this prefix, a VARIABLE stands for the place of that program.
 IN_LIBRARY_PATH: Final = "LD_LIBRARY_PATH, at the library "
+UNWATCHED: Final = "whatever is used by "  # With this prefix, a VARIABLE stands for code that no hook sees into.
+IN_SUBPROCESS, IN_COMPILED = f"{UNWATCHED}its subprocesses", f"{UNWATCHED}its compiled code"
 
 Stamp = tuple[int, int, int, int]  # a file's size, modification time, change time and inode
 # An equal stamp proves that a file is unchanged. Otherwise the digest decides, and an empty digest matches nothing.
@@ -48,7 +50,7 @@ class Record(NamedTuple):
     prefix: str  # the worker's `sys.prefix`
     is_incomplete: bool  # true if the call has read data from an unknown source
     setup: str = ""  # the digest of the commands that have prepared the node, which may choose compiled libraries
-    of_setup: bytes = b""  # the packed record of the files that these commands have used
+    of_setup: bytes = b""  # the packed record of the files that these commands have used, unless they only assign
 
     def pack(self) -> bytes:
         return zlib.compress(msgpack.packb(self, unicode_errors="surrogateescape"), 1)
@@ -156,7 +158,7 @@ def digest_of_program(name: str, path: str | None) -> bytes:
 def library_file(name: str, entries: str | None = None) -> str:
     """Return the file that a search path, by default the loader's, has for a shared library, or "" if it has none."""
     if entries is None:
-        entries = os.environ.get("DYLD_LIBRARY_PATH" if sys.platform == "darwin" else "LD_LIBRARY_PATH", "")
+        entries = os.environ.get(LIBRARY_PATH, "")
     paths = (os.path.abspath(os.path.join(it, name)) for it in entries.split(os.pathsep) if entries and "/" not in name)
     return next(filter(os.path.isfile, paths), "")
 

@@ -45,6 +45,7 @@ class Tally:
 
     def __init__(self, name: str) -> None:
         self.changed: list[str] = []
+        self.unwatched: set[str] = set()  # the code whose inputs the reused results and checkpoints may not list
         self.name = name
         self._states: Counter[str] = Counter()
 
@@ -78,5 +79,7 @@ class Tally:
         elif states[Stored.NOTHING] and self.changed:
             more = " and more" if len(self.changed) > NAMED_MAX else ""
             text += f" (changed since the last run: {', '.join(self.changed[:NAMED_MAX])}{more})"
+        if code := " and ".join(sorted(self.unwatched)):
+            text += f" (Penstock cannot see all inputs of {code}: if you have changed one, pass reuse=False)"
         if states:
             tell(text)

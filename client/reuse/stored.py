@@ -103,6 +103,7 @@ class StoredResults:
         self.queue = queue
         self.has_earlier = True  # false if the queue cannot have results of Penstock 0.4.0
         self.claims: dict[str, str] = {}  # the ids of such results, and the ids of the calls that have taken them
+        self.reported: set[str] = set()  # the tasks of which the user has been told that some inputs are not checked
         self._connection = connection
         self._user = ""
         self._checked: set[int] = set()  # the values of `reuse` that were compared with the queue's options

@@ -72,7 +72,7 @@ def identify(
     prefix, tally.changed = yield from stored.prepare(name, parts, spec.reuse.age_ms)
     earlier = b"" if spec.inputs else stored.earlier_prefix(parts)
     headers = {REUSE: check_of(fingerprint), RECORDED: record_key(prefix, spec.source._version)}
-    stored.viewpoint = Viewpoint(name, os.getcwd())
+    stored.viewpoint = Viewpoint(name, os.getcwd(), unwatched=tally.unwatched.add)
     prefix += yield from origins(spec.queue, spec.inputs)
     return spec.with_headers(headers), [ids_of(prefix, earlier, each) for each in digests], ""
 
@@ -103,7 +103,8 @@ def submit_reusing(
         submitted = spans_of(offsets), 0
         yield from keep_together(producer._connection, producer.queue, submitted[0])
     count(tally.reused)
-    if not is_single:
+    if not is_single or (tally.unwatched and tally.name not in stored.reported):
+        stored.reported.update([tally.name] if tally.unwatched else [])
         tally.report()
     return submitted
 

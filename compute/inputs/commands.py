@@ -6,13 +6,12 @@ import glob
 import os
 import re
 import shutil
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from itertools import pairwise
 from typing import Any, Final
 
-from ...client.code.variables import SETUP
 from ...client.reuse.inputs import IN_LIBRARY_PATH, IN_PATH, Stamp, library_file, stamp_in
 from .origins import is_data
 
@@ -25,10 +24,19 @@ _SCRIPTS: Final = re.compile(r"\.((ba)?sh|py|[rR]|jl|m|pl|awk|gp|tex|inp?|nml|cf
 _LAUNCHERS: Final = re.compile(r"(.*/)?(mpiexec|mpirun|srun|env|nice|time|timeout|exec|taskset|do|then|else|if)|\w+=.*")
 _IMPORT: Final = re.compile(r"^\s*(?:from|import)\s+([\w.]+)", re.MULTILINE)
 _VARIABLE: Final = re.compile(r"""\$\{?([A-Z]\w+)|(?:environ|environ\.get|getenv|ENV)\s*[(\[{]\s*["'](\w+)""")
+_ORIGIN: Final = re.compile(r"\$\{?ORIGIN\}?")
+# A program has the names of its source files for debuggers, of its logs, and of files that describe the machine.
+_NOT_READ: Final = re.compile(r"\.([ch](c|h|pp|xx)?|f(or|\d\d)?|cu|rs|go|o|log)$|^/var/", re.IGNORECASE)
+
+# The libraries of a program, the directories that include its search path, and its strings by their first component.
+_Named = tuple[list[str], list[str], dict[str, list[str]]]
 
 
-def used_by_command(event: str, about: tuple[Any, ...]) -> tuple[list[str], list[str]]:
-    """Return the possible paths and variables in the command line of an audit event, and in its scripts."""
+def used_by_command(event: str, about: tuple[Any, ...]) -> tuple[list[str], list[str], list[str]]:
+    """Return what the command of an audit event, its scripts and its programs may use.
+
+    These are the paths that they name, the paths at which a new library would take effect, and their variables.
+    """
     words = [*map(os.fsdecode, about[:1] if event == "os.system" else about[1])]
     directory = os.fsdecode(about[2] or "") if event == "subprocess.Popen" else ""
     parts = [
@@ -57,12 +65,19 @@ def used_by_command(event: str, about: tuple[Any, ...]) -> tuple[list[str], list
     variables = {"".join(groups) for text in texts for groups in _VARIABLE.findall(text)}
     variables.update(IN_PATH + name for name in found)
     searched = _library_directories(about[-1] if isinstance(about[-1], Mapping) else os.environ, texts, places)
+    tested = []
     for name in names:  # The list grows again, since libraries need further libraries.
-        for library, path in _linked_to(name, searched):
-            variables.add(IN_LIBRARY_PATH + library)
-            names += {path} - seen
-            seen.add(path)
-    return [*names, *filter(None, [directory])], [SETUP, *sorted(variables)]
+        libraries, own, strings = _named_in_program(name)
+        named = [*filter(os.path.isfile, _paths_among(strings, places))]
+        for library in libraries:
+            copies = (library_file(library, each) for each in [*searched, *own])
+            if of_user := [it for it in copies if it and is_data(it, os.getcwd())]:
+                variables.add(IN_LIBRARY_PATH + library)
+                tested += [os.path.join(each, library) for each in own]
+                named += of_user
+        names += {*named} - seen
+        seen.update(named)
+    return [*names, *filter(None, [directory])], tested, sorted(variables)
 
 
 def _library_directories(environment: Mapping[Any, Any], texts: Sequence[str], places: Sequence[str]) -> list[str]:
@@ -79,25 +94,36 @@ def _library_directories(environment: Mapping[Any, Any], texts: Sequence[str], p
     return [*filter(os.path.isdir, dict.fromkeys(os.path.join(place, it) for it in entries for place in places))]
 
 
-def _linked_to(name: str, searched: Sequence[str]) -> list[tuple[str, str]]:
-    """Return the name and path of each copy of the user's shared libraries that one of their ELF files may load."""
+def _named_in_program(name: str) -> _Named:
+    """Return what one of the user's ELF files names, or nothing for any other path."""
     if not os.path.isfile(name) or not is_data(path := os.path.realpath(name), os.getcwd()):
-        return []
-    libraries, own = _named_in_elf(path, stamp_in(os.stat(path)))
-    found = ((it, library_file(it, directory)) for it in libraries for directory in [*searched, *own])
-    return [(it, path) for it, path in found if path and is_data(path, os.getcwd())]
+        return [], [], {}
+    return _named_in_elf(path, stamp_in(os.stat(path)))
 
 
-@lru_cache(maxsize=1_000)
-def _named_in_elf(path: str, stamp: Stamp) -> tuple[list[str], list[str]]:
-    """Return the libraries among the strings of an ELF file, and the directories, which include its search path."""
+@lru_cache(maxsize=100)
+def _named_in_elf(path: str, stamp: Stamp) -> _Named:
     text = ""
     with suppress(OSError), open(path, "rb") as file:
-        text = os.fsdecode(file.read(ELF_BYTES)) if file.read(4) == b"\x7fELF" else ""
-    strings = ":".join(re.findall(r"\0((?:[/.]|\$\{?ORIGIN)[ -~]*)(?=\0)", text))
-    entries = re.sub(r"\$\{?ORIGIN\}?", lambda _: os.path.dirname(path), strings).split(":")
-    directories = filter(os.path.isdir, dict.fromkeys(entries))
-    return re.findall(r"\0(lib[\w.+-]+\.so[.\d]*)(?=\0)", text), [*directories]
+        text = file.read(ELF_BYTES).decode("latin-1") if file.read(4) == b"\x7fELF" else ""
+    entries = ":".join(re.findall(r"\0((?:[/.]|\$\{?ORIGIN)[ -~]*)(?=\0)", text)).split(":")
+    directories = [
+        _ORIGIN.sub(lambda _: os.path.dirname(path), it) for it in dict.fromkeys(entries)
+        if _ORIGIN.match(it) or os.path.isdir(it)
+    ]  # fmt: skip
+    strings: dict[str, list[str]] = {}
+    for string in {*re.findall(r"\0(?:\./)?([A-Za-z0-9./][\w./+-]{3,200})(?=\0)", text, re.ASCII)}:
+        if not _NOT_READ.search(string):
+            strings.setdefault(string.partition("/")[0], []).append(string)
+    return re.findall(r"\0(lib[\w.+-]+\.so[.\d]*)(?=\0)", text), directories, strings
+
+
+def _paths_among(strings: Mapping[str, list[str]], places: Sequence[str]) -> Iterator[str]:
+    """Yield the strings that may be paths. A program has too many strings to ask the file system about each."""
+    for place in {*places} if strings else ():
+        with suppress(OSError):
+            for start in ["", "..", *os.listdir(place or ".")]:
+                yield from (os.path.join(place, it) for it in strings.get(start, ()))
 
 
 def _programs_in(text: str) -> dict[str, str]:

@@ -13,16 +13,15 @@ from typing import Final
 
 from ...client.code import modules
 from ...client.code.modules import attributes_of
-from ...client.code.variables import LIBRARY_PATH_BEFORE, SETUP, SETUP_PATH, digest_of_text, digest_of_variable
+from ...client.code.variables import SETUP, SETUP_PATH, digest_of_variable
 from ...client.reuse.inputs import (
-    IN_LIBRARY_PATH,
     LIBRARY,
+    READ,
     TESTED,
     UNKNOWN,
     VARIABLE,
     canonical,
     distributions,
-    library_file,
     state_of,
     status_of,
     text_in,
@@ -45,13 +44,11 @@ def libraries_of(names: frozenset[str], loaded: int) -> Inputs:
         own = modules.reachable({}, tops, also=also)
         tops |= _foreign(name for source in own.values() for name in modules.imports_in(source.text))
         tops -= {name.partition(".")[0] for name in own} - {also}
-    waiting, found = [name for top in tops for name in _providers(top)], Inputs()
+    waiting, found = [name for top in tops for name in _providers(top)], _unversioned(tops)
     while waiting:
         if (LIBRARY, name := waiting.pop()) not in found and not name.startswith(_PACKAGE):
-            # After an upgrade under a running worker, it is unknown which version the worker has imported.
-            status = status_of(_installed()[name])
-            is_older = status is not None and not _STARTED_S <= status.st_mtime <= time.time()
-            found[LIBRARY, name] = (None, version_in(_installed()[name])) if is_older else UNKNOWN
+            metadata = _installed()[name]
+            found[LIBRARY, name] = (None, version_in(metadata)) if _is_older(metadata) else UNKNOWN
             waiting += _imported_by(name, loaded)
     # The program does not see the libraries that the `setup` of a cluster adds, but it can check their files.
     if of_setup := os.environ.get(SETUP_PATH):
@@ -85,11 +82,20 @@ def compiled_files(directories: Collection[str], has_sources: bool) -> dict[str,
     return found
 
 
-def choice_of_library(name: str) -> Inputs:
-    """Return the variables that decide which file the loader finds for the name of a shared library."""
-    path = library_file(name, os.environ.get(LIBRARY_PATH_BEFORE))
-    setup = digest_of_variable(SETUP, os.environ.get(SETUP))
-    return {(VARIABLE, SETUP): (None, setup), (VARIABLE, IN_LIBRARY_PATH + name): (None, digest_of_text(path))}
+def _unversioned(tops: set[str]) -> Inputs:
+    """Return the loaded files of those libraries that have no metadata, and therefore no version."""
+    tops, found = {top for top in tops if not _providers(top)}, Inputs()
+    for name, module in sys.modules.copy().items() if tops else ():
+        path = attributes_of(module).get("__file__") if name.partition(".")[0] in tops else None
+        if isinstance(path, str) and "-packages/" in path and os.path.isfile(path):
+            found[READ, path] = state_of(READ, path) if _is_older(path) else UNKNOWN
+    return found
+
+
+def _is_older(path: str) -> bool:
+    """Return whether a file is older than this process. Otherwise it is unknown which version was imported."""
+    status = status_of(path)
+    return status is not None and not _STARTED_S <= status.st_mtime <= time.time()
 
 
 def _foreign(names: Iterable[str]) -> set[str]:

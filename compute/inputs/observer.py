@@ -17,6 +17,7 @@ from urllib.parse import unquote
 
 from ...client.code.modules import attributes_of, codes_in
 from ...client.code.variables import (
+    LIBRARY_PATH,
     LIBRARY_PATH_BEFORE,
     OF_SETUP,
     PATH_BEFORE,
@@ -28,6 +29,7 @@ from ...client.code.variables import (
 from ...client.reuse.inputs import (
     IN_LIBRARY_PATH,
     IN_PATH,
+    IN_SUBPROCESS,
     LINK,
     LISTED,
     MEASURED,
@@ -42,14 +44,14 @@ from ...peers.system import system
 from ..process.audit import listen
 from ..process.job_meter import meter
 from .commands import used_by_command
-from .footprint import Footprint
+from .footprint import Footprint, Inputs
 from .origins import Origin, is_resource, is_users, origin_of
 
 _EVENTS: Final = (
     "open", "os.rename", "os.link", "os.symlink", "os.remove", "os.rmdir", "os.mkdir", "shutil.rmtree", "os.listdir",
     "os.scandir", "glob.glob/2", "pathlib.Path.glob", "pathlib.Path.rglob", "tempfile.mkstemp", "tempfile.mkdtemp",
     "sqlite3.connect", "subprocess.Popen", "os.system", "os.posix_spawn", "ctypes.dlopen", "os.putenv", "os.unsetenv",
-    "import",
+    "import", "os.fork",
 )  # fmt: skip
 _FILE_SYSTEM: Final = re.compile(r"^(ufs|nfs|lustre|gpfs|xfs|panfs|pvfs2|daos|ime):", re.I)  # prefixes of MPI-IO
 _GETTERS: Final = frozenset({"get", "getenv", "__contains__", "setdefault", "pop", "expandvars", "repl"})
@@ -112,6 +114,8 @@ class Observer:
         elif event == "import":
             for footprint in self._footprints(False) if about[1] else ():
                 footprint.extensions += MPI_EXTENSIONS if about[0] == "mpi4py.MPI" else 1
+        elif event == "os.fork":
+            self._note_variables(frame, [IN_SUBPROCESS])
         elif event == "ctypes.dlopen":
             if about[0] is not None and origin_of(frame) is not Origin.NOBODY:
                 self.compiled.add(os.path.abspath(library := os.fsdecode(about[0])))
@@ -178,8 +182,10 @@ class Observer:
                 footprint.explained = math.inf
             else:
                 footprint.explained, footprint.hides_reads, footprint.has_command = math.inf, True, True
-                names, variables = used_by_command(event, about)
-                self._note_variables(frame, variables)
+                names, tested, variables = used_by_command(event, about)
+                self._note_variables(frame, [IN_SUBPROCESS, *variables])
+                for name in tested:
+                    footprint.add(TESTED, path_in(footprint, name), is_kept)
                 for name in names:
                     footprint.name(path := path_in(footprint, name), is_kept)
                     footprint.guessed.add(path)
@@ -248,7 +254,14 @@ class Observer:
         self._note_variables(frame, names)
 
     def _note_variables(self, frame: FrameType, names: Sequence[str | None]) -> None:
-        counted = [each for each in names if isinstance(each, str) and (each == SETUP or not VOLATILE.match(each))]
+        for key, state in self.variables(names).items():
+            for footprint, is_kept in self._each(frame):
+                footprint.inputs.setdefault(key, state)
+                footprint.kept.update([key] if is_kept else [])
+
+    def variables(self, names: Sequence[str | None]) -> Inputs:
+        """Return the inputs for some variables, as the program would see them."""
+        counted, found = [each for each in names if isinstance(each, str) and not VOLATILE.match(each)], Inputs()
         for each in [SETUP, *counted] if counted else ():
             digest = digest_of_variable(each, self._original(each))
             if digest.hex() in (self._original(OF_SETUP) or ""):
@@ -257,13 +270,12 @@ class Observer:
                 path = self._original(PATH_BEFORE) or self._original("PATH")
                 digest = digest_of_program(each.removeprefix(IN_PATH), path)
             elif each.startswith(IN_LIBRARY_PATH):
-                path = self._original(LIBRARY_PATH_BEFORE if self._original(SETUP) else "LD_LIBRARY_PATH")
+                path = self._original(LIBRARY_PATH_BEFORE if self._original(SETUP) else LIBRARY_PATH)
                 digest = digest_of_text(library_file(each.removeprefix(IN_LIBRARY_PATH), path or ""))
             elif each.endswith("*"):
                 digest = digest_of_variables(each[:-1], {it: self._original(it) for it in {*os.environ, *self._set}})
-            for footprint, is_kept in self._each(frame):
-                footprint.inputs.setdefault((VARIABLE, each), (None, digest))
-                footprint.kept.update([(VARIABLE, each)] if is_kept else [])
+            found[VARIABLE, each] = None, digest
+        return found
 
     def _original(self, name: str) -> str | None:
         """Return the value that a variable would have if no call had set it."""

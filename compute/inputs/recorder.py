@@ -22,6 +22,8 @@ from ...client.code.modules import own_path
 from ...client.code.variables import MISSING, SETUP, SETUP_FILES
 from ...client.reuse.inputs import (
     DIRECTORY,
+    IN_COMPILED,
+    IN_LIBRARY_PATH,
     LIBRARY,
     READ,
     UNKNOWN,
@@ -37,7 +39,7 @@ from ...peers.reuse import DECLARES_FILES, VERSIONED
 from ...peers.system import system
 from ..process.job_meter import meter
 from .footprint import REREADS, Footprint, Inputs
-from .libraries import choice_of_library, compiled_files, libraries_of
+from .libraries import compiled_files, libraries_of
 from .objects import NUMBERS, Findings, user_state
 from .observer import Observer, path_in
 from .origins import is_data
@@ -317,7 +319,10 @@ class Recorder:
             if (path := library_file(name)) and is_data(path, directory):
                 found.setdefault(path, False)
                 with self._lock:
-                    self._compiled, self._usual = choice_of_library(name) | self._compiled, {}
+                    self._compiled, self._usual = (
+                        self._observer.variables([IN_LIBRARY_PATH + name]) | self._compiled,
+                        {},
+                    )
         with self._lock:
             for path, is_replaced in found.items():
                 if (READ, path) not in self._compiled and is_data(path, directory) and os.path.isfile(path):
@@ -329,6 +334,8 @@ class Recorder:
         older = [self._inherited, recording.earlier or {}, {key: self._held[key] for key in own if key in self._held}]
         if VERSIONED not in recording.key:
             older += [libraries_of(recording.modules, len(sys.modules)), self._compiled]
+        if any(kind == READ and not name.endswith(".py") for kind, name in self._compiled):
+            found[VARIABLE, IN_COMPILED] = None, MISSING
         for (kind, name), state in (pair for inputs in older for pair in inputs.items()):
             if (WRITTEN, name) not in found and (other := found.setdefault((kind, name), state)) != state:
                 is_same = (state[1] and state[1] == other[1]) or (state[0] and state[0] == other[0])

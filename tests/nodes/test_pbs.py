@@ -79,7 +79,7 @@ def test_results_from_before_a_setup_was_added_get_a_warning(desk, path):
     script = """
         import penstock
 
-        with penstock.Executor.cluster("study", cpus=1, setup="true", manager="pbs", address="127.0.0.1") as executor:
+        with penstock.Executor.cluster("study", cpus=1, setup="A=1", manager="pbs", address="127.0.0.1") as executor:
             print(*executor.map(abs, range(3)), *executor.map(hex, range(3)))
     """
     desk.python("import penstock; print(*penstock.Executor.local('study').map(abs, range(3)))")
@@ -87,6 +87,7 @@ def test_results_from_before_a_setup_was_added_get_a_warning(desk, path):
         printed = desk.python(script, PATH=path).stderr
         assert "abs are reused from a run without `setup`" in printed
         assert "hex are reused from" not in printed
+        assert "cannot see" not in printed
 
 
 @pytest.mark.skipif(not shutil.which("modulecmd"), reason="Environment Modules is not installed")
@@ -106,13 +107,15 @@ def test_results_follow_the_scripts_and_modules_that_a_setup_really_loads(desk, 
     for name, text, place in [
         ("modules/solver/1", "#%Module\nsetenv SOLVER 1", {}),
         ("site/mesh.sh", "export MESH=b", job),
-        ("modules/solver/2", "#%Module\nsetenv SOLVER 2", job),
+        ("modules/solver/2", f"#%Module\nsource {desk.write('common.tcl', 'setenv SOLVER 3')}", job),
+        ("common.tcl", "setenv SOLVER 2", job),
         ("modules/fixed/2", "#%Module\n", {}),
     ]:
         desk.write(name, text)
         done = desk.python(script, **variables, **place)
         assert done.stdout == desk.run("bash", "-c", f"{setup}; echo $MESH$SOLVER", **variables).stdout
     assert (done.stdout, "1 reused" in done.stderr) == ("b2\n", True)
+    assert "cannot see all inputs of `setup`" in done.stderr
 
 
 def test_a_copy_of_a_project_checks_its_own_setup_files(desk, path):

@@ -13,13 +13,15 @@ from penstock.client.code import node_setup
         'ROOT=$PWD; . "$ROOT/site.sh"',
         "export MODE=$DATA_PATH/mesh",
         'eval "$(cat site.sh)"',
+        "source <(cat site.sh)",
+        "for each in *.sh; do . ./$each; done",
         "export PATH=/opt:${PATH} MODE=1",
     ],
 )
 @pytest.mark.parametrize("change", ["file", "DATA_PATH", "PATH"])
 def test_the_digest_follows_the_effect(setup, change, tmp_path, monkeypatch):
     def observe():
-        return node_setup.digest_of_setup(setup), subprocess.check_output(["/bin/sh", "-c", f"{setup}; echo $MODE"])
+        return node_setup.digest_of_setup(setup), subprocess.check_output(["/bin/bash", "-c", f"{setup}; echo $MODE"])
 
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("PWD", str(tmp_path))

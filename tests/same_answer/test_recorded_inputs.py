@@ -50,6 +50,7 @@ def test_compiled_code_is_built_again(study, source, script):
     study.start(script, {"model.py": model})
     build(study, "kernel.so", source, 2)
     assert "kernel.so" in study.check(computed=3).stderr
+    assert "cannot see all inputs of its compiled code" in study.check(computed=0).stderr
 
 
 @needs_compiler
@@ -107,6 +108,71 @@ def test_a_command_that_chooses_its_own_directory_or_libraries_runs_again_after_
             desk.run("cc", "solver.c", "-Llib", "-lstep", "-o", "solver")
         assert desk.python(script).stdout == f"{step} {step} {step}\n"
     assert "3 reused" in desk.python(script).stderr
+
+
+@needs_compiler
+@on_linux
+def test_the_files_that_a_compiled_program_opens_by_itself_count(study):
+    source, library = (
+        """
+        #include <dlfcn.h>
+        #include <stdio.h>
+        int step(void);
+        int main(void) {
+            int (*plugin)(void) = dlsym(dlopen("./plugin.so", RTLD_NOW), "step");
+            return step() + plugin() + fgetc(fopen("INCAR", "r"));
+        }
+    """,
+        "int step(void) { return STEP; }",
+    )
+    for name in ("libstep.so", "plugin.so"):
+        build(study, name, library, 1)
+    study.write("solver.c", source)
+    command = ["cc", "solver.c", "-L.", "-lstep", "-ldl", "-Wl,-rpath,$ORIGIN/first:$ORIGIN", "-o", "solver"]
+    subprocess.run(command, cwd=study.ours, check=True)
+    shutil.copy(study.ours / "solver", study.control)
+    study.start("import subprocess\ndef work(x): return x + subprocess.call(['./solver'])\n", {"INCAR": "a"})
+    study.write("INCAR", "b")
+    study.check(computed=3)
+    build(study, "plugin.so", library, 2)
+    study.check(computed=3)
+    study.change(lambda copy: ((copy / "first").mkdir(), shutil.copy(copy / "plugin.so", copy / "first/libstep.so")))
+    study.check(computed=3)
+    study.write("solver.c", "")
+    study.check(computed=0)
+
+
+def test_the_counts_say_when_reused_calls_have_run_code_that_cannot_be_watched(study):
+    study.create("""
+        import multiprocessing, os
+
+        def command(): return os.system("true")
+        def plain(): return 1
+        def fork():
+            (child := multiprocessing.get_context("fork").Process(target=plain)).start()
+            return child.join()
+
+        with Pool() as pool:
+            print([pool.submit(each).result() for each in (command, fork, plain)])
+    """)
+    assert "cannot see" not in study.check(computed=3).stderr
+    lines = study.check(computed=0).stderr.splitlines()
+    assert ["cannot see all inputs of its subprocesses" in line for line in lines] == [True, True, False]
+
+
+def test_a_library_without_metadata_is_changed_in_place(desk):
+    script = """
+        import penstock, physics
+
+        with penstock.Executor.local("study") as executor:
+            print(executor.submit(lambda: physics.gravity()).result())
+    """
+    desk.write("site-packages/physics/__init__.py", "from .earth import gravity")
+    for value in (10, 9.81, 9.81):
+        desk.write("site-packages/physics/earth.py", f"def gravity(): return {value}")
+        done = desk.python(script, PYTHONPATH=f"{desk.directory}/site-packages")
+        assert done.stdout == f"{value}\n"
+    assert "1 reused" in done.stderr
 
 
 def test_the_files_of_a_command_count_if_its_environment_has_bytes(desk):
