@@ -124,6 +124,7 @@ def _submit(target: Target, planned: Sequence[Planned], tally: Tally, begun: Beg
         it and it.is_repeated and call.state == Stored.DONE for it, call in zip(series, calls, strict=True)
     ):
         samples.note_repetition(tally.name)
+    tally.continued += sum(call.has_saved and call.state not in (Stored.DONE, Stored.UNFINISHED) for call in calls)
     tally.add([call.state for call in calls])
 
 

@@ -46,6 +46,7 @@ class Tally:
     def __init__(self, name: str) -> None:
         self.changed: list[str] = []
         self.unwatched: set[str] = set()  # the code whose inputs the reused results and checkpoints may not list
+        self.continued = 0  # how many of the calls that run get saved values, such as a checkpoint
         self.name = name
         self._states: Counter[str] = Counter()
 
@@ -70,6 +71,8 @@ class Tally:
         states = self._states
         reused, joined = states[Stored.DONE], states[Stored.UNFINISHED]
         text = f"{self.name}: {reused:,} reused, {states.total() - reused - joined:,} {verb}"
+        if self.continued:
+            text += f", {self.continued:,} of them with values saved earlier"
         if joined:
             text += f", {joined:,} joined with an equal call"
         if inputs := [state.removeprefix(CHANGED) for state in states if state.startswith(CHANGED)]:

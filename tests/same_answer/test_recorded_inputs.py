@@ -524,3 +524,19 @@ def test_a_result_is_not_reused_if_the_path_finds_another_program(desk):
     runs = [desk.python(script, PATH=f"{desk.directory}/v{version}:/usr/bin:/bin") for version in "122"]
     assert [each.stdout for each in runs] == ["1 1 1 1\n", "2 2 2 2\n", "2 2 2 2\n"]
     assert "4 reused" in runs[2].stderr
+
+
+def test_the_counts_say_how_many_calls_continue_from_a_checkpoint(desk):
+    script = """
+        import os, penstock
+
+        def fail(saves):
+            if os.system("true") or saves:
+                penstock.current_job().save(1)
+            raise ValueError
+
+        with penstock.Executor.local("study") as executor:
+            [executor.submit(fail, saves).exception() for saves in (True, False)]
+    """
+    assert desk.python(script).stderr == "penstock: fail: 0 reused, 2 run\n"
+    assert "2 run, 1 of them with values saved earlier (Penstock cannot see" in desk.python(script).stderr
