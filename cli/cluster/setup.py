@@ -79,8 +79,7 @@ def mark_variables(setup: str, before: Mapping[str, str], path: list[str]) -> No
     added = [it for it in new if it not in old or new.index(it) < old.index(it)]
     os.environ[SETUP_PATH] = os.pathsep.join(added)
     os.environ[SETUP_WARNINGS] = "".join(
-        f"penstock: {text}: run the commands of `setup` before you start the script\n"
-        for text in _conflicts(added, path)
+        f"{text}: run the commands of `setup` before you start the script\n" for text in _conflicts(added, path)
     )
 
 

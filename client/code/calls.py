@@ -162,7 +162,7 @@ class CallMaker:
                         inner = getattr(function, "func", function)
                         self.state.update({id(inner): inner})
                 if spec.uses_mpi and spec.options.get("ranks") != 1:
-                    self._check_ranks({**self.latest_roots, **(prepared.findings.roots if prepared else {})})
+                    self._check_ranks(spec, {**self.latest_roots, **(prepared.findings.roots if prepared else {})})
             except BaseException:
                 self.release(used)
                 raise
@@ -178,9 +178,9 @@ class CallMaker:
                     same[3].args[SAVED_VALUES] = DISCARD
         return body, same[3]
 
-    def _check_ranks(self, roots: Mapping[object, Any]) -> None:
+    def _check_ranks(self, spec: JobSpec, roots: Mapping[object, Any]) -> None:
         if (mark := (roots.keys(), len(script_texts()))) != self._checked:
-            check_mpi_call(roots.values())
+            check_mpi_call(roots.values(), self._wishes.sends_state and not spec.headers.get(AS_TASK))
             self._checked = mark
         if self.state.digest:
             self.state.expect_ranks()

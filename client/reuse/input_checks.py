@@ -10,6 +10,7 @@ from concurrent.futures import Future
 from functools import cache, cached_property
 from typing import Any, Final, NamedTuple
 
+from ..code.state.seeds import NEVER, seed_warning, seeds_of_program
 from ..code.variables import MISSING, SETUP, digest_of_text, digest_of_variable
 from . import inputs
 from .inputs import LIBRARY, TESTED, VARIABLE, WRITTEN, Record, State
@@ -100,6 +101,10 @@ class InputCheck:
         for kind, name, _ in record.inputs:
             if kind == VARIABLE and name.startswith(inputs.UNWATCHED):
                 self._view.unwatched(name.removeprefix(inputs.UNWATCHED))
+            elif kind == VARIABLE and name.startswith(inputs.DRAWN):
+                package, when = name.removeprefix(inputs.DRAWN).split()
+                if seeds_of_program().get(package, NEVER) > int(when):
+                    self._warn(seed_warning(self._view.name, package))
         if record.of_setup and self._view.setup:
             self._view.unwatched("`setup`")
         return ""

@@ -289,7 +289,10 @@ def _call_loaded(load: Callable[[], tuple[Any, Any, Any]], final: bool, pickled_
         called = _with_pickled_result(called) if pickled_results else called
         if recorded is not None:
             recorded.begin(function, [*args, *kwargs.values()])
+        unseeded = programs.watch_draws(running, function)
         result = _call(called, args, kwargs, final)
+        if (drawn := unseeded()) and recorded is not None:
+            recorded.note_draws(drawn)
         if recorded is not None and pickled_results:
             recorded.share(comm)
             return recorded.finish_pickled(result)

@@ -5,12 +5,14 @@ from __future__ import annotations
 import logging
 import os
 import socket
+import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 from typing import Any, Final
 
-from ...client.code.state.receiving import Comparison, Receiver, read_description
+from ...client.code.state.receiving import Comparison, Receiver, is_on_ranks, read_description
+from ...client.code.state.seeds import NEVER, Draws, seed_warning
 from ...client.code.unpickling import Fetch, Namespace
 from ...peers.errors import InvalidArgument, PermissionDenied
 from ...peers.headers import BUNDLE
@@ -21,6 +23,7 @@ log = logging.getLogger("penstock")
 
 KEPT_MAX: Final = 100
 SHOWN_MAX: Final = 10
+WATCH_S: Final = 0.02  # Of the calls of one function within this time, only the first has its random numbers watched.
 
 
 class ProgramStates:
@@ -35,6 +38,9 @@ class ProgramStates:
         self._receiver: Receiver | None = None
         self._fetch: Fetch = str
         self._noted: set[tuple[str, str]] = set()
+        self._draws: Draws | None = None
+        self._seeded: dict[str, int] = {}  # when the program has seeded each global generator
+        self._watched_s: dict[str, float] = {}  # by the name of a function
 
     def take(
         self, running: Running, header: str, space: Namespace, fetch: Fetch, keep: Callable[[], None]
@@ -49,9 +55,31 @@ class ProgramStates:
             log.warning("this call runs without sys.argv and without what its program had changed in its modules")
         elif "values" in (described := self._description(header, lambda: self._fetch(digest))):
             self._receiver = self._receiver or Receiver(space, lambda name: self._fetch(name), directory)
+            if "seeded" in described and (described["reuses"] or is_on_ranks()):
+                self._draws, self._seeded, self._watched_s = self._draws or Draws(), described["seeded"], {}
             self._receiver.take(described)
+            while self._receiver.warnings:
+                self._note(running, self._receiver.warnings.pop(0))
             keep()
         return None if self._receiver is None else self._receiver.failures
+
+    def watch_draws(self, running: Running, name: str, has_initializer: bool) -> Callable[[], list[tuple[str, int]]]:
+        """Return a function to call after the running call. It returns the result of `Draws.unseeded`, and may warn."""
+        # A call that continues from a checkpoint may restore the state of a generator instead of seeding it.
+        draws, now_s = None if any(it.may_have_saved for it in running.metadata) else self._draws, time.monotonic()
+        if draws is None or now_s < self._watched_s.get(name, 0) + WATCH_S:
+            return list
+        self._watched_s[name] = now_s
+        draws.begin()
+
+        def finish() -> list[tuple[str, int]]:
+            found = [(package, when) for package, when in draws.unseeded() if when == NEVER or not has_initializer]
+            for package, when in found:
+                if self._seeded.get(package, NEVER) > when:
+                    self._note(running, seed_warning(name, package))
+            return found
+
+        return finish
 
     def initializing(self) -> AbstractContextManager[None]:
         """Return the context in which the executor's initializer runs."""

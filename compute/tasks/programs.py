@@ -102,6 +102,14 @@ class Programs:
         if running is not None and self.is_pool and type(header := running.headers.get(STATE)) is str:
             self._states.check(running, header, partial(self._fetch, running), self.entered is not None)
 
+    def watch_draws(self, running: Running | None, function: Any) -> Callable[[], list[tuple[str, int]]]:
+        """Call `ProgramStates.watch_draws` if this worker gets the values of its program."""
+        if running is None or self._failures is None:
+            return list
+        function = function.func if type(function) is partial else function
+        name = str(getattr(function, "__qualname__", type(function).__qualname__))
+        return self._states.watch_draws(running, name, self.initializer is not None)
+
     def compare_libraries(self) -> None:
         """Write a warning to the job's log for each imported library whose version differs from the submitter's."""
         if not self._libraries or self._modules == len(sys.modules) or (running := running_call()) is None:

@@ -13,7 +13,8 @@ from operator import attrgetter
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from ...client.reuse.inputs import READ, UNKNOWN, Record, unseen_warning, with_trailer
+from ...client.code.variables import MISSING
+from ...client.reuse.inputs import DRAWN, READ, UNKNOWN, VARIABLE, Record, unseen_warning, with_trailer
 from ...peers.headers import RECORDED
 from ...peers.large_values import InPieces
 from ...peers.limits import SAVED_BYTES
@@ -82,6 +83,11 @@ class RecordedCall:
         if True in map(_MAY_HAVE_SAVED, running.metadata):
             for earlier in filter(None, [job._saved.earlier_inputs() for job in running.jobs()]):
                 recorder.resume(self._recording, earlier)
+
+    def note_draws(self, drawn: Sequence[tuple[str, int]]) -> None:
+        """Record the result of `Draws.unseeded`, so that a later program with a seed is warned too."""
+        marks = {(VARIABLE, f"{DRAWN}{package} {when}"): (None, MISSING) for package, when in drawn}
+        self._recording.earlier = {**(self._recording.earlier or {}), **marks}
 
     def finish_pickled(self, result: bytes | InPieces) -> bytes | InPieces:
         """Return a pickled result with the record appended."""

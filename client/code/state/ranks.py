@@ -31,13 +31,13 @@ from ..statements import (
     has_identity,
     pairs_in,
     script_texts,
-    seeds_at_top_level,
     setter_calls,
     top_level,
     value_at,
 )
 from .contents import is_generator, is_importable, is_own_module
 from .reach import Reach, uses_of
+from .seeds import LATER, seeds_of_program
 
 _OF_TASKS = ("options",), ("submit",), ("submit_many",), ("enqueue",)  # These methods do not call their function.
 _DYNAMIC = re.compile(r"\b(setattr|vars|__dict__|exec)\b")  # With these, a script can change any global unseen.
@@ -215,7 +215,7 @@ def _changed() -> set[Key]:
     return changed
 
 
-def check_mpi_call(roots: Iterable[Any]) -> None:
+def check_mpi_call(roots: Iterable[Any], are_draws_watched: bool) -> None:
     """Raise InvalidArgument or warn if a call would see other values on its ranks than under `mpiexec`."""
     reach = Reach([it[:2] if type(it) is tuple else it for it in roots], (), is_rough=True)
     read: set[Key] = {("__main__", name) for name in reach.of_script}
@@ -245,6 +245,6 @@ def check_mpi_call(roots: Iterable[Any]) -> None:
             "the exit handlers of an MPI module get only a few seconds on its ranks, and run again in the script as "
             "rank 0 of 1: write the output at the end of the call instead"
         )
-    is_seeded = seeds_at_top_level() and reach.names & {"random", "torch"} and not reach.names & {"seed", "manual_seed"}
-    if is_seeded or any(is_generator(value_at(key)) for key in read):
+    may_draw = not are_draws_watched and reach.names & {"random", "torch"} and not reach.names & {"seed", "manual_seed"}
+    if (may_draw and LATER in seeds_of_program().values()) or any(is_generator(value_at(key)) for key in read):
         warn_once("MPI ranks do not repeat how the script seeds its random numbers: seed them inside the function")

@@ -24,6 +24,7 @@ from . import loggers
 from .contents import ABSENT, Contents, holds_data, homes_in, is_own_module
 from .imports import when_imported
 from .merging import Filler, Gap, update_in_place
+from .seeds import digest_of_generators
 from .settings import SETTINGS, current_settings
 
 SEEDED: Final = "seeded"  # The first worker of a private pool creates a file with this name.
@@ -50,22 +51,22 @@ class _Unfilled(Exception):
     """A value has a part that cannot travel, and for which the worker has no counterpart."""
 
 
-def _is_on_ranks() -> bool:
+def is_on_ranks() -> bool:
     """Return whether this process is one of several MPI ranks."""
     mpi = sys.modules.get("mpi4py.MPI")
     return mpi is not None and mpi.Is_initialized() and not mpi.Is_finalized() and mpi.COMM_WORLD.Get_size() > 1
 
 
-def _warn_of_setup(keys: Iterable[Key]) -> None:
+def _warnings_of_setup(keys: Iterable[Key]) -> Iterator[str]:
     """Say where the `setup` of a cluster cannot apply. This node is about to replace the values with these keys."""
-    sys.stderr.write(os.environ.get(SETUP_WARNINGS, ""))
+    yield from os.environ.get(SETUP_WARNINGS, "").splitlines()
     variables = {it[0] for it in os.environ.items() if digest_of_variable(*it).hex() in os.environ[OF_SETUP]}
     for key in (it for it in keys if it[0] in sys.modules and is_own_module(it[0])):
         for source in sources_of({key[0]: sys.modules[key[0]]}).values():
             if read := variables.intersection(re.findall(r"""["'$]\{?([A-Za-z]\w*)""", os.fsdecode(source.text))):
-                sys.stderr.write(
-                    f"penstock: calls get {'.'.join(key)} from the script, which has not run `setup`. If that value "
-                    f"depends on {min(read)}, read the variable inside the call, or set it before the script starts.\n"
+                yield (
+                    f"calls get {'.'.join(key)} from the script, which has not run `setup`. If that value "
+                    f"depends on {min(read)}, read the variable inside the call, or set it before the script starts."
                 )
 
 
@@ -81,7 +82,7 @@ class Comparison:
         self.differing: list[str] = []
         self._waiting, self._modules, self._sees = dict(described["digests"]), described["modules"], may_see_libraries
         self._imported = 0
-        for key, _ in described.get("of_ranks", ()) if _is_on_ranks() else ():
+        for key, _ in described.get("of_ranks", ()) if is_on_ranks() else ():
             del self._waiting[key]
 
     def advance(self) -> None:
@@ -113,6 +114,7 @@ class Receiver:
 
     def __init__(self, namespace: Namespace, fetch: Fetch, directory: str) -> None:
         self.failures: dict[str, str] = {}
+        self.warnings: list[str] = []  # The caller passes these on to the program, which shows each of them once.
         self._namespace, self._fetch, self._directory = namespace, fetch, directory
         self._taken: dict[object, Any] = {}
         self._pickles = lru_cache(maxsize=16)(lambda digest: msgpack.unpackb(fetch(digest)))
@@ -124,12 +126,12 @@ class Receiver:
         self._initialized: set[object] = set()
 
     def take(self, described: Mapping[str, Any]) -> None:
-        if around := _is_on_ranks() and described.get("around_ranks"):
+        if around := is_on_ranks() and described.get("around_ranks"):
             variables = {**described.get("variables", {}), **dict.fromkeys(around["variables"])}
             described = {**described, "variables": variables}
         self._take_surroundings(described)
         values = {each[0]: _Value(*each) for each in described["values"]}
-        of_rank = described.get("of_ranks", ()) if _is_on_ranks() else ()
+        of_rank = described.get("of_ranks", ()) if is_on_ranks() else ()
         kept = [(it, is_certain) for key, is_certain in of_rank if (it := values.pop(key, None))]
         new = {key: it for key, it in values.items() if self._taken.get(key) != it.digest}
         self._take_changes([it for it in described["changes"] if it[0] == "call" and it[2][0].startswith("django")])
@@ -145,10 +147,12 @@ class Receiver:
         self._homes = homes_in(described["modules"])
         self._taken |= {key: it.digest for key, it in new.items()}
         self._waiting = {key: it for key, it in new.items() if key not in self._initialized and self._differs(it)}
-        if _is_on_ranks():
+        if is_on_ranks():
             self._warn_on_rank(kept, described.get("of_script", ()))
         if OF_SETUP in os.environ:
-            _warn_of_setup([key for key in self._waiting if key not in self._values and not new[key].is_replaced])
+            self.warnings += _warnings_of_setup(
+                [key for key in self._waiting if key not in self._values and not new[key].is_replaced]
+            )
         for _ in range(3):  # A value that refers to a replaced object is taken again.
             self._replaced = {}
             while self._waiting:
@@ -163,6 +167,16 @@ class Receiver:
         for module, restore, state in described.get("seeds", ()):
             if self._is_new((module, restore), True) and self._may_seed():
                 getattr(import_module(module), restore)(pickle.loads(state))
+        if described.get("reuses") or is_on_ranks():
+            self._warn_of_generators(it for it in described.get("generators", ()) if it[0] in values)
+
+    def _warn_of_generators(self, states: Iterable[tuple[Key, bytes]]) -> None:
+        for key, digest in (it for it in states if self._is_new(("generators", it[0]), it[1])):
+            if digest != digest_of_generators(Contents(key, value_at(key), self._homes).kept.values()):
+                self.warnings.append(
+                    f"calls do not get the script's state of the random generator in {'.'.join(key)}: if they rely on "
+                    "its seed, pass the seed as an argument, and set it inside the function"
+                )
 
     def _warn_of_settings(self, changes: Iterable[Any], configured: Collection[str]) -> None:
         """Name the settings of libraries that this MPI rank replaces although the script has not visibly set them."""

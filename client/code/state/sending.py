@@ -35,6 +35,7 @@ from .contents import ABSENT, WATCHED_MAX, Contents, drivers, homes_in, is_gener
 from .libraries import CALL, SETTING, VALUE, Change, changes, is_covered
 from .ranks import changed_by_script, is_of_rank, kept_by_ranks, surroundings_of_ranks
 from .reach import Reach, assignments_in, reach_of, uses_of
+from .seeds import digest_of_generators, may_seed_own_generators, seeds_of_program
 from .settings import NOT_REPEATED, SETTINGS, current_settings
 
 SHORT: Final = 3  # A shared pool gets only this many bytes of each digest, because a value may be a password.
@@ -243,6 +244,10 @@ class StateSender:
             "argv": [*map(str, sys.argv)],
             "reuses": self.reuses,
         }
+        if self.reuses or self._has_mpi_calls:
+            described["seeded"] = seeds_of_program()
+            states = ((key, digest_of_generators(it.kept.values())) for key, it in reach.values.items())
+            described["generators"] = [it for it in states if it[1] and may_seed_own_generators()]
         if self._has_mpi_calls:
             described["of_ranks"] = [*kept_by_ranks(reach.values).items()]
             described["of_script"] = changed_by_script(reach.values)
