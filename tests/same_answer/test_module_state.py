@@ -487,3 +487,22 @@ def test_a_dictionary_answers_for_any_attribute(same, method):
             return x * config.OPTIONS.rate
     """
     same(script, {"config.py": config})
+
+
+def test_the_script_does_not_overwrite_what_calls_have_logged_in_its_new_file(same):
+    script = """
+        import logging
+
+        logging.basicConfig(filename="run.log", filemode="w")
+        with Pool() as pool:
+            pool.submit(logging.warning, "from a call").result()
+        logging.warning("from the script")
+        print(open("run.log").read())
+    """
+    assert same.run("local", script).stdout == same.run("fork", script).stdout
+
+
+def test_a_file_that_each_worker_would_empty_on_import_gets_a_warning(desk):
+    desk.write("table.py", "FILE = open('rows.csv', 'w')\ndef add(): print(1, file=FILE, flush=True)")
+    done = desk.python("import penstock, table\nwith penstock.Executor.local() as it: it.submit(table.add).result()")
+    assert "opens table.FILE again" in done.stderr

@@ -6,6 +6,7 @@ import logging
 import os
 import sys
 import warnings
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -81,6 +82,12 @@ def _configure_logger(name: str, level: int, propagates: bool, handlers: list[An
 def _target(handler: logging.Handler) -> str | tuple[str, str | None] | None:
     """Return the name of a standard stream, or the path and the encoding of a file, or None for other handlers."""
     if isinstance(handler, logging.FileHandler) and type(handler).__module__ in ("logging", "logging.handlers"):
+        # Workers append to the file, so this process must not write at its own position. Windows lacks `fcntl`.
+        with suppress(ImportError, OSError, ValueError):
+            if handler.stream is not None and "a" not in handler.mode:
+                import fcntl
+
+                fcntl.fcntl(handler.stream, fcntl.F_SETFL, fcntl.fcntl(handler.stream, fcntl.F_GETFL) | os.O_APPEND)
         return handler.baseFilename, handler.encoding
     if type(handler) is logging.StreamHandler:
         return next((name for name in ("stderr", "stdout") if handler.stream is getattr(sys, name)), None)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import io
 import os
 import pickle
 import re
@@ -227,6 +228,11 @@ class StateSender:
     def _with_values(self, reach: Reach, assigned: set[Key]) -> dict[str, Any]:
         seeded, values = set() if self.reuses else seeds_at_top_level(), []
         for key, contents in reach.values.items():
+            if key not in assigned and any(map(_is_new_file, contents.kept.values())):
+                warn_once(
+                    f"each worker opens {'.'.join(key)} again, so they may overwrite each other's output: "
+                    "return the values and write them in the script"
+                )
             is_assigned = any(it[: len(key)] == key for it in assigned)
             if is_assigned or key[1] not in assignments_in(key[0]).of_process:
                 is_seeded = key[0].partition(".")[0] in seeded and any(map(is_generator, contents.kept.values()))
@@ -360,6 +366,12 @@ def _digest_of_syntax(text: bytes) -> bytes:
     with suppress(SyntaxError, ValueError):
         text = ast.dump(ast.parse(text)).encode(errors="backslashreplace")
     return sha256(text).digest()
+
+
+def _is_new_file(value: object) -> bool:
+    """Return whether a value is a regular file that was emptied when it was opened."""
+    is_file = isinstance(value, io.IOBase) and "w" in str(getattr(value, "mode", ""))
+    return is_file and isinstance(name := getattr(value, "name", None), str) and os.path.isfile(name)
 
 
 def _seeds(module: str, package: str) -> bool:
