@@ -58,7 +58,7 @@ class Digester(ABC):
     def __init__(self, ignores_order: bool, sentinels: dict[int, int] | None = None) -> None:
         self.sentinels = dict(sentinels or {})
         self.is_plain = True  # whether all values so far were numbers, strings and built-in containers
-        self.has_order = False  # whether a dictionary so far had several items
+        self.has_order = False  # whether a dictionary so far had several items, or an array had the order of Fortran
         self.queries: list[str] = []
         self._ignores_order = ignores_order
         self._seen: dict[int, tuple[object, bytes]] = {}  # The objects are kept, so that their ids stay unique.
@@ -150,7 +150,9 @@ class Digester(ABC):
                 if value.dtype.hasobject:
                     return self.of_all("array", repr(value.dtype), value.shape, value.tolist())
                 data = sys.modules["numpy"].ascontiguousarray(value).reshape(-1).view("u1")
-                return hashed(f"array {value.dtype.descr} {value.shape}", [sha256(data).digest()])
+                self.has_order |= value.flags.fnc  # A pickle keeps Fortran's order, and compiled code sees it.
+                order = " F" if value.flags.fnc and not self._ignores_order else ""
+                return hashed(f"array {value.dtype.descr} {value.shape}{order}", [sha256(data).digest()])
             case "pandas", "DataFrame":
                 columns = [self._of_column(value.iloc[:, index]) for index in range(value.shape[1])]
                 return hashed("frame", [self.of_all("labels", value.columns, value.index, value.attrs), *columns])

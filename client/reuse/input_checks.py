@@ -22,8 +22,8 @@ class Viewpoint(NamedTuple):
     """The function whose results a program looks up, and the program's directory.
 
     `is_local` means that the pool is the program's own, so it has the program's files, variables and libraries. `setup`
-    is the digest of the commands that prepare its nodes, if there are any. `unwatched` is told about the code whose
-    inputs a reused record may lack.
+    is the digest of the commands that prepare its nodes, if there are any. `unwatched` gets the names of the UNWATCHED
+    and APPENDED inputs of the records that are reused.
     """
 
     name: str = ""
@@ -99,14 +99,14 @@ class InputCheck:
         if record.is_incomplete:
             self._warn(inputs.unseen_warning(self._view.name))
         for kind, name, _ in record.inputs:
-            if kind == VARIABLE and name.startswith(inputs.UNWATCHED):
-                self._view.unwatched(name.removeprefix(inputs.UNWATCHED))
+            if kind == VARIABLE and name.startswith((inputs.UNWATCHED, inputs.APPENDED)):
+                self._view.unwatched(name)
             elif kind == VARIABLE and name.startswith(inputs.DRAWN):
                 package, when = name.removeprefix(inputs.DRAWN).split()
                 if seeds_of_program().get(package, NEVER) > int(when):
                     self._warn(seed_warning(self._view.name, package))
         if record.of_setup and self._view.setup:
-            self._view.unwatched("`setup`")
+            self._view.unwatched(f"{inputs.UNWATCHED}`setup`")
         return ""
 
     def _changed_file_of_setup(self, packed: bytes, directory: str) -> str:

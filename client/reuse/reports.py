@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from ...peers.reuse import Stored
+from .inputs import APPENDED, UNWATCHED
 
 log = logging.getLogger("penstock.reuse")
 if log.level == logging.NOTSET:
@@ -45,7 +46,7 @@ class Tally:
 
     def __init__(self, name: str) -> None:
         self.changed: list[str] = []
-        self.unwatched: set[str] = set()  # the code whose inputs the reused results and checkpoints may not list
+        self.unwatched: set[str] = set()  # the UNWATCHED and APPENDED inputs of reused results and checkpoints
         self.continued = 0  # how many of the calls that run get saved values, such as a checkpoint
         self.name = name
         self._states: Counter[str] = Counter()
@@ -82,7 +83,13 @@ class Tally:
         elif states[Stored.NOTHING] and self.changed:
             more = " and more" if len(self.changed) > NAMED_MAX else ""
             text += f" (changed since the last run: {', '.join(self.changed[:NAMED_MAX])}{more})"
-        if code := " and ".join(sorted(self.unwatched)):
+        if self.reused and (files := self._named(APPENDED)):
+            text += f" (reused calls do not append to {files} again)"
+        if code := self._named(UNWATCHED):
             text += f" (Penstock cannot see all inputs of {code}: if you have changed one, pass reuse=False)"
         if states:
             tell(text)
+
+    def _named(self, prefix: str) -> str:
+        names = sorted(name.removeprefix(prefix) for name in self.unwatched if name.startswith(prefix))
+        return " and ".join(names if len(names) <= NAMED_MAX else [names[0], "others"])

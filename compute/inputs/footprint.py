@@ -51,6 +51,8 @@ class Footprint:
         self.opened: set[str] = set()  # the paths that Python code has opened for reading
         self.updated: set[str] = set()  # the opened paths that it may have written too
         self.written: set[str] = set()
+        self.appended: set[str] = set()
+        self.links: dict[str, str] = {}  # the target of each link that the call has made
         self.ignored: set[str] = set()  # logs, and temporary or deleted files and directories
         self.explained: float = 0  # how many of the bytes that the process reads may come from known files
         self.hides_reads = False  # true if the call runs a command or maps files, so that no counter shows its reads
@@ -60,6 +62,10 @@ class Footprint:
 
     def add(self, kind: int, path: str, is_kept: bool = False) -> None:
         """Note that the call is about to read, test or list a path."""
+        for link in self.links.keys() & {*_with_parents(path)} if self.links else ():  # The link may be temporary.
+            path = self.links[link] + path.removeprefix(link)
+            self.absolute.update([path.partition("\0")[0]] if self.links[link] in self.absolute else [])
+            break
         if path in self.written or not is_data(path, self.directory):
             return
         if (kind, path) not in self.inputs:
@@ -84,6 +90,12 @@ class Footprint:
         if is_data(path, self.directory):
             self.written.add(path)
             self.ignored.discard(path)
+
+    def append(self, path: str) -> None:
+        """Note a file that calls share, and that therefore does not decide about reuse."""
+        if is_data(path, self.directory) and not path.endswith(".log"):
+            self.appended.update(self._not_ignored([path]))
+        self.ignored.add(path)
 
     def move(self, source: str, target: str) -> None:
         for path in [source, *(path for path in self.written if path.startswith(source + os.sep))]:

@@ -57,6 +57,7 @@ _FILE_SYSTEM: Final = re.compile(r"^(ufs|nfs|lustre|gpfs|xfs|panfs|pvfs2|daos|im
 _GETTERS: Final = frozenset({"get", "getenv", "__contains__", "setdefault", "pop", "expandvars", "repl"})
 _MAPPING_LIBRARIES: Final = ("polars", "pyarrow")  # They map files into memory, and accept directories and patterns.
 
+HDF5_BYTES: Final = 128 << 10
 MPI_EXTENSIONS: Final = 100  # Starting MPI loads plugins and examines the hardware, like this many extensions.
 _OURS: Final = __name__.partition(".")[0] + "."
 _busy: Final[set[int]] = set()  # the threads that are taking a note
@@ -147,7 +148,7 @@ class Observer:
             path = path_in(footprint, name)
             if flags & os.O_APPEND and access == os.O_WRONLY:
                 if path not in footprint.written:
-                    footprint.ignored.add(path)
+                    footprint.append(path)
             elif not is_input:
                 footprint.write(path)
             else:
@@ -173,7 +174,12 @@ class Observer:
             if event == "os.rename":
                 footprint.move(path_in(footprint, about[0]), path_in(footprint, about[1]))
             elif event in ("os.mkdir", "os.link", "os.symlink"):
-                footprint.write(path_in(footprint, about[event != "os.mkdir"]))
+                footprint.write(link := path_in(footprint, about[event != "os.mkdir"]))
+                if event != "os.mkdir":
+                    start = os.path.dirname(link) if event == "os.symlink" else ""
+                    target = path_in(footprint, os.path.join(start, os.fsdecode(about[0])))
+                    footprint.name(target, is_kept)  # A subprocess may read it through the link.
+                    footprint.links[link] = target
             elif event == "sqlite3.connect":
                 name = os.fsdecode(about[0])
                 name = unquote(re.sub(r"^file:(//(?=/))?|\?.*", "", name)) if name.startswith("file:") else name
@@ -216,7 +222,8 @@ class Observer:
             footprint.hides_reads |= is_mapping
             if is_mapping and glob.has_magic(name):
                 footprint.add(LISTED, _listing(footprint, ".", name), is_kept)
-            for each in [name, *(glob.glob(name, recursive=True) if is_mapping else ())]:
+            more = glob.glob(name, recursive=True) if is_mapping else _linked_in_hdf5(name) if library == "h5py" else ()
+            for each in [name, *more]:
                 footprint.name(path_in(footprint, each), is_kept)
 
     def _watch_variables(self) -> None:
@@ -305,6 +312,14 @@ def path_in(footprint: Footprint, name: Any) -> str:
     if os.path.isabs(name):
         footprint.absolute.add(path)
     return path
+
+
+def _linked_in_hdf5(name: str) -> list[str]:
+    """Return the files behind the external links and virtual datasets near the start of an HDF5 file."""
+    with suppress(OSError), open(name, "rb", buffering=0) as file:
+        strings = (it for it in file.read(HDF5_BYTES).split(b"\0") if it.endswith((b".h5", b".hdf5", b".hdf", b".nxs")))
+        return [*filter(os.path.isfile, (os.path.join(os.path.dirname(name), os.fsdecode(it)) for it in strings))]
+    return []
 
 
 def _listing(footprint: Footprint, directory: Any, pattern: str) -> str:

@@ -21,6 +21,7 @@ from typing import Any, Final
 from ...client.code.modules import own_path
 from ...client.code.variables import MISSING, SETUP, SETUP_FILES
 from ...client.reuse.inputs import (
+    APPENDED,
     DIRECTORY,
     IN_COMPILED,
     IN_LIBRARY_PATH,
@@ -334,6 +335,8 @@ class Recorder:
         older = [self._inherited, recording.earlier or {}, {key: self._held[key] for key in own if key in self._held}]
         if VERSIONED not in recording.key:
             older += [libraries_of(recording.modules, len(sys.modules)), self._compiled]
+        for path in sorted(filter(os.path.isfile, [*recording.footprint.appended]))[:1] if recording.footprint else ():
+            found[VARIABLE, APPENDED + os.path.basename(path)] = None, MISSING
         if any(kind == READ and not name.endswith(".py") for kind, name in self._compiled):
             found[VARIABLE, IN_COMPILED] = None, MISSING
         for (kind, name), state in (pair for inputs in older for pair in inputs.items()):

@@ -34,7 +34,6 @@ def test_equal_arguments_have_one_fingerprint():
     pairs = [
         ({"a": shared, "b": shared}, {"a": [1], "b": [1]}),
         ({0, 8, 16}, {16, 8, 0}),
-        (matrix, np.asfortranarray(matrix)),
         (matrix[:, ::2], matrix[:, ::2].copy()),
         ([shared, shared], [[1], [1]]),
         (10**5000, 10**5000 + 0),
@@ -43,8 +42,13 @@ def test_equal_arguments_have_one_fingerprint():
     assert digest(a=1, b=[2]) == digest(b=[2], a=1)
 
 
-def test_the_order_of_a_dictionary_counts_except_in_the_ids_of_0_4_0():
-    for function, calls in [(len, [([{"a": 1, "b": 2}], {}), ([{"b": 2, "a": 1}], {})]), (dict, KEYWORDS)]:
+def test_the_order_of_a_dictionary_or_an_array_counts_except_in_the_ids_of_0_4_0():
+    arrays = [([np.ones((2, 3), order=order)], {}) for order in "CF"]
+    for function, calls in [
+        (len, [([{"a": 1, "b": 2}], {}), ([{"b": 2, "a": 1}], {})]),
+        (dict, KEYWORDS),
+        (len, arrays),
+    ]:
         one, other = (Fingerprint(function, SCOPE).of_arguments(*call) for call in calls)
         assert one.ordered != other.ordered
         assert one.unordered == other.unordered

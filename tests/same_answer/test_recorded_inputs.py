@@ -540,3 +540,61 @@ def test_the_counts_say_how_many_calls_continue_from_a_checkpoint(desk):
     """
     assert desk.python(script).stderr == "penstock: fail: 0 reused, 2 run\n"
     assert "2 run, 1 of them with values saved earlier (Penstock cannot see" in desk.python(script).stderr
+
+
+@pytest.mark.parametrize(
+    ("link", "name"),
+    [("symlink(os.path.abspath('data'), target)", "/0.csv"), ("link('data/0.csv', target)", "")],
+    ids=["directory", "file"],
+)
+def test_an_input_that_is_linked_into_a_temporary_directory_counts(study, link, name):
+    script = f"""
+        import os, pathlib, tempfile
+
+        def work(i):
+            with tempfile.TemporaryDirectory() as directory:
+                target = directory + "/input"
+                os.{link}
+                return pathlib.Path(target + "{name}").read_text()
+    """
+    study.start(script, DATA)
+    study.write("data/0.csv", "7,8")
+    study.check(computed=3)
+
+
+def test_an_array_in_fortran_order_is_another_argument(study):
+    study.create("""
+        import numpy as np
+
+        with Pool() as pool:
+            print(pool.submit(np.ravel, np.array([[1, 2], [3, 4]], order="C"), "K").result())
+    """)
+    study.check(computed=1)
+    study.edit('"C"', '"F"')
+    study.check(computed=1)
+
+
+def test_the_file_behind_an_external_link_of_hdf5_counts(desk):
+    h5py = pytest.importorskip("h5py")
+    script = """
+        import h5py, penstock
+
+        with penstock.Executor.local("study") as executor:
+            print(executor.submit(lambda: h5py.File("all.h5")["x"][0]).result())
+    """
+    with h5py.File(desk.directory / "all.h5", "w") as file:
+        file["x"] = h5py.ExternalLink("part.h5", "x")
+    for value in (1, 2):
+        with h5py.File(desk.directory / "part.h5", "w") as file:
+            file["x"] = [value]
+        assert desk.python(script).stdout == f"{value}\n"
+
+
+def test_the_counts_name_the_table_to_which_reused_calls_do_not_append(desk):
+    script = """
+        import penstock
+
+        with penstock.Executor.local("study") as executor:
+            executor.submit(lambda: open("table.csv", "a").write("row")).result()
+    """
+    assert ["do not append to table.csv again" in desk.python(script).stderr for _ in range(2)] == [False, True]
