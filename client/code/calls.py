@@ -35,6 +35,7 @@ from ..connection.steps import Deadline, within
 from ..jobs.functions import VERSIONED_CALL, function_job, other_python, unpicklable
 from ..jobs.inputs import CLASSES, Inputs
 from ..jobs.spec import JobSpec, PackedJob
+from ..jobs.support import warn_once
 from ..large.parts import has_values
 from ..types.info import PoolOffer
 from .bundle import digest_of
@@ -116,6 +117,7 @@ class CallMaker:
         self._ask_s = self._variables_s = 0.0
         self._has_warned = False
         self.latest_roots: Mapping[object, Any] = {}  # the functions and classes that the latest call has sent
+        self._copies_generator = False  # whether the latest call has sent a copy of a random generator
         self._checked: object = None  # the roots of the latest MPI call, and the number of notebook cells before it
         self.state = StateSender(self._keep, self._wishes.sends_state, self._wishes.inherited)
         # The findings of the latest call, the time until which its header may be used again, and that header.
@@ -182,6 +184,11 @@ class CallMaker:
         if (mark := (roots.keys(), len(script_texts()))) != self._checked:
             check_mpi_call(roots.values(), self._wishes.sends_state and not spec.headers.get(AS_TASK))
             self._checked = mark
+        if self._copies_generator:
+            warn_once(
+                "all ranks get copies of one random generator in this MPI call, and draw the same numbers from it: "
+                "if they need their own, seed them inside the function"
+            )
         if self.state.digest:
             self.state.expect_ranks()
 
@@ -362,6 +369,7 @@ class CallMaker:
                 findings.modules |= other.modules
                 findings.has_code |= other.has_code
                 findings.has_cache |= other.has_cache
+                findings.copies_generator |= other.copies_generator
                 findings.roots |= () if is_of_map else other.roots
             roots = findings.roots
         # The calls of a `map` run the code from its start, so a moment without looking at the modules does no harm.
@@ -372,7 +380,7 @@ class CallMaker:
         classic = partial(function_job, function, args, kwargs, True, final, options.pickled_results)
         if self._program.is_refused or self._has_only_old_pools:
             return *classic(), header
-        self.latest_roots = findings.roots
+        self.latest_roots, self._copies_generator = findings.roots, findings.copies_generator
         if roots or not is_of_map:
             self.state.update(roots)
         if prepared is not None and prepared.used:

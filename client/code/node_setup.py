@@ -48,6 +48,7 @@ def warn_of_early_reads(setup: str) -> None:
     for text in script_texts():
         with suppress(SyntaxError, ValueError):  # A notebook's cell may have a mistake.
             reads = (it for it in top_level(ast.parse(text)) if isinstance(it, ast.Call | ast.Subscript))
+            reads = (it for it in reads if isinstance(it, ast.Call) or isinstance(it.ctx, ast.Load))
             for name in (found[1] for it in reads if (found := _READS.match(ast.unparse(it)))):
                 may_be_loaded = "module " in whole and name not in os.environ and not VOLATILE.match(name)
                 if may_be_loaded or re.search(rf"\b{name}=", whole):

@@ -36,7 +36,7 @@ from .imported import digest_of_imported, own_or_copy, version_of_part
 from .modules import attributes_of, codes_in
 from .reducers import Reduced
 from .rows import LARGE_BYTES
-from .state.contents import is_importable
+from .state.contents import has_chosen_seed, is_generator, is_importable
 from .statements import CACHE, has_identity, home_of
 from .surroundings import imports_of
 
@@ -78,6 +78,7 @@ class Findings:
         self.imports_tasks = False  # true if a copy of the globals of a task could not be pickled
         self.sends_mapped, self.writes_mapped = sends_mapped, writes_mapped
         self.has_code = False
+        self.copies_generator = False  # true if the call has a random generator, except an argument with a known seed
         self.has_cache = False  # true if the call uses a `functools.cache`, which pools before 0.4.0 cannot load
         self.modules: set[str] = set()
         self.main = vars(sys.modules["__main__"])
@@ -314,6 +315,8 @@ class _Pickler(reducers.Pickler):
             raise pickle.PicklingError(MISPLACED)
         elif kind is Future:
             raise pickle.PicklingError("a future of another kind of executor cannot be sent: pass its result")
+        elif is_generator(obj):
+            findings.copies_generator |= not (findings.is_of_arguments and has_chosen_seed(obj))
         elif kind.__name__ == "CPUDispatcher":  # Numba pickles the function itself.
             findings.roots[id(obj.py_func.__code__)] = obj.py_func
         if kind is FunctionType:

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from ...client.code.state.receiving import Comparison, Receiver, is_on_ranks, read_description
-from ...client.code.state.seeds import NEVER, Draws, seed_warning
+from ...client.code.state.seeds import NEVER, Draws, repetition_warning, seed_warning
 from ...client.code.unpickling import Fetch, Namespace
 from ...peers.errors import InvalidArgument, PermissionDenied
 from ...peers.headers import BUNDLE
@@ -57,7 +57,10 @@ class ProgramStates:
             self._receiver = self._receiver or Receiver(space, lambda name: self._fetch(name), directory)
             if "seeded" in described and (described["reuses"] or is_on_ranks()):
                 self._draws, self._seeded, self._watched_s = self._draws or Draws(), described["seeded"], {}
+                self._draws.begin()
             self._receiver.take(described)
+            if self._draws is not None:
+                self._draws.note_imports()
             while self._receiver.warnings:
                 self._note(running, self._receiver.warnings.pop(0))
             keep()
@@ -77,6 +80,8 @@ class ProgramStates:
             for package, when in found:
                 if self._seeded.get(package, NEVER) > when:
                     self._note(running, seed_warning(name, package))
+                elif when != NEVER and is_on_ranks():
+                    self._note(running, repetition_warning(f"the global generator of {package}"))
             return found
 
         return finish

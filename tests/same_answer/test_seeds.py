@@ -63,3 +63,34 @@ def test_a_seed_on_import_gets_a_warning_only_if_the_workers_do_not_repeat_it(de
     assert (done.stdout, warned(done)) == (control.stdout, [])
     assert warned(desk.python(script.format("outside"))) == ["outside"]
     assert warned(desk.python(script.format("numpy.random.seed(4) or settings.inside"))) == ["inside"]
+
+
+def test_mpi_calls_get_warnings_if_their_ranks_or_calls_may_draw_the_same_numbers(desk):
+    desk.write(
+        "noise.py",
+        """
+        import random
+
+        random.seed(1)
+        own = random.Random(2)
+        def with_own(): return own.random()
+        def with_global(): return random.random()
+    """,
+    )
+    done = desk.python("""
+        import os, sys, noise, numpy, penstock
+
+        with penstock.Executor.local(ranks=2) as executor:
+            for call in (
+                (len, [numpy.random.default_rng(1)]), (len, [numpy.random.default_rng()]),
+                (noise.with_own,), (noise.with_global,),
+            ):
+                executor.submit(*call).result()
+                print("next", file=sys.stderr)
+        rank = int(os.environ.get("PMI_RANK", 0))
+    """)
+    seeded, unseeded, own, shared, _ = done.stderr.split("next\n")
+    assert ("the script reads PMI_RANK" in seeded, "random" in seeded) == (True, False)
+    assert "all ranks get copies" in unseeded
+    assert "noise.own, so separate calls may draw the same" in own
+    assert "generator of random, so separate calls may draw the same" in shared

@@ -50,6 +50,12 @@ def is_generator(value: object) -> bool:
     return cls.__name__ in _GENERATORS and cls.__module__.partition(".")[0] in ("random", "numpy", "torch")
 
 
+def has_chosen_seed(generator: object) -> bool | None:
+    """Return whether a generator has its seed from the user, or None if it does not show that."""
+    entropy = getattr(getattr(getattr(generator, "bit_generator", None), "seed_seq", None), "entropy", None)
+    return None if entropy is None else not (type(entropy) is int and entropy >> 96)
+
+
 def holds_data(cls: type) -> bool:
     return cls.__module__.partition(".")[0] in _HOLDERS or is_own_module(cls.__module__)
 

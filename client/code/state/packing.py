@@ -20,7 +20,7 @@ from ..modules import attributes_of
 from ..pickling import Findings, Pickled, _Pickler, as_view, with_own_globals
 from ..reducers import Reduced
 from ..statements import CACHE
-from .contents import Contents, dispatch_table, is_generator, is_importable, is_own_module, key_by_name
+from .contents import Contents, dispatch_table, has_chosen_seed, is_generator, is_importable, is_own_module, key_by_name
 
 _STREAMS: Final = ("stdin", "stdout", "stderr")
 _LOCKS: Final[dict[type, Callable[[], object]]] = {
@@ -87,8 +87,7 @@ def _substitute(value: Any) -> bytes | None:
         reduced = resolve_name, (name,)
     elif is_generator(value):
         # Copies of a generator without a seed would repeat each other, unlike those that each worker creates.
-        entropy = getattr(getattr(getattr(value, "bit_generator", None), "seed_seq", None), "entropy", 0)
-        if type(entropy) is int and entropy >> 96:
+        if has_chosen_seed(value) is False:
             reduced = sys.modules["numpy.random"].default_rng, ()
         with suppress(Exception):  # `SystemRandom` has no state.
             return pickle.dumps(value if reduced is None else Reduced(*reduced))

@@ -14,7 +14,7 @@ import ast
 import os
 import re
 import sys
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from logging import Logger
 from types import FunctionType, ModuleType
@@ -35,13 +35,16 @@ from ..statements import (
     top_level,
     value_at,
 )
-from .contents import is_generator, is_importable, is_own_module
+from .contents import has_chosen_seed, is_generator, is_importable, is_own_module
 from .reach import Reach, uses_of
-from .seeds import LATER, seeds_of_program
+from .seeds import ON_IMPORT, digest_of_generators, may_seed_own_generators, repetition_warning, seeds_of_program
 
 _OF_TASKS = ("options",), ("submit",), ("submit_many",), ("enqueue",)  # These methods do not call their function.
 _DYNAMIC = re.compile(r"\b(setattr|vars|__dict__|exec)\b")  # With these, a script can change any global unseen.
 _SETS_VARIABLE = re.compile(r"^(?:os\.)?environ(?:\[|\.setdefault\()'(\w+)'")
+_READS_RANK = re.compile(
+    r"""[(\[]["']((?:PMIX?|OMPI_COMM_WORLD|MV2_COMM_WORLD)_\w*(?:RANK|SIZE)|SLURM_(?:PROC|LOCAL)ID)"""
+)
 _SETS_LOGGING = frozenset({"basicConfig", "addHandler", "setLevel", "dictConfig", "fileConfig"})
 _known: dict[object, _Derived] = {}
 
@@ -215,7 +218,7 @@ def _changed() -> set[Key]:
     return changed
 
 
-def check_mpi_call(roots: Iterable[Any], are_draws_watched: bool) -> None:
+def check_mpi_call(roots: Collection[Any], are_draws_watched: bool) -> None:
     """Raise InvalidArgument or warn if a call would see other values on its ranks than under `mpiexec`."""
     reach = Reach([it[:2] if type(it) is tuple else it for it in roots], (), is_rough=True)
     read: set[Key] = {("__main__", name) for name in reach.of_script}
@@ -245,6 +248,24 @@ def check_mpi_call(roots: Iterable[Any], are_draws_watched: bool) -> None:
             "the exit handlers of an MPI module get only a few seconds on its ranks, and run again in the script as "
             "rank 0 of 1: write the output at the end of the call instead"
         )
+    used = {str(it.__qualname__).partition(".")[0] for it in roots if isinstance(it, type | FunctionType)}
+    for name in _READS_RANK.findall("\n".join(_outside_calls(used))):
+        warn_once(f"the script reads {name}, but the ranks of a call do not run the script: read it inside the call")
+    _check_generators(reach, are_draws_watched)
+
+
+def _outside_calls(used: set[str]) -> Iterator[str]:
+    """Yield the statements of the script, except the definitions that a call uses."""
+    for text in filter(_READS_RANK.search, map(os.fsdecode, script_texts())):
+        with suppress(SyntaxError, ValueError):
+            yield from (ast.unparse(it) for it in ast.parse(text).body if getattr(it, "name", "") not in used)
+
+
+def _check_generators(reach: Reach, are_draws_watched: bool) -> None:
+    for key, contents in reach.values.items():
+        own = (it for it in contents.kept.values() if is_generator(it) and has_chosen_seed(it) is not False)
+        if digest_of_generators(own) and may_seed_own_generators(ON_IMPORT):
+            warn_once(repetition_warning(f"the random generator in {'.'.join(key)}"))
     may_draw = not are_draws_watched and reach.names & {"random", "torch"} and not reach.names & {"seed", "manual_seed"}
-    if (may_draw and LATER in seeds_of_program().values()) or any(is_generator(value_at(key)) for key in read):
+    if may_draw and seeds_of_program():
         warn_once("MPI ranks do not repeat how the script seeds its random numbers: seed them inside the function")

@@ -35,6 +35,13 @@ def seed_warning(name: str, package: str) -> str:
     )
 
 
+def repetition_warning(generator: str) -> str:
+    return (
+        f"each new group of MPI ranks starts with the same state of {generator}, so separate calls may draw the same "
+        "numbers: seed it inside the function, with an argument and the rank"
+    )
+
+
 def seeds_of_program() -> dict[str, int]:
     """Return when this program may have seeded each global generator, by package. Unseeded ones are left out."""
     found = {name: _when(_SEEDING) or LATER for name, it in _generators() if name != "random" and _is_seeded(name, it)}
@@ -42,8 +49,8 @@ def seeds_of_program() -> dict[str, int]:
     return found | ({"random": when} if (when := _when(rb"(?<!\.random\.)(?<!manual_)" + _SEEDING)) else {})
 
 
-def may_seed_own_generators() -> bool:
-    return _when(_OWN_SEEDING) == LATER
+def may_seed_own_generators(when: int = LATER) -> bool:
+    return _when(_OWN_SEEDING) >= when
 
 
 def digest_of_generators(objects: Iterable[Any]) -> bytes:
@@ -56,15 +63,16 @@ class Draws:
     """Observes the global generators of a worker. Create it before the user's modules are imported."""
 
     def __init__(self) -> None:
+        self._is_new = True  # true until the first call has finished
         self._before: dict[str, bytes] = {}
-        self._prepared: dict[str, bool] = {}  # whether each generator had a seed before the first call
+        self._prepared: dict[str, bool] = {}  # whether each generator has had a seed outside the calls
         # `random.seed` is a bound method, so only a class behind `Random` sees all its calls.
         members = {"__module__": "random", "__reduce__": lambda it: (random.Random, (), it.getstate())}
         vars(random)["_inst"].__class__ = type("Random", (random.Random, _NotingSeeds), members)
 
     def begin(self) -> None:
         for name, generator in _generators():
-            self._prepared.setdefault(name, _is_seeded(name, generator))
+            self._prepared[name] = self._prepared.get(name, False) or (self._is_new and _is_seeded(name, generator))
             self._before[name] = _state(generator)
             if name == "random":
                 generator.is_seeded = False
@@ -73,8 +81,13 @@ class Draws:
                     bits = generator._bit_generator
                     bits.__setstate__((bits.state, sys.modules["numpy.random"].SeedSequence(0)))
 
+    def note_imports(self) -> None:
+        """Count the seeds since `begin` as those of the modules that this worker has imported."""
+        self._prepared |= {name: True for name, generator in _generators() if _is_seeded(name, generator)}
+
     def unseeded(self) -> Iterator[tuple[str, int]]:
         """Yield each generator that was used but not seeded since `begin`, and when this worker has seeded it."""
+        self._is_new = False
         for name, generator in _generators():
             self._prepared.setdefault(name, is_seeded := _is_seeded(name, generator))
             if not is_seeded and _state(generator) != (self._before.get(name) or _first_state(name, generator)):
