@@ -157,8 +157,9 @@ def test_sentry_gets_exceptions_crashes_and_time_limits_and_the_log_level_hides_
         desk.environment["no_proxy"] = "127.0.0.1"
         command = [*PENSTOCK, "pool", "start", "--ranks=1", "--tasks=failing", "--log-level=warning"]
         desk.pools.append(subprocess.Popen(command, cwd=desk.directory, env=desk.environment, stderr=subprocess.PIPE))
-        hows = [{"how": how} for how in ("crash", "hang", "wrong")]
-        desk.client.submit_many(desk.queue, hows, max_failures=1, create=True).wait(90)
+        # On a busy machine, Sentry may need more than a second to describe an exception.
+        for how, limit in ("crash", 60), ("hang", 1), ("wrong", 60):
+            desk.client.submit_many(desk.queue, [{"how": how}], max_failures=1, time_limit=limit, create=True).wait(90)
         desk.pools[0].terminate()
         assert b"trying" not in desk.pools[0].communicate(timeout=60)[1]
         server.shutdown()
