@@ -12,9 +12,10 @@ import os
 import pickle
 import socket
 import weakref
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from contextvars import ContextVar
+from enum import Enum
 from importlib import import_module
 from importlib.machinery import ModuleSpec
 from itertools import islice
@@ -23,7 +24,7 @@ from typing import Any
 
 from ...peers.errors import InvalidArgument
 from ..jobs import namesakes
-from .statements import Key
+from .statements import CACHE, Key, has_identity
 
 SEARCHED_MAX = 100_000  # `replace_inside` gives up after searching this many objects
 
@@ -123,9 +124,9 @@ def set_function(function: FunctionType, state: tuple[Any, Any, Mapping[str, Any
     if script is not None:
         function.__globals__["__file__"] = script
     present = {name: keep(name, fingerprints[name], value) for name, value in used.items()}
-    kept = {
-        id(used[name]): value for name, value in present.items() if value is not used[name] and _has_identity(value)
-    }
+    # An initializer that assigns to a global leaves the other references to the old value as they are.
+    own_copies = (it for it in present.keys() - _current.get().initialized if type(present[it]) is type(used[it]))
+    kept = replacements_for((used[name], present[name]) for name in own_copies)
     if not kept:
         return
     # The worker has kept its own object for some globals, but default arguments and other globals may refer to the copy
@@ -148,6 +149,19 @@ def fill_function(function: FunctionType, state: tuple[Mapping[str, Any], list[A
 
 def _has_identity(value: object) -> bool:
     return type(value).__module__ != "builtins" or type(value) in (list, dict, set)
+
+
+def replacements_for(pairs: Iterable[tuple[Any, Any]]) -> dict[int, Any]:
+    """Return the argument of `replace_inside` for pairs of old and new objects.
+
+    Unrelated places share constants such as None, 5, a member of an enum or `numpy.sin`, so these are left out.
+    """
+    return {
+        id(old): new
+        for old, new in pairs
+        if old is not new and has_identity(old) and not issubclass(type(old), Enum)
+        if type(old) is CACHE or not (callable(old) and hasattr(old, "__name__"))
+    }
 
 
 def replace_inside(values: list[Any], replacements: Mapping[int, Any]) -> None:

@@ -506,3 +506,41 @@ def test_a_file_that_each_worker_would_empty_on_import_gets_a_warning(desk):
     desk.write("table.py", "FILE = open('rows.csv', 'w')\ndef add(): print(1, file=FILE, flush=True)")
     done = desk.python("import penstock, table\nwith penstock.Executor.local() as it: it.submit(table.add).result()")
     assert "opens table.FILE again" in done.stderr
+
+
+def test_what_an_initializer_assigns_to_a_global_does_not_replace_its_old_value_elsewhere(same):
+    same("""
+        import http, math
+
+        TABLE, SIZE, STATUS, METHOD, OPTIONS = None, 0, http.HTTPStatus.OK, math.sin, {}
+        OTHERS = [None, 0, http.HTTPStatus.OK, math.sin]
+
+        def prepare():
+            global TABLE, SIZE, STATUS, METHOD, OPTIONS
+            TABLE, SIZE, STATUS, METHOD, OPTIONS = [1], [2], http.HTTPStatus.GONE, [3], {"new": 4}
+
+        def work(i, damping=None, options=OPTIONS, *, start=0):
+            return TABLE, SIZE, STATUS, METHOD, OPTIONS, OTHERS, damping, options, start
+
+        if __name__ == "__main__":
+            with Pool(initializer=prepare) as pool:
+                print(list(pool.map(work, range(2))))
+    """)
+
+
+def test_a_new_setting_of_a_module_does_not_replace_equal_globals_of_the_script(same):
+    script = """
+        import numpy, settings
+
+        STEPS, OTHERS = 5, [None, "fast", numpy.sin]
+
+        def work():
+            return STEPS, OTHERS, settings.SIZE, settings.LIMIT, settings.MODE, settings.SHAPE
+
+        with Pool() as pool:
+            print(pool.submit(work).result())
+            settings.SIZE, settings.LIMIT, settings.MODE, settings.SHAPE = 7, [1], "slow", numpy.cos
+            print(pool.submit(work).result())
+    """
+    files = {"settings.py": "import numpy\nSIZE, LIMIT, MODE, SHAPE = 5, None, 'fast', numpy.sin"}
+    assert same.run("local", script, files).stdout == same.run("loop", script, files).stdout

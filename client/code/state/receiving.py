@@ -157,7 +157,7 @@ class Receiver:
             self._replaced = {}
             while self._waiting:
                 self._take_value(next(iter(self._waiting)))
-            aliases = {id(old): value_at(key) for key, old in self._replaced.items()}
+            aliases = unpickling.replacements_for((old, value_at(key)) for key, old in self._replaced.items())
             unpickling.replace_inside([vars(self._namespace.module)] if aliases else [], aliases)
             self._waiting = {key: it for key, it in values.items() if self._replaced.keys() & it.references}
         self._values |= values
@@ -316,7 +316,7 @@ class Receiver:
                 return
             if is_library and not is_assigned:  # The library's own code would still use its object in some places.
                 own, self._namespace.orphans[key] = self._namespace.orphans.get(key, own), copy
-                unpickling.replace_inside([vars(self._namespace.module)], {id(own): copy})
+                unpickling.replace_inside([vars(self._namespace.module)], unpickling.replacements_for([(own, copy)]))
                 return
             setattr(owner, key[-1], copy)
             if is_home:
