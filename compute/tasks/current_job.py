@@ -45,7 +45,7 @@ from ...peers.units import Duration
 from ..process.threads import computing_with
 from .ending import Killed, pool_stop
 from .job_metadata import JobMetadata, needs_of
-from .progress import LINE_MAX, clean
+from .progress import LINE_MAX, clean, shortened
 from .saved_values import JobOrigin, SavedValues, check_loop, check_name
 
 if TYPE_CHECKING:
@@ -478,11 +478,11 @@ class Running:
         if self._unfinished is None:
             self._unfinished = {}
         *lines, rest = (self._unfinished.get(is_stderr, "") + text).split("\n")
-        self._unfinished[is_stderr] = rest[rest.rfind("\r", 0, -1) + 1 :][:LINE_MAX]
+        self._unfinished[is_stderr] = rest[rest.rfind("\r", 0, -1) + 1 :][: LINE_MAX + 1]
         if lines:
             task = self.headers.get(TASK)
             prefix = STDERR if is_stderr and pool_option(task) and without_suffix(task) != BUNDLED else ""
-            self.log([prefix + line.rstrip("\r").rpartition("\r")[2] for line in lines])
+            self.log([shortened(prefix + line.rstrip("\r").rpartition("\r")[2]) for line in lines])
 
     def jobs(self, count: int | None = None) -> list[CurrentJob]:
         """Return the jobs of this call, or the first `count` of them."""

@@ -61,3 +61,9 @@ class JobReport:
 def clean(text: str, size_max: int) -> str:
     """Return `text` cut to `size_max` characters, replacing characters that UTF-8 cannot encode."""
     return text[:size_max].encode(errors="replace").decode()
+
+
+def shortened(line: str) -> str:
+    """Return a printed line as it fits into a job's log."""
+    ending = " ... the rest of this line is in the pool's log"
+    return line if len(line) <= LINE_MAX else line[: LINE_MAX - len(ending)] + ending
