@@ -43,10 +43,16 @@ def digest_of_setup(setup: str) -> str:
 
 
 def warn_of_early_reads(setup: str) -> None:
-    """Warn about each variable that `setup` may set, but that the script reads itself."""
+    """Warn about each variable that `setup` may set, but that the script reads or sets itself."""
     whole = "\n".join(_with_sourced(setup, dict(os.environ), set()))
     for text in script_texts():
         with suppress(SyntaxError, ValueError):  # A notebook's cell may have a mistake.
+            stores = (it for it in ast.walk(ast.parse(text)) if isinstance(getattr(it, "ctx", None), ast.Store))
+            for name in (found[1] for it in stores if (found := _READS.match(ast.unparse(it)))):
+                if name not in _EXTENDED.findall(whole) and re.search(rf"\b{name}=", whole):
+                    warn_once(
+                        f"both the script and `setup` set {name}: calls get the script's value only once it changes"
+                    )
             reads = (it for it in top_level(ast.parse(text)) if isinstance(it, ast.Call | ast.Subscript))
             reads = (it for it in reads if isinstance(it, ast.Call) or isinstance(it.ctx, ast.Load))
             for name in (found[1] for it in reads if (found := _READS.match(ast.unparse(it)))):

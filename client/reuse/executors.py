@@ -107,9 +107,7 @@ class Reuser:
         if self._study is not None:  # The workers compare the files too, because this program may be killed.
             spec = spec.with_headers({STUDY: self._study.list_stamps(stamps.values()) if stamps else ""})
         spec = spec.with_headers({RECORDED: record_key(prefix, version, bool(self._files))})
-        stored.viewpoint = Viewpoint(
-            name, self._maker._program._directory, self._calls.is_local, self._calls.setup, tally.unwatched.add
-        )
+        stored.viewpoint = self._viewpoint(name, tally)
         for call in calls:
             args, kwargs, inputs = link(*call)
             try:
@@ -132,6 +130,10 @@ class Reuser:
             yield Planned(id, partial(make, args, kwargs, inputs), is_fixed, "", earlier_id)
             if not is_fixed:
                 fingerprint.forget_arguments()
+
+    def _viewpoint(self, name: str, tally: Tally) -> Viewpoint:
+        calls, directory = self._calls, self._maker._program._directory
+        return Viewpoint(name, directory, calls.is_local, calls.setup, tally.unwatched.add, self._maker.state.variables)
 
     def _warn_of_chdir(self) -> None:
         if self._calls.is_local and os.getcwd() != (directory := self._maker._program._directory):

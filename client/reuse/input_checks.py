@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import socket
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import Future
 from functools import cache, cached_property
 from typing import Any, Final, NamedTuple
@@ -31,6 +31,7 @@ class Viewpoint(NamedTuple):
     is_local: bool = False
     setup: str = ""
     unwatched: Callable[[str], object] = str
+    overridden: Collection[str] = ()  # the variables that the program has changed since it started its pool
 
 
 class Verdict(NamedTuple):
@@ -155,6 +156,8 @@ class InputCheck:
     def _compare(self, kind: int, name: str, state: State) -> bool:
         if kind == VARIABLE and name == SETUP and self._view.setup:
             return digest_of_variable(name, self._view.setup) == state[1]
+        if kind == VARIABLE and name.startswith(inputs.FROM_SETUP):
+            return name.removeprefix(inputs.FROM_SETUP) not in self._view.overridden
         if kind == VARIABLE and name.startswith(inputs.IN_PATH):
             return inputs.digest_of_program(name.removeprefix(inputs.IN_PATH), None) == state[1]
         if kind == VARIABLE and name.startswith(inputs.IN_LIBRARY_PATH):

@@ -34,6 +34,7 @@ IN_PATH: Final = "PATH, at the program "  # With this prefix, a VARIABLE stands 
 IN_LIBRARY_PATH: Final = "LD_LIBRARY_PATH, at the library "
 UNWATCHED: Final = "whatever is used by "  # With this prefix, a VARIABLE stands for code that no hook sees into.
 APPENDED: Final = "the end of "  # The name of a file to which the call has appended follows this prefix.
+FROM_SETUP: Final = "of `setup`, "  # The name of a variable follows, which the program may override.
 DRAWN: Final = "the random numbers of "  # A package and a constant of `state.seeds` follow this prefix.
 IN_SUBPROCESS, IN_COMPILED = f"{UNWATCHED}its subprocesses", f"{UNWATCHED}its compiled code"
 

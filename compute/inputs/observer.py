@@ -19,6 +19,7 @@ from ...client.code.modules import attributes_of, codes_in
 from ...client.code.variables import (
     LIBRARY_PATH,
     LIBRARY_PATH_BEFORE,
+    MISSING,
     OF_SETUP,
     PATH_BEFORE,
     SETUP,
@@ -27,6 +28,7 @@ from ...client.code.variables import (
     digest_of_variable,
 )
 from ...client.reuse.inputs import (
+    FROM_SETUP,
     IN_LIBRARY_PATH,
     IN_PATH,
     IN_SUBPROCESS,
@@ -272,6 +274,7 @@ class Observer:
         for each in [SETUP, *counted] if counted else ():
             digest = digest_of_variable(each, self._original(each))
             if digest.hex() in (self._original(OF_SETUP) or ""):
+                found[VARIABLE, FROM_SETUP + each] = None, MISSING
                 continue
             if each.startswith(IN_PATH):
                 path = self._original(PATH_BEFORE) or self._original("PATH")

@@ -137,3 +137,18 @@ def test_a_copy_of_a_project_checks_its_own_setup_files(desk, path):
     assert "1 reused" in run("copy").stderr
     desk.write("copy/site/mesh.sh", "export MESH=b")
     assert run("copy").stdout == "b\n"
+
+
+def test_a_variable_that_the_script_changes_overrides_the_setup_and_a_cut_line_says_so(desk, path):
+    script = """
+        import os, penstock
+
+        with penstock.Executor.cluster("study", cpus=1, setup="TOL=9", manager="pbs", address="127.0.0.1") as executor:
+            for os.environ["TOL"] in "2123":
+                print(executor.submit(lambda: os.environ["TOL"]).result(100))
+            executor.submit(print, *range(3_000)).result(100)
+    """
+    done = desk.python(script, PATH=path, TOL="2")
+    assert done.stdout.startswith("9\n1\n2\n3\n0 1 2")
+    assert done.stdout.endswith("the rest of this line is in the pool's log\n")
+    assert "both the script and `setup` set TOL" in done.stderr

@@ -64,6 +64,8 @@ class StateSender:
         self.modules: list[str] = []
         self.has_code = False  # true if the description has bytecode
         self.reuses = False  # true if the results of the calls may be reused
+        # The variables that the program has ever changed. They stay here, because a node may start with other values.
+        self.variables: set[str] = set()
         self._has_mpi_calls = False
         self._store, self._is_sent, self._inherited = store, is_sent, inherited
         self._roots: dict[object, Any] = {}
@@ -260,9 +262,8 @@ class StateSender:
             described["around_ranks"] = surroundings_of_ranks()
         if self._inherited is not None:
             now, before = dict(os.environ), self._inherited
-            described["variables"] = {
-                it: now.get(it) for it in sorted({*now, *before}) if now.get(it) != before.get(it)
-            }
+            self.variables.update(it for it in {*now, *before} if now.get(it) != before.get(it))
+            described["variables"] = {it: now.get(it) for it in sorted(self.variables)}
             described["seeds"] = self._described.get("seeds") or _global_seeds(seeded)
             if (process := sys.modules.get("multiprocessing.process")) is not None:
                 described["authkey"] = bytes(process.current_process().authkey)
