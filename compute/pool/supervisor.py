@@ -221,12 +221,13 @@ class Supervisor:
             last = traceback.extract_tb(error.__traceback__)[-1]
             self._error = f"it cannot start: {type(error).__name__}: {error} ({last.filename}, line {last.lineno})"
         finally:
-            # The parent of a private pool kills what is left. That is faster, and the exit handlers of the user's
-            # modules do not run again in each worker.
+            # The parent of a private pool kills what is left, which is faster.
             if not (self._plan.config.is_private and self._stops):
                 self._close()
-            elif self._worlds is not None and not self._dispatcher.running:
-                self._worlds.close(at_once=False)  # MPI ranks do run their exit handlers, as under mpiexec.
+            elif not self._dispatcher.running:
+                self._workers.close(self._scheduler.is_free, self._output.copy)
+                if self._worlds is not None:
+                    self._worlds.close(at_once=False)  # MPI ranks run all their exit handlers, as under mpiexec.
                 self._output.close()
         return self._error
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import atexit
+import ctypes
 import logging
 import os
 import threading
@@ -10,6 +11,7 @@ from typing import NoReturn
 
 from ..process.printing import flush_output
 from ..process.runners import runners
+from ..process.worker_exit import PRIVATE_END_S, own_handlers
 from ..protocol.pool_settings import END_S, PoolSettings
 from ..tasks.failure_log import FailureLog
 from ..tasks.hooks import Hooks
@@ -49,12 +51,13 @@ def stop_calling(calling: Calling) -> None:
 
 def exit_worker(calling: Calling, status: int) -> NoReturn:
     """Finish the hooks, run the `atexit` handlers (which flush the logs), and exit, all within END_S."""
+    end_s = PRIVATE_END_S if own_handlers.is_watching and not status else END_S
 
     def give_up() -> None:
-        os.write(2, f"a worker process did not finish its hooks and exit handlers within {END_S:g} s\n".encode())
+        os.write(2, f"a worker process did not finish its hooks and exit handlers within {end_s:g} s\n".encode())
         os._exit(status)
 
-    timer = threading.Timer(END_S, give_up)
+    timer = threading.Timer(end_s, give_up)
     timer.daemon = True
     timer.start()
     try:
@@ -62,7 +65,11 @@ def exit_worker(calling: Calling, status: int) -> NoReturn:
         stop_calling(calling)
         if calling.origin.tracing is not None:
             calling.origin.tracing.flush()
-        atexit._run_exitfuncs()  # `sys.exit` would first wait for all threads that tasks have started.
+        if own_handlers.is_watching and not status:
+            own_handlers.run()
+        else:
+            atexit._run_exitfuncs()  # `sys.exit` would first wait for all threads that tasks have started.
+        ctypes.CDLL(None).fflush(None)  # `os._exit` discards what C code has buffered.
     finally:
         flush_output()
         os._exit(status)

@@ -41,6 +41,7 @@ from ..process.printing import flush_output
 from ..process.process_state import ProcessState
 from ..process.runners import runners
 from ..process.startup import prepare_process
+from ..process.worker_exit import own_handlers
 from ..protocol.cancel_flags import CancelFlags
 from ..protocol.frames import Frame, Jobs, Kind, read, write
 from ..protocol.pool_settings import PoolSettings
@@ -195,6 +196,8 @@ class WorkerProcess(TaskCaller):
         try:
             with running, OnlyParent():
                 prepared = self._bundles.prepare(task, reference, running, self._state.keep)
+            if programs.entered is not None and programs.entered.bundle.is_local:
+                own_handlers.watch()
             return self._bundles.keep(task, headers.get(TARGET), prepared, self.calling, self._state)
         except Killed:
             raise

@@ -544,3 +544,22 @@ def test_a_new_setting_of_a_module_does_not_replace_equal_globals_of_the_script(
     """
     files = {"settings.py": "import numpy\nSIZE, LIMIT, MODE, SHAPE = 5, None, 'fast', numpy.sin"}
     assert same.run("local", script, files).stdout == same.run("loop", script, files).stdout
+
+
+def test_workers_run_their_own_exit_handlers_but_not_those_of_imported_modules(desk):
+    desk.write("summary.py", "import atexit\natexit.register(print, 'summary')\ndef work(): pass")
+    done = desk.python("""
+        import atexit, ctypes, multiprocessing.util, pathlib, penstock, summary
+
+        def prepare():
+            first, second, libc = open("first", "w"), open("second", "w"), ctypes.CDLL(None)
+            libc.fopen.restype = ctypes.c_void_p
+            first.write("a"), second.write("b"), libc.fputs(b"c", ctypes.c_void_p(libc.fopen(b"third", b"w")))
+            multiprocessing.util.Finalize(None, first.close, exitpriority=1)
+            atexit.register(second.close)
+
+        with penstock.Executor.local(max_workers=1, initializer=prepare) as executor:
+            executor.submit(summary.work).result()
+        print(*(pathlib.Path(name).read_text() for name in ("first", "second", "third")))
+    """)
+    assert done.stdout == "a b c\nsummary\n"
