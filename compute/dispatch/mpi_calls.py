@@ -236,6 +236,9 @@ class MpiStrategy(DispatchStrategy):
     def _checked(self, call: MpiCall, frame: Frame) -> None:
         """Record what a call has left behind. The log explains once why a task's jobs start slowly."""
         call.leftovers = Leftovers(frame.size)
+        if call.leftovers is Leftovers.OLD_INPUTS:
+            self._calls.remove(call)
+            self.broken_off(call, None, "a file that they had read has changed", False)
         if call.leftovers and call.leftovers.text:
             what = self._jobs.in_flight.group(frame.batch).task, call.leftovers.text
             if what not in self._told:

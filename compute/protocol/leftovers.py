@@ -17,6 +17,7 @@ class Leftovers(IntFlag):
     LAST_CALL = auto()  # The world has reached `jobs_per_process`.
     # A call on all ranks of a shared world has used COMM_WORLD, and may have remembered its rank or size.
     WORLD_SIZE = auto()
+    OLD_INPUTS = auto()  # The call was not started, because a rank may hold the old contents of a file.
 
     @property
     def ends_world(self) -> bool:

@@ -60,6 +60,8 @@ class CollectiveMember:
         meter.start()
         began = time.perf_counter()
         comm, carrier = self._world.join(tuple(members))
+        if self._world.refuses(frame):
+            return
         self._link.running = frame.chunk, self._world.begin()
         results: list[bytes | None] = [None]
         faults: list[Fault] = []

@@ -62,7 +62,7 @@ class BatchMember:
         ranks, shares = unpack(frame.payload)
         comm, carrier = self._world.join(tuple(ranks))
         share = _scatter(carrier, shares if self._link.claim(frame.chunk) else [])
-        if share is None:
+        if share is None or self._world.refuses(frame):
             return
         places = share_of(frame.first, frame.size, carrier.Get_rank(), len(ranks))
         meter.start()

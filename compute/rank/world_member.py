@@ -25,6 +25,7 @@ from ..protocol.pool_settings import PoolSettings
 from ..protocol.shares import CommUse
 from ..tasks.current_job import Running
 from ..tasks.job_metadata import JobMetadata
+from ..tasks.recorded_calls import holds_old_inputs, is_recording
 from ..tasks.task import Task
 from .counted_calls import CountedCalls, replace_attribute
 from .leftover_check import CommunicatorSupply, CompiledCode, MpiSettings, Windows, has_unread_messages
@@ -37,7 +38,7 @@ _MODULUS = 1 << 63
 
 
 class WorldMember:
-    """This rank's view of its world. For each call, all its ranks call `join`, `begin` and `end`.
+    """This rank's view of its world. For each call, all its ranks call `join`, `refuses`, `begin` and `end`.
 
     Once `is_spent` is true, the rank must not run another call.
     """
@@ -49,6 +50,7 @@ class WorldMember:
         self._mpi, self._link = mpi, link
         self._calls_left = settings.jobs_per_process or math.inf
         self._settings, self._program, self._windows = MpiSettings(mpi), ProgramEnd(), Windows(mpi)
+        self._has_recorded = False  # Whether any rank of the latest call records inputs for reuse.
         self._before: list[Any] = []
         self._private = mpi.COMM_WORLD.Dup()
         self._comm, self._carrier = _prepared(mpi.COMM_WORLD), self._private
@@ -99,6 +101,14 @@ class WorldMember:
         self._comm, self._carrier = self._communicators[members]
         return self._comm, self._carrier
 
+    def refuses(self, frame: Frame) -> bool:
+        """Return whether this call needs new processes, because a file that a rank may have cached has changed."""
+        if (self._has_recorded or self._guard is not None) and any(exchange(self._carrier, holds_old_inputs())[0]):
+            self.is_spent = True
+            if self._carrier.Get_rank() == 0:
+                self._report(frame, Leftovers.OLD_INPUTS)
+        return self.is_spent
+
     def begin(self) -> CommUse:
         self._calls_left -= 1
         self._before = self._settings.read(self._comm)
@@ -116,8 +126,9 @@ class WorldMember:
             self._link.send(reply)
             return [[number] for number in numbers]
         self._link.send(reply)
-        own = self._own_leftovers(), self._counts.balance % _MODULUS, has_failed
-        flags, balances, failures, *others = exchange(self._carrier, *own, *numbers)
+        own = self._own_leftovers(), self._counts.balance % _MODULUS, has_failed, is_recording()
+        flags, balances, failures, recording, *others = exchange(self._carrier, *own, *numbers)
+        self._has_recorded = any(recording)
         found = Leftovers(reduce(or_, flags))
         if sum(balances) % _MODULUS:
             found |= Leftovers.MESSAGES

@@ -43,6 +43,10 @@ def start_recorder(pool_directory: str) -> Recorder:
         return _recorders[0]
 
 
+def is_recording() -> bool:
+    return bool(_recorders)
+
+
 def holds_old_inputs() -> bool:
     """Return whether this process must be replaced, because a file whose contents it may have kept has changed."""
     return bool(_recorders) and _recorders[0].is_stale()

@@ -451,3 +451,43 @@ def test_the_exit_of_a_subprocess_does_not_interrupt_compiled_code(desk):
         with penstock.Executor.local() as executor:
             assert [it.submit(pause).result() for it in (executor, executor.options(ranks=1))] == [pause()] * 2
     """)
+
+
+def test_ranks_that_have_cached_a_file_are_replaced_when_it_changes(desk):
+    done = desk.python("""
+        import functools, pathlib, penstock
+
+        @functools.cache
+        def mesh(): return int(open("mesh.txt").read())
+
+        def scale(x):
+            from mpi4py.MPI import COMM_WORLD
+            return COMM_WORLD.allreduce(x * mesh() if COMM_WORLD.rank else 0)
+
+        @penstock.task(queue="meshes", ranks=2, batch=True)
+        def scale_all(comm, jobs): return [job["x"] * mesh() for job in jobs]
+
+        with penstock.Executor.local("study", max_workers=2) as executor:
+            for value in "12":
+                pathlib.Path("mesh.txt").write_text(value)
+                print(*executor.options(ranks=2).map(scale, [1, 2]))
+            for value in "34":
+                pathlib.Path("mesh.txt").write_text(value)
+                print(*(it.result() for it in [executor.submit(scale_all, x=x) for x in (1, 2)]))
+    """)
+    assert done.stdout == "1 2\n2 4\n3 6\n4 8\n"
+
+
+def test_an_initializer_can_store_the_rank_in_a_global(desk):
+    done = desk.python("""
+        import penstock
+        from mpi4py import MPI
+
+        def prepare():
+            global rank
+            rank = MPI.COMM_WORLD.rank
+
+        with penstock.Executor.local(ranks=2, initializer=prepare) as executor:
+            print(executor.submit(lambda: MPI.COMM_WORLD.gather(rank)).result())
+    """)
+    assert done.stdout == "[0, 1]\n"

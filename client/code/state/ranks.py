@@ -24,6 +24,7 @@ from ....peers.errors import InvalidArgument
 from ...jobs.support import warn_once
 from ..modules import imports_in, loaded_modules, reachable, sources_of
 from ..statements import (
+    MISSING,
     Key,
     assigned_keys,
     called_keys,
@@ -223,7 +224,8 @@ def check_mpi_call(roots: Collection[Any], are_draws_watched: bool) -> None:
     reach = Reach([it[:2] if type(it) is tuple else it for it in roots], (), is_rough=True)
     read: set[Key] = {("__main__", name) for name in reach.of_script}
     for key in sorted(filter(is_of_rank, read | {(*key, name) for key in read for name in reach.names})):
-        if not _is_communicator(value_at(key)):
+        # A global that has no value yet is set by the initializer or the call, which do run on each rank.
+        if (value := value_at(key)) is not MISSING and not _is_communicator(value):
             raise InvalidArgument(
                 f"the script computes {'.'.join(key[1:])} with MPI, but the ranks of a call do not run the script",
                 "compute it inside the function, as in `rank = MPI.COMM_WORLD.rank`, or move both into a module",
