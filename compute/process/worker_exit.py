@@ -7,13 +7,18 @@ the program's output. So a worker runs only what the initializer and the calls h
 from __future__ import annotations
 
 import atexit
+import gc
+import io
+import os
 import sys
 import traceback
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
 from ...client.code.modules import is_own
+from ...peers.system import system
 
 PRIVATE_END_S: Final = 3.0  # The parent of a private pool kills its processes soon after this time.
 
@@ -41,6 +46,23 @@ class OwnHandlers:
 
 
 own_handlers: Final = OwnHandlers()
+
+
+def close_files() -> None:
+    """Close the files that are open for writing, as the end of Python would. Errors are printed."""
+    if not any(os.path.isfile(it) for it in system.descriptors() if it > 2):
+        return
+    objects, hdf5 = gc.get_objects(), getattr(sys.modules.get("h5py"), "File", None)
+    kinds = {kind for kind in {*map(type, objects)} if kind is hdf5 or issubclass(kind, io.IOBase)} - {io.FileIO}
+    # A wrapper must be closed before the file to which it writes.
+    order: dict[type, int] = {io.TextIOWrapper: 0, io.BufferedWriter: 2, io.BufferedRandom: 2}
+    for file in sorted((it for it in objects if type(it) in kinds), key=lambda it: order.get(type(it), 1)):
+        try:
+            with suppress(AttributeError, ValueError):  # The file is closed or detached, or has no descriptor.
+                if type(file) is hdf5 or (file.writable() and file.fileno() > 2 and os.path.isfile(file.fileno())):
+                    file.close()
+        except Exception as error:  # A subclass can raise anything.
+            os.write(2, f"penstock: a worker could not close a file: {error!r}\n".encode())
 
 
 def _register(function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:

@@ -11,7 +11,7 @@ from typing import NoReturn
 
 from ..process.printing import flush_output
 from ..process.runners import runners
-from ..process.worker_exit import PRIVATE_END_S, own_handlers
+from ..process.worker_exit import PRIVATE_END_S, close_files, own_handlers
 from ..protocol.pool_settings import END_S, PoolSettings
 from ..tasks.failure_log import FailureLog
 from ..tasks.hooks import Hooks
@@ -69,6 +69,8 @@ def exit_worker(calling: Calling, status: int) -> NoReturn:
             own_handlers.run()
         else:
             atexit._run_exitfuncs()  # `sys.exit` would first wait for all threads that tasks have started.
+        if own_handlers.is_watching:
+            close_files()
         ctypes.CDLL(None).fflush(None)  # `os._exit` discards what C code has buffered.
     finally:
         flush_output()

@@ -563,3 +563,20 @@ def test_workers_run_their_own_exit_handlers_but_not_those_of_imported_modules(d
         print(*(pathlib.Path(name).read_text() for name in ("first", "second", "third")))
     """)
     assert done.stdout == "a b c\nsummary\n"
+
+
+def test_the_files_that_an_initializer_leaves_open_are_complete_after_the_shutdown(desk):
+    pytest.importorskip("h5py")
+    done = desk.python("""
+        import gzip, h5py, penstock
+
+        def prepare():
+            global plain, packed, arrays
+            plain, packed, arrays = open("rows", "w"), gzip.open("rows.gz", "wt"), h5py.File("rows.h5", "w")
+            plain.write("a"), packed.write("b"), arrays.create_dataset("x", data=[1])
+
+        with penstock.Executor.local(max_workers=1, initializer=prepare) as executor:
+            executor.submit(int).result()
+        print(open("rows").read(), gzip.open("rows.gz", "rt").read(), h5py.File("rows.h5")["x"][0])
+    """)
+    assert (done.stdout, done.stderr) == ("a b 1\n", "")
