@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import sys
+import threading
 from contextlib import suppress
+from contextvars import copy_context
 from functools import partial
 from hashlib import sha256
 from typing import Any, Final
@@ -12,9 +14,10 @@ from ...peers.errors import InvalidArgument
 from ...peers.values import pack
 
 PARTS_MAX: Final = 100
+QUIET_S: Final = 20.0  # A longer wait suggests that the call is under `if comm.rank == 0`.
 OF_SAVE: Final = (
     "the ranks pass different values to `save`, but only the first rank's is stored, and all ranks continue from it. "
-    "Save `comm.gather(state)`, and let each rank take its part of `saved`."
+    "Save `comm.gather(state)` on all ranks, and let each rank take its part of `saved`."
 )
 OF_STEP: Final = (
     "{} differs between the ranks, but it runs only on the first rank, and all ranks get that result. "
@@ -24,7 +27,16 @@ OF_STEP: Final = (
 
 def warn_if_different(comm: Any, step: str, value: Any) -> bool:
     """Compare a state, or the `partial` of a step, with the first rank's. All ranks must call this together."""
-    digests = comm.allgather([_digest(each) for each in (_given_to(value, comm) if step else _parts(value))])
+    parts = [_digest(each) for each in (_given_to(value, comm) if step else _parts(value))]
+    text = "penstock: the first rank is waiting for the others: all ranks must call `save` and `step` together\n"
+    timer = threading.Timer(QUIET_S, copy_context().run, (sys.stderr.write, text))
+    timer.daemon = True
+    if comm.Get_rank() == 0:
+        timer.start()
+    try:
+        digests = comm.allgather(parts)
+    finally:
+        timer.cancel()
     differ = any(own not in (None, first) for each in digests for own, first in zip(each, digests[0], strict=False))
     if differ and comm.Get_rank() == 0:
         sys.stderr.write(f"penstock: {OF_STEP.format(step) if step else OF_SAVE}\n")
