@@ -16,6 +16,7 @@ from typing import Any, Final
 from urllib.parse import unquote
 
 from ...client.code.modules import attributes_of, codes_in
+from ...client.code.state.receiving import is_on_ranks
 from ...client.code.variables import (
     LIBRARY_PATH,
     LIBRARY_PATH_BEFORE,
@@ -77,6 +78,8 @@ class Observer:
         self.resources: set[str] = set()  # the data files of libraries and of the system that have been opened
         self.opens = 0  # how many files the process has opened for reading
         self._footprints = footprints
+        # The program's values cover what a module reads on import, but only as the first MPI rank sees it.
+        self._origins = (Origin.CALL, Origin.KEPT, *[Origin.IMPORT] * is_on_ranks())
         self._set: dict[str, tuple[str | None, str | None]] = {}  # what calls have set variables to, and from
         self._copying: tuple[int, int] | None = None  # the frame and instruction that copy the whole environment
         self._variable = functools.partial(type(os.environ).__getitem__, os.environ)
@@ -105,9 +108,9 @@ class Observer:
 
     def _each(self, frame: FrameType, is_input: bool = True) -> Iterator[tuple[Footprint, bool]]:
         """Yield the footprints for an action of the code in `frame`, and whether later calls inherit the input."""
-        if (origin := origin_of(frame)) in (Origin.CALL, Origin.KEPT):
+        if (origin := origin_of(frame)) in self._origins:
             for footprint in self._footprints(is_input):
-                yield footprint, origin is Origin.KEPT
+                yield footprint, origin is not Origin.CALL
 
     def _audited(self, frame: FrameType, event: str, about: tuple[Any, ...]) -> None:
         if about and isinstance(about[0], int):

@@ -14,6 +14,7 @@ from dataclasses import replace
 from typing import Any
 
 from ...client.trace_choice import tracing_of_pool
+from ...peers.headers import RECORDED
 from ..process.job_meter import meter
 from ..process.mpi_files import unlink_names
 from ..process.open_files import close_foreign_pipes, socket_that_closes_first
@@ -27,6 +28,7 @@ from ..protocol.watcher_link import LinkSettings
 from ..tasks.current_job import Running
 from ..tasks.ending import Killed, pool_stop
 from ..tasks.programs import programs
+from ..tasks.recorded_calls import start_recorder
 from ..tasks.subprocesses import SubprocessWatch
 from ..tasks.task import Task
 from .bundled_jobs import BundledJobs
@@ -89,6 +91,8 @@ def _serve(mpi: Any, settings: PoolSettings, bundles: BundledJobs, link: Supervi
     state = ProcessState()
 
     def task_of(name: str, running: Running) -> Task[..., Any]:
+        if RECORDED in running.headers:  # The modules of the bundle may read files on import.
+            start_recorder(settings.folder)
         return bundles.of_rank(tasks[name], running, calling, state) if settings.is_for_bundle else tasks[name]
 
     collective = CollectiveMember(task_of, untraced, tracing, world, link)

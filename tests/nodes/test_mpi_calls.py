@@ -491,3 +491,59 @@ def test_an_initializer_can_store_the_rank_in_a_global(desk):
             print(executor.submit(lambda: MPI.COMM_WORLD.gather(rank)).result())
     """)
     assert done.stdout == "[0, 1]\n"
+
+
+def test_a_file_that_only_another_rank_reads_on_import_counts(desk):
+    desk.write("part0", "1")
+    desk.write(
+        "mesh.py",
+        """
+        import penstock
+        from mpi4py.MPI import COMM_WORLD
+
+        PART = int(open(f"part{COMM_WORLD.rank}").read())
+        def total(): return COMM_WORLD.allreduce(PART)
+
+        @penstock.task(queue="meshes", ranks=2, batch=True)
+        def totals(comm, jobs): return [total()] * len(jobs)
+    """,
+    )
+    script = """
+        import mesh, penstock
+
+        for study, function in ("call", mesh.total), ("batch", mesh.totals):
+            with penstock.Executor.local(study, ranks=2) as executor:
+                print(executor.submit(function).result())
+    """
+    for value in (2, 7, 7):
+        desk.write("part1", str(value))
+        assert (done := desk.python(script)).stdout == f"{1 + value}\n" * 2
+    assert done.stderr.count("1 reused") == 2
+
+
+def test_a_first_rank_that_saves_alone_says_what_it_is_waiting_for(desk):
+    done = desk.python("""
+        import os, sys, time, penstock
+
+        class Listener:
+            flush = sys.stderr.flush
+
+            def write(self, text):
+                if "all ranks must call `save`" in text:
+                    os.mkdir("told")
+
+        def solve():
+            from mpi4py.MPI import COMM_WORLD
+            from penstock.compute.tasks import rank_values
+
+            rank_values.QUIET_S, end = 0, time.monotonic() + 60
+            while COMM_WORLD.rank and not os.path.exists("told") and time.monotonic() < end:
+                time.sleep(0.02)
+            penstock.current_job().save(1)
+            return os.path.exists("told")
+
+        sys.stderr = Listener()
+        with penstock.Executor.local(ranks=2) as executor:
+            print(executor.submit(solve).result())
+    """)
+    assert done.stdout == "True\n"
