@@ -733,8 +733,11 @@ class Executor(futures.Executor):
                 function, prepare = task._local_call(function)
                 calls = starmap(prepare, calls)
             planned = self._reuser.plan(target, function, prepared, calls, is_lazy, tally)
+        had_reused = tally.reused
         with namesakes.using({} if reached is None else reached):  # `planned` is lazy, and computes fingerprints here.
             submit_planned(target, planned, tally, begun, None if task and task._reuse_ms else self._samples)
+        if tally.reused and not had_reused and (task is None or self._broker is not None):
+            self._call_maker().check_reused(spec, function)
         if reports:
             tally.report()
         return begun

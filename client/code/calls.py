@@ -180,6 +180,14 @@ class CallMaker:
                     same[3].args[SAVED_VALUES] = DISCARD
         return body, same[3]
 
+    def check_reused(self, spec: JobSpec, function: Any) -> None:
+        """Give the warnings about an MPI function whose calls are not sent, because their results are reused."""
+        if spec.uses_mpi and spec.options.get("ranks") != 1 and self._options.is_pickled:
+            with self._lock:
+                self._dump(function, findings := self._findings(), None)
+                self._copies_generator = findings.copies_generator
+                self._check_ranks(spec, findings.roots)
+
     def _check_ranks(self, spec: JobSpec, roots: Mapping[object, Any]) -> None:
         if (mark := (roots.keys(), len(script_texts()))) != self._checked:
             check_mpi_call(roots.values(), self._wishes.sends_state and not spec.headers.get(AS_TASK))

@@ -547,3 +547,16 @@ def test_a_first_rank_that_saves_alone_says_what_it_is_waiting_for(desk):
             print(executor.submit(solve).result())
     """)
     assert done.stdout == "True\n"
+
+
+def test_the_warnings_about_an_mpi_call_are_repeated_when_its_result_is_reused(desk):
+    script = """
+        import penstock
+        from mpi4py.MPI import COMM_WORLD
+
+        with penstock.Executor.local("study", ranks=2) as executor:
+            executor.submit(sum, range(COMM_WORLD.rank, 10, COMM_WORLD.size)).result()
+    """
+    for count in "0 reused", "1 reused":
+        printed = desk.python(script).stderr
+        assert (count in printed, printed.count("uses MPI as a single rank")) == (True, 1)
