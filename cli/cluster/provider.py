@@ -40,6 +40,7 @@ from ...client.code.cluster import Nodes
 from ...client.jobs.functions import FUNCTIONS_QUEUE
 from ...client.types.demand import KindDemand
 from ...client.types.info import PoolInfo
+from ...compute.process.worker_exit import UNFINISHED
 from ...peers.job_needs import Room
 from . import lead
 from .left_over import cancel, cancel_left_over, remember
@@ -68,7 +69,10 @@ def provide(run: Run, nodes: Nodes, endpoint: str, events: int) -> None:
                 news.turn()
                 time.sleep(FIRST_LOOK_S if isinstance(source, Allocations) and not source.alive else LOOK_S)
         finally:
+            tags = [each.tag for each in source.alive] if isinstance(source, Allocations) else [f"job-{run.job}"]
             source.stop(STOP_S)
+            if log := next((it for it in map(run.log_of, tags) if UNFINISHED in last_lines(it)), None):
+                news.note(f"{UNFINISHED} in time, so its output may be incomplete: see {log}")
 
 
 def _own_job(run: Run, client: Client) -> lead.Lead:

@@ -11,7 +11,7 @@ from typing import NoReturn
 
 from ..process.printing import flush_output
 from ..process.runners import runners
-from ..process.worker_exit import PRIVATE_END_S, close_files, own_handlers
+from ..process.worker_exit import PRIVATE_END_S, UNFINISHED, close_files, own_handlers
 from ..protocol.pool_settings import END_S, PoolSettings
 from ..tasks.failure_log import FailureLog
 from ..tasks.hooks import Hooks
@@ -54,7 +54,7 @@ def exit_worker(calling: Calling, status: int) -> NoReturn:
     end_s = PRIVATE_END_S if own_handlers.is_watching and not status else END_S
 
     def give_up() -> None:
-        os.write(2, f"a worker process did not finish its hooks and exit handlers within {end_s:g} s\n".encode())
+        os.write(2, f"{UNFINISHED} within {end_s:g} s\n".encode())
         os._exit(status)
 
     timer = threading.Timer(end_s, give_up)
