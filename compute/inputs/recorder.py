@@ -100,6 +100,7 @@ class Recorder:
         self._between: Footprint | None = None  # what start hooks and calls without reuse have used
         self._inherited: Inputs = {}
         self._held: Inputs = {}  # the files that arguments have named, and that may have stayed in memory
+        self._shared_outputs: list[str] = []  # the files that the initializer has opened for the calls to write to
         self._absolute: set[str] = set()
         self._fills, self._is_spoiled = 0, False
         self._compiled: Inputs = {}
@@ -137,6 +138,8 @@ class Recorder:
     def begin(self, recording: Recording, functions: Sequence[Any], arguments: Sequence[Any]) -> None:
         """Note the arguments of a call that is about to start, and its function together with the initializer."""
         if recording.footprint is not None:
+            outputs = (*recording.footprint.written, *recording.footprint.appended)
+            self._shared_outputs += _still_open(it for it in outputs if not it.endswith(".log")) if outputs else ()
             recording.footprint.kept.update(recording.footprint.inputs)
             self._inherit(recording.footprint)
             recording.footprint = None
@@ -335,7 +338,8 @@ class Recorder:
         older = [self._inherited, recording.earlier or {}, {key: self._held[key] for key in own if key in self._held}]
         if VERSIONED not in recording.key:
             older += [libraries_of(recording.modules, len(sys.modules)), self._compiled]
-        for path in sorted(filter(os.path.isfile, [*recording.footprint.appended]))[:1] if recording.footprint else ():
+        appended = [*self._shared_outputs, *(recording.footprint.appended if recording.footprint else ())]
+        for path in sorted(filter(os.path.isfile, appended))[:1]:
             found[VARIABLE, APPENDED + os.path.basename(path)] = None, MISSING
         if any(kind == READ and not name.endswith(".py") for kind, name in self._compiled):
             found[VARIABLE, IN_COMPILED] = None, MISSING

@@ -560,3 +560,15 @@ def test_the_warnings_about_an_mpi_call_are_repeated_when_its_result_is_reused(d
     for count in "0 reused", "1 reused":
         printed = desk.python(script).stderr
         assert (count in printed, printed.count("uses MPI as a single rank")) == (True, 1)
+
+
+def test_a_value_from_a_module_that_reads_the_rank_from_a_variable_gets_a_warning(desk):
+    desk.write("parts.py", "import os\nPART = int(os.environ.get('PMI_RANK', 0))")
+    done = desk.python("""
+        import penstock
+        from parts import PART
+
+        with penstock.Executor.local(ranks=2) as executor:
+            executor.submit(lambda: PART).result()
+    """)
+    assert "if it depends on PMI_RANK, write parts.PART" in done.stderr

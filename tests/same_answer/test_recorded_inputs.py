@@ -598,3 +598,17 @@ def test_the_counts_name_the_table_to_which_reused_calls_do_not_append(desk):
             executor.submit(lambda: open("table.csv", "a").write("row")).result()
     """
     assert ["do not append to table.csv again" in desk.python(script).stderr for _ in range(2)] == [False, True]
+
+
+def test_the_counts_name_an_output_that_the_initializer_opens(desk):
+    script = """
+        import penstock
+
+        def prepare():
+            global table
+            table = open("table.csv", "w")
+
+        with penstock.Executor.local("study", initializer=prepare) as executor:
+            executor.submit(lambda: table.write("row")).result()
+    """
+    assert ["do not append to table.csv again" in desk.python(script).stderr for _ in range(2)] == [False, True]

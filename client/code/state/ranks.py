@@ -253,6 +253,11 @@ def check_mpi_call(roots: Collection[Any], are_draws_watched: bool) -> None:
     used = {str(it.__qualname__).partition(".")[0] for it in roots if isinstance(it, type | FunctionType)}
     for name in _READS_RANK.findall("\n".join(_outside_calls(used))):
         warn_once(f"the script reads {name}, but the ranks of a call do not run the script: read it inside the call")
+    for module, source in sources_of({it: sys.modules[it] for it in filter(is_importable, loaded_modules())}).items():
+        if found := _READS_RANK.search(os.fsdecode(source.text)):
+            for name in sorted(it for it in reach.of_script if not callable(value_at(("__main__", it)))):
+                if (value := value_at((module, name))) is not MISSING and not isinstance(value, ModuleType):
+                    warn_once(f"all ranks get the script's {name}: if it depends on {found[1]}, write {module}.{name}")
     _check_generators(reach, are_draws_watched)
 
 
