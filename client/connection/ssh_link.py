@@ -162,6 +162,7 @@ class SshLink:
         self._logins, self._pause_s = logins, pause_s
         self._address = read_ssh(endpoint)
         self._is_taken = False
+        self._is_broken = False  # whether the output of ssh has ended
         self._ends = threading.Event()
         self._lock = threading.Lock()  # guards `_process` and `_socket` against a concurrent call of `end`
         self._process: subprocess.Popen[bytes] | None = None
@@ -329,6 +330,7 @@ class SshLink:
                 if len(self.greeting) < GREETING_BYTES:
                     self.greeting += data[:GREETING_BYTES]
                 local.sendall(data)
+            self._is_broken = True
         return True
 
     def _send(self, local: socket.socket, near: IO[bytes]) -> None:
@@ -336,7 +338,8 @@ class SshLink:
         with suppress(OSError), near:
             while data := local.recv(CHUNK_BYTES):
                 write_all(near.fileno(), data)
-            if self._ends.is_set():
+            # A broken connection may still deliver a farewell, which would cost the client its leases.
+            if self._ends.is_set() and not self._is_broken:
                 write_all(near.fileno(), FAREWELL)
 
     def _use(self, used: socket.socket | None) -> None:

@@ -11,6 +11,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from kit.command_line import run_command
@@ -116,6 +117,32 @@ def test_who_comes_back_late_still_has_what_it_has_leased(address: str, home: Ho
         home.break_connection()
         message.ack().wait()
         assert client.describe(queue).done == 1
+
+
+def test_the_client_says_no_farewell_on_a_broken_connection(address, home, queue, monkeypatch):
+    """Only the direction from the broker breaks, and the sender wakes after the session has dropped the link."""
+    send, write, written = ssh_link.SshLink._send, ssh_link.write_all, []
+    monkeypatch.setattr(ssh_link, "write_all", lambda fd, data: (written.append(data), write(fd, data)))
+
+    def send_late(link, local, near):
+        def receive(size):
+            if not (data := local.recv(size)):
+                link._ends.wait(20)
+            return data
+
+        send(link, SimpleNamespace(recv=receive), near)
+
+    monkeypatch.setattr(ssh_link.SshLink, "_send", send_late)
+    with penstock.connect(address) as client, client.consumer(queue) as consumer:
+        client.producer(queue).send(b"x").wait()
+        message = consumer.receive(20)
+        (home.folder / "is_slow").touch()
+        home.break_connection()
+        assert client.describe(queue).done == 0
+        assert ssh_link.FAREWELL not in written
+        message.ack().wait()
+        assert client.describe(queue).done == 1
+    wait_until(lambda: ssh_link.FAREWELL in written, "the farewell of the closed client")
 
 
 def test_an_event_loop_and_a_plain_socket_get_there_as_well(address: str, queue: str) -> None:
