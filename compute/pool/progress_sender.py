@@ -10,7 +10,19 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from ...client import AckReceipt, Message
-from ..tasks.progress import JobReport
+from ...peers.log_lines import NOTE
+from ..tasks.progress import KEPT_BYTES, KEPT_LINES, KEPT_NOTES, JobReport
+
+WARNED_MAX = 1_000  # A job whose lease is lost is never flushed.
+
+
+class _Warned(NamedTuple):
+    """The warnings of a job, and the number and size of the lines in its log since the first warning."""
+
+    message: Message
+    notes: Sequence[str] = ()
+    lines: int = 0
+    size: int = 0
 
 
 class _Sent(NamedTuple):
@@ -29,6 +41,7 @@ class ProgressSender:
     def __init__(self) -> None:
         self._sent: dict[int, _Sent] = {}
         self._waiting: dict[int, tuple[Message, JobReport]] = {}
+        self._warned: dict[int, _Warned] = {}
 
     @property
     def waiting(self) -> bool:
@@ -57,6 +70,10 @@ class ProgressSender:
             for message in messages:
                 if id(message) in self._waiting:
                     self._send(*self._waiting.pop(id(message)))
+        for message in messages if self._warned else ():
+            _, notes, lines, size = self._warned.pop(id(message), _Warned(message))
+            if lines > KEPT_LINES or size > KEPT_BYTES:  # The broker has dropped the oldest lines.
+                message.log(*notes)
 
     def _send(self, message: Message, report: JobReport) -> None:
         receipts = []
@@ -64,4 +81,13 @@ class ProgressSender:
             receipts.append(message.progress(*report.progress))
         if lines := report.lines:
             receipts.append(message.log(*lines))
+            self._remember_warnings(message, lines)
         self._sent[id(message)] = _Sent(message, receipts)
+
+    def _remember_warnings(self, message: Message, lines: Sequence[str]) -> None:
+        _, before, count, size = self._warned.pop(id(message), _Warned(message))
+        if notes := [*dict.fromkeys([*before, *(it for it in lines if it.startswith(NOTE))])][:KEPT_NOTES]:
+            size += len("".join(lines).encode())
+            self._warned[id(message)] = _Warned(message, notes, count + len(lines), size)
+            if len(self._warned) > WARNED_MAX:
+                del self._warned[next(iter(self._warned))]

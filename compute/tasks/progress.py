@@ -7,10 +7,12 @@ from collections.abc import Iterable
 from typing import Any
 
 from ...peers.limits import LINES_BYTES_MAX, LINES_MAX
+from ...peers.log_lines import NOTE
 
 LINE_MAX = 2_000  # the maximum number of characters in a log line
 KEPT_LINES = LINES_MAX - 1  # reserve one of the broker's LINES_MAX lines for the count of dropped lines
 KEPT_BYTES = LINES_BYTES_MAX - 1024
+KEPT_NOTES = 5  # This many warnings survive any amount of later output.
 
 
 class JobReport:
@@ -35,9 +37,13 @@ class JobReport:
         for line in lines:
             self._lines.append(line)
             self._size += len(line.encode())
+        spared = 0
         while len(self._lines) > KEPT_LINES or self._size > KEPT_BYTES:
-            self._size -= len(self._lines.popleft().encode())
-            self.left_out += 1
+            if self._lines[0].startswith(NOTE) and (spared := spared + 1) <= KEPT_NOTES:
+                self._lines.rotate(-1)
+            else:
+                self._size -= len(self._lines.popleft().encode())
+                self.left_out += 1
 
     def add_report(self, later: JobReport) -> None:
         self.add(later.progress, later._lines, later.left_out)
