@@ -54,6 +54,7 @@ QUIET_MS: Final = 3_000  # A shorter wait for nodes is not mentioned.
 AGAIN_MS: Final = 60_000  # The least time between two notes about waiting.
 FAILURES_MAX: Final = 5  # So many allocations may fail in a row if one of their size has worked before.
 STOP_S: Final = SAVE_S + 2.0
+IDLE_STOP_S: Final = 12.0  # Pools without calls exit at once, unless their workers run exit handlers.
 
 
 def provide(run: Run, nodes: Nodes, endpoint: str, events: int) -> None:
@@ -63,14 +64,16 @@ def provide(run: Run, nodes: Nodes, endpoint: str, events: int) -> None:
     with connect(endpoint, name="penstock nodes") as client:
         news = News(client, nodes, events)
         source = _own_job(run, client) if run.job else Allocations(run, client, news)
+        is_idle = False
         try:
             while not stops:
                 source.turn()
                 news.turn()
                 time.sleep(FIRST_LOOK_S if isinstance(source, Allocations) and not source.alive else LOOK_S)
+            is_idle = not any(each.leased for each in client.list_queues())
         finally:
             tags = [each.tag for each in source.alive] if isinstance(source, Allocations) else [f"job-{run.job}"]
-            source.stop(STOP_S)
+            source.stop(IDLE_STOP_S if is_idle else STOP_S)
             if log := next((it for it in map(run.log_of, tags) if UNFINISHED in last_lines(it)), None):
                 news.note(f"{UNFINISHED} in time, so its output may be incomplete: see {log}")
 
