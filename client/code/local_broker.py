@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import atexit
 import json
-import logging
 import os
 import signal
 import subprocess
@@ -24,12 +23,10 @@ from ...peers.installation import install_hint
 from ...peers.job_needs import NEED_OPTIONS, Room, pack_needs
 from ...peers.units import size_text
 from ..jobs.spec import JobSpec
-from ..jobs.support import warn_once
+from ..jobs.support import warn, warn_once
 from .cluster import Nodes, is_in_a_call, needs_in
 from .node_setup import digest_of_setup, warn_of_early_reads
 from .study import DATA, has_earlier_results, lock
-
-log = logging.getLogger("penstock")
 
 PROGRAM = "penstock.cli.local.private_pool"
 OPENED = "opened"  # The file that shows that a study is ready for new calls.
@@ -118,7 +115,7 @@ class LocalBroker:
             self.prints = False
             self._learn(reply["nodes"])
         elif settings["cluster"] is not None:
-            log.warning("Executor.cluster runs %d workers on this machine, since it has no Slurm or PBS", self.ranks)
+            warn(f"Executor.cluster runs {self.ranks} workers on this machine, since it has no Slurm or PBS")
 
     def _learn(self, nodes: Sequence[Any]) -> Nodes:
         self.nodes = Nodes(Room(*nodes[0]), *nodes[1:])
@@ -171,7 +168,7 @@ class LocalBroker:
     def _handle(self, event: Mapping[str, Any]) -> ErrorOf | None:
         """Handle news about the nodes of a cluster. An error applies to the calls that need at least `width` nodes."""
         if "note" in event:
-            log.warning("%s", event["note"])
+            warn(event["note"])
             return None
         nodes = self._learn(event["nodes"])
         if "error" not in event:

@@ -9,7 +9,7 @@ import logging
 import os
 import re
 import sys
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cache, lru_cache
 from types import CodeType
@@ -45,12 +45,7 @@ def warn_of_unsent_variables(named: Collection[str]) -> None:
 
     Each variable is reported only once.
     """
-    initial = _initial_environment()
-    names = sorted(
-        name
-        for name, value in os.environ.items()
-        if initial.get(name) != value and name not in named and name not in _warned and not _OF_LIBRARIES.match(name)
-    )
+    names = sorted(name for name in changed_since_start(os.environ) if name not in named and name not in _warned)
     if names:
         _warned.update(names)
         log.warning(
@@ -59,6 +54,12 @@ def warn_of_unsent_variables(named: Collection[str]) -> None:
             ", ".join(names),
             names,
         )
+
+
+def changed_since_start(variables: Mapping[str, str]) -> dict[str, str]:
+    """Return those of some environment variables that this program has set or changed itself."""
+    initial = _initial_environment()
+    return {name: it for name, it in variables.items() if initial.get(name) != it and not _OF_LIBRARIES.match(name)}
 
 
 @cache

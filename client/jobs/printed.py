@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import sys
 from collections.abc import Collection, Sequence
 from contextlib import suppress
@@ -14,8 +13,7 @@ from ..connection.operations import search_jobs
 from ..connection.steps import AllOf, Steps
 from ..session.request import Request
 from ..types.job_ids import parse_id
-
-log = logging.getLogger("penstock")
+from .support import warn
 
 AT_ONCE: Final = 100  # the number of job logs that are requested concurrently
 
@@ -56,7 +54,7 @@ class LogPrinter:
         if line.startswith(NOTE):
             if line not in self._notes:
                 self._notes.add(line)
-                log.warning("%s", line.removeprefix(NOTE))
+                warn(line.removeprefix(NOTE))
         elif self._prints:
             stream = sys.stderr if line.startswith(STDERR) else sys.stdout
             with suppress(AttributeError, OSError, ValueError):  # a closed stream must not fail the calls

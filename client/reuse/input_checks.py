@@ -102,6 +102,8 @@ class InputCheck:
         for kind, name, _ in record.inputs:
             if kind == VARIABLE and name.startswith((inputs.UNWATCHED, inputs.APPENDED)):
                 self._view.unwatched(name)
+            elif kind == VARIABLE and name.startswith(inputs.WARNED):
+                self._warn(f"reused results were computed with this warning: {name.removeprefix(inputs.WARNED)}")
             elif kind == VARIABLE and name.startswith(inputs.DRAWN):
                 package, when = name.removeprefix(inputs.DRAWN).split()
                 if seeds_of_program().get(package, NEVER) > int(when):

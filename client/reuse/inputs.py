@@ -36,6 +36,7 @@ UNWATCHED: Final = "whatever is used by "  # With this prefix, a VARIABLE stands
 APPENDED: Final = "the end of "  # The name of a file to which the call has appended follows this prefix.
 FROM_SETUP: Final = "of `setup`, "  # The name of a variable follows, which the program may override.
 DRAWN: Final = "the random numbers of "  # A package and a constant of `state.seeds` follow this prefix.
+WARNED: Final = "the warning that "  # A worker's warning follows this prefix, so that it is repeated on reuse.
 IN_SUBPROCESS, IN_COMPILED = f"{UNWATCHED}its subprocesses", f"{UNWATCHED}its compiled code"
 
 Stamp = tuple[int, int, int, int]  # a file's size, modification time, change time and inode

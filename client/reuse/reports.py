@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from ...peers.reuse import Stored
+from ..jobs.support import print_if_hidden
 from .inputs import APPENDED, UNWATCHED
 
 log = logging.getLogger("penstock.reuse")
@@ -89,6 +90,8 @@ class Tally:
             text += f" (Penstock cannot see all inputs of {code}: if you have changed one, pass reuse=False)"
         if states:
             tell(text)
+            if self.unwatched and log.level <= logging.INFO and (log.hasHandlers() or log.disabled):
+                print_if_hidden(log, logging.INFO, text)
 
     def _named(self, prefix: str) -> str:
         names = sorted(name.removeprefix(prefix) for name in self.unwatched if name.startswith(prefix))

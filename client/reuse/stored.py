@@ -25,6 +25,7 @@ from ..connection.steps import AllOf, Steps
 from ..jobs.other_code import accept_reused
 from ..jobs.spec import JobSpec, Reuse
 from ..jobs.submit import JOIN, Batch, check_revision
+from ..jobs.support import warn
 from ..messages.in_order import args_of
 from ..messages.producer import BaseProducer
 from ..session.request import Request
@@ -180,7 +181,7 @@ class StoredResults:
     def _warn_once(self, text: str) -> None:
         if text not in self._doubts and len(self._doubts) < CACHED_MAX:
             self._doubts.add(text)
-            log.warning("%s", text)
+            warn(text)
 
     def find(self, calls: Sequence[Wanted], reuse: Reuse) -> Steps[None]:
         """Look up the reusable job of each call.

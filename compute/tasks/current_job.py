@@ -40,7 +40,7 @@ from ...peers.headers import (
 from ...peers.job_needs import Needs
 from ...peers.job_status import UNFINISHED
 from ...peers.limits import REASON_KEPT_MAX
-from ...peers.log_lines import STDERR
+from ...peers.log_lines import NOTE, STDERR
 from ...peers.units import Duration
 from ..process.threads import computing_with
 from .ending import Killed, pool_stop
@@ -241,10 +241,18 @@ class CurrentJob:
         if iscoroutinefunction(function):
             check_loop(name)
             return self._awaited_step(name, call)
-        self._saved.compare_ranks(f"the step {name!r}", call)
+        self._compare_ranks(f"the step {name!r}", call)
         with self._saved.step(name):
             data = self._saved.find(name)
             return self._saved.value_of(self._saved.save(name, call) if data is None else data)
+
+    def _compare_ranks(self, step: str, value: Any) -> None:
+        if warning := self._saved.compare_ranks(step, value):
+            if (running := running_call()) is not None and running.record_so_far is not None:
+                running.doubts += (warning,)
+                running.log([NOTE + warning])
+            else:  # There may be no executor that shows the job's log.
+                sys.stderr.write(f"{NOTE}{warning}\n")
 
     async def _awaited_step(self, name: str, call: Callable[[], Awaitable[Any]]) -> Any:
         from asyncio import to_thread
@@ -281,7 +289,7 @@ class CurrentJob:
             LeaseLost: The job was cancelled, or given to another worker.
             LimitReached: The job has already saved 100 values.
         """
-        self._saved.compare_ranks("", state)
+        self._compare_ranks("", state)
         self._saved.save("", lambda: state)
 
     @property
@@ -400,6 +408,7 @@ class Running:
     await_signal: Callable[[], None] | None = None  # Waits for such a signal if one may be on its way.
     coroutine: asyncio.Task[Any] | None = None  # The asyncio task to cancel instead of raising an exception.
     call: int | None = None  # If the job is a block of calls, the number of the running call.
+    doubts: tuple[str, ...] = ()  # The warnings that are stored with this call's result.
     record_so_far: Callable[[Any], bytes] | None = None  # Returns the inputs of a call that is being recorded.
     # On an MPI rank, this returns the context in which a built-in task calls the user's function.
     guard: Callable[[], AbstractContextManager[None]] = nullcontext

@@ -25,6 +25,8 @@ KEPT_MAX: Final = 100
 SHOWN_MAX: Final = 10
 WATCH_S: Final = 0.02  # Of the calls of one function within this time, only the first has its random numbers watched.
 
+process_doubts: Final[dict[str, None]] = {}  # These warnings are stored with all results that this process computes.
+
 
 class ProgramStates:
     """The descriptions of state that this process has seen.
@@ -62,7 +64,8 @@ class ProgramStates:
             if self._draws is not None:
                 self._draws.note_imports()
             while self._receiver.warnings:
-                self._note(running, self._receiver.warnings.pop(0))
+                self._note(running, text := self._receiver.warnings.pop(0))
+                process_doubts[text] = None
             keep()
         return None if self._receiver is None else self._receiver.failures
 
@@ -81,7 +84,8 @@ class ProgramStates:
                 if self._seeded.get(package, NEVER) > when:
                     self._note(running, seed_warning(name, package))
                 elif when != NEVER and is_on_ranks():
-                    self._note(running, repetition_warning(f"the global generator of {package}"))
+                    self._note(running, text := repetition_warning(f"the global generator of {package}"))
+                    running.doubts += (text,)
             return found
 
         return finish

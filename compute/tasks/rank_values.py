@@ -25,7 +25,7 @@ OF_STEP: Final = (
 )
 
 
-def warn_if_different(comm: Any, step: str, value: Any) -> bool:
+def ranks_differ(comm: Any, step: str, value: Any) -> bool:
     """Compare a state, or the `partial` of a step, with the first rank's. All ranks must call this together."""
     parts = [_digest(each) for each in (_given_to(value, comm) if step else _parts(value))]
     text = "penstock: the first rank is waiting for the others: all ranks must call `save` and `step` together\n"
@@ -37,10 +37,7 @@ def warn_if_different(comm: Any, step: str, value: Any) -> bool:
         digests = comm.allgather(parts)
     finally:
         timer.cancel()
-    differ = any(own not in (None, first) for each in digests for own, first in zip(each, digests[0], strict=False))
-    if differ and comm.Get_rank() == 0:
-        sys.stderr.write(f"penstock: {OF_STEP.format(step) if step else OF_SAVE}\n")
-    return differ
+    return any(own not in (None, first) for each in digests for own, first in zip(each, digests[0], strict=False))
 
 
 def _parts(state: Any) -> list[Any]:

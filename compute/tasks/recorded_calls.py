@@ -14,12 +14,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from ...client.code.variables import MISSING
-from ...client.reuse.inputs import DRAWN, READ, UNKNOWN, VARIABLE, Record, unseen_warning, with_trailer
+from ...client.reuse.inputs import DRAWN, READ, UNKNOWN, VARIABLE, WARNED, Record, unseen_warning, with_trailer
 from ...peers.headers import RECORDED
 from ...peers.large_values import InPieces
 from ...peers.limits import SAVED_BYTES
 from ..inputs.origins import task_packages
 from .current_job import Running
+from .program_state import process_doubts
 from .programs import programs
 
 if TYPE_CHECKING:
@@ -90,7 +91,14 @@ class RecordedCall:
 
     def note_draws(self, drawn: Sequence[tuple[str, int]]) -> None:
         """Record the result of `Draws.unseeded`, so that a later program with a seed is warned too."""
-        marks = {(VARIABLE, f"{DRAWN}{package} {when}"): (None, MISSING) for package, when in drawn}
+        self._mark([f"{DRAWN}{package} {when}" for package, when in drawn])
+
+    def _note_doubts(self) -> None:
+        if process_doubts or self._running.doubts:
+            self._mark([WARNED + text for text in (*process_doubts, *self._running.doubts)])
+
+    def _mark(self, names: Sequence[str]) -> None:
+        marks = {(VARIABLE, name): (None, MISSING) for name in names}
         self._recording.earlier = {**(self._recording.earlier or {}), **marks}
 
     def finish_pickled(self, result: bytes | InPieces) -> bytes | InPieces:
@@ -126,9 +134,11 @@ class RecordedCall:
             for other in {*comm.allgather(own)} - {own, b""}:
                 self._recorder.resume(self._recording, other)
             return b""
+        self._note_doubts()
         return _fitted(self._recorder.record(self._recording, is_final=False))
 
     def _record(self) -> bytes:
+        self._note_doubts()
         record = self._recorder.record(self._recording)
         if self._recording.is_incomplete:
             self._warn_once()

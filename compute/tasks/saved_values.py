@@ -243,12 +243,14 @@ class SavedValues:
         self._names.add(name)
         return saved
 
-    def compare_ranks(self, step: str, value: Any) -> None:
-        """Warn once if the ranks of a collective job bring different values to `save`, or different calls to `step`."""
-        if self._comm is not None and not self._ranks_differ:
-            from .rank_values import warn_if_different  # Imported late to keep startup fast.
+    def compare_ranks(self, step: str, value: Any) -> str:
+        """Return a warning once, on the first rank, if the ranks bring different values to `save` or to a step."""
+        if self._comm is None or self._ranks_differ:
+            return ""
+        from .rank_values import OF_SAVE, OF_STEP, ranks_differ  # Imported late to keep startup fast.
 
-            self._ranks_differ = warn_if_different(self._comm, step, value)
+        self._ranks_differ = ranks_differ(self._comm, step, value)
+        return (OF_STEP.format(step) if step else OF_SAVE) if self._ranks_differ and not self._comm.Get_rank() else ""
 
     def keep_first_id(self) -> None:
         """Make sure that the next run of a study continues this call, even if the call dies in its first step."""

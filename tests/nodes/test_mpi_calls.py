@@ -385,7 +385,9 @@ def test_each_rank_keeps_the_logging_and_the_variables_that_a_module_derives_fro
     done = desk.python(
         "import penstock, ranked\nwith penstock.Executor.local(ranks=2) as it: it.submit(ranked.work).result()"
     )
-    assert [(desk.directory / f"{rank}.log").read_text() for rank in (0, 1)] == ["[0] I am 0\n", "[1] I am 1\n"]
+    warning = done.stderr.replace("penstock:", "[0]")  # The script is rank 0 too, and logs its warnings.
+    logs = [(desk.directory / f"{rank}.log").read_text().replace(warning, "") for rank in (0, 1)]
+    assert logs == ["[0] I am 0\n", "[1] I am 1\n"]
     assert done.stderr.count("replaces its own") == 1
 
 
@@ -572,3 +574,25 @@ def test_a_value_from_a_module_that_reads_the_rank_from_a_variable_gets_a_warnin
             executor.submit(lambda: PART).result()
     """)
     assert "if it depends on PMI_RANK, write parts.PART" in done.stderr
+
+
+@pytest.mark.parametrize("logs", ["", "logging.basicConfig(filename='run.log')"])
+def test_the_warnings_of_ranks_appear_once_in_each_run_despite_much_output(desk, logs):
+    desk.write("launched.py", "import sys\nPART = sys.modules.get('mpi4py.MPI') is None\ndef read(): return PART")
+    script = f"""
+        import launched, logging, penstock
+        {logs}
+
+        def solve():
+            from mpi4py.MPI import COMM_WORLD
+            penstock.current_job().save(COMM_WORLD.rank)
+            print(*range(3_000 * COMM_WORLD.rank), sep="\\n")
+            return launched.read()
+
+        with penstock.Executor.local("study", ranks=2) as executor:
+            executor.submit(solve).result()
+    """
+    for is_reused in False, True:
+        done = desk.python(script)
+        counts = [done.stderr.count(it) for it in ("replaces its own launched.PART", "only the first rank's is stored")]
+        assert (done.stdout == "", counts) == (is_reused, [1, 1]), done.stderr

@@ -152,3 +152,34 @@ def test_a_variable_that_the_script_changes_overrides_the_setup_and_a_cut_line_s
     assert done.stdout.startswith("9\n1\n2\n3\n0 1 2")
     assert done.stdout.endswith("the rest of this line is in the pool's log\n")
     assert "both the script and `setup` set TOL" in done.stderr
+
+
+def test_a_variable_that_both_the_script_and_a_tool_of_the_setup_set_gets_a_warning_in_each_run(desk, path):
+    desk.write("bin/tool", "#!/bin/sh\necho export TOL=9 'SOLVER_PATH=/tool:$SOLVER_PATH' 'MESH_PATH=/tool:$MESH_PATH'")
+    script = """
+        import os, penstock
+
+        os.environ.update(TOL="1", SOLVER_PATH="/own")
+        setup = 'eval "$(sh bin/tool)"'
+        with penstock.Executor.cluster("study", cpus=1, setup=setup, manager="pbs", address="127.0.0.1") as executor:
+            os.environ["MESH_PATH"] += ":/own"
+            print(executor.submit(lambda: os.environ["TOL"]).result(100))
+    """
+    for count in "0 reused", "1 reused":
+        printed = desk.python(script, PATH=path, MESH_PATH="/usual").stderr
+        assert count in printed
+        assert "`setup` replaces the script's value of TOL" in printed
+        assert "`setup` puts directories before the script's in SOLVER_PATH" in printed
+        assert "lose what `setup` has added to MESH_PATH" in printed
+
+
+def test_the_script_hears_of_an_exit_handler_that_a_node_cuts_off(desk, path):
+    script = """
+        import atexit, time, penstock
+
+        def work(): atexit.register(time.sleep, 100)
+
+        with penstock.Executor.cluster("study", cpus=1, manager="pbs", address="127.0.0.1") as executor:
+            executor.submit(work).result(100)
+    """
+    assert "its output may be incomplete" in desk.python(script, PATH=path).stderr

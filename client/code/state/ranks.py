@@ -57,7 +57,7 @@ class _Derived:
         self._module, self.values, self.functions = module, set[Key](), set[str]()
         self.suspects: set[str] = set()  # This stays empty unless the top-level code uses a communicator.
         self.variables: set[str] = set()  # The environment variables that the module derives from the rank.
-        self.example = ""  # The first expression at the top level that may use a communicator.
+        self.example = ""  # The first expressions at the top level that may use a communicator.
 
     def find_suspects(self, tree: ast.Module) -> None:
         nodes = [*top_level(tree)]
@@ -65,7 +65,7 @@ class _Derived:
         defaults = [it for it in ast.walk(tree) if isinstance(it, ast.FunctionDef) and self._uses(ast.walk(it.args))]
         if not defaults and not self._uses(nodes):
             return
-        self.example = next((ast.unparse(it) for it in nodes if self._uses([it])), "a default argument")
+        self.example = self._examples_in(nodes) or "a default argument"
         assignments = (it for it in nodes if isinstance(it, ast.Assign) and it in tree.body)
         pairs = (pair for it in assignments for target in it.targets for pair in pairs_in(target, it.value))
         literal = (it for it, value in pairs if not any(isinstance(part, ast.Name) for part in ast.walk(value)))
@@ -74,6 +74,11 @@ class _Derived:
         self.suspects |= Reach([it for it in called if isinstance(it, type | FunctionType)], (), True).names
         self.suspects |= {name for it in nodes if it not in constants for name in dotted(it)}
         self.suspects |= {it.name for it in defaults}
+
+    def _examples_in(self, nodes: list[ast.AST]) -> str:
+        texts = dict.fromkeys(ast.unparse(it) for it in nodes if self._uses([it]))
+        outer = [f"`{it[:60]}`" for it in texts if not any(it != other and it in other for other in texts)]
+        return " or ".join(outer[:4] + ["a later statement"] * (len(outer) > 4))
 
     def _uses(self, nodes: Iterable[ast.AST]) -> bool:
         """Return whether some nodes do more with a communicator than to give it a name."""
@@ -232,7 +237,7 @@ def check_mpi_call(roots: Collection[Any], are_draws_watched: bool) -> None:
             )
     if example := _derived("__main__").example:
         warn_once(
-            f"the script uses MPI as a single rank, and the ranks of a call do not repeat that: if {example[:80]} "
+            f"the script uses MPI as a single rank, and the ranks of a call do not repeat that: if {example} "
             "depends on the rank or on the number of ranks, move it into the call"
         )
     suspects, changed = _suspects(), {key for key in _changed() if not _is_communicator(value_at(key))}

@@ -70,6 +70,21 @@ def _warnings_of_setup(keys: Iterable[Key]) -> Iterator[str]:
                 )
 
 
+def _contested_variables(early: Mapping[str, str], late: Mapping[str, str | None]) -> Iterator[str]:
+    """Name the variables of `setup` that the script has also set, before or after it created the executor."""
+    for name, value in {**early, **late}.items():
+        own = os.environ.get(name)
+        if own is None or own == value or digest_of_variable(name, own).hex() not in os.environ[OF_SETUP]:
+            continue
+        if name in late:
+            if name.endswith("PATH") and not {*own.split(os.pathsep)} <= {*(value or "").split(os.pathsep)}:
+                yield f"calls lose what `setup` has added to {name}, because the script changes it: do that in `setup`"
+        elif not (name.endswith("PATH") and early[name] in own):
+            yield f"`setup` replaces the script's value of {name}: set that variable at the end of `setup` instead"
+        elif not own.startswith(early[name]):
+            yield f"`setup` puts directories before the script's in {name}: add those at the end of `setup` instead"
+
+
 def read_description(data: Any) -> dict[str, Any]:
     found: dict[str, Any] = msgpack.unpackb(data, use_list=False, unicode_errors="surrogateescape")
     return found
@@ -184,7 +199,7 @@ class Receiver:
         for kind, name, key, digest, _ in changes:
             is_hidden = kind == "setting" and key[0].partition(".")[0] not in (*configured, *sys.stdlib_module_names)
             if is_hidden and name in own.keys() - self._taken.keys() and Contents(key, own[name], {}).result != digest:
-                sys.stderr.write(f"penstock: {_TAKES.format(name)}\n")
+                self.warnings.append(_TAKES.format(name.removeprefix("the ")))
 
     def _warn_on_rank(self, kept: list[tuple[_Value, bool]], of_script: Collection[Key]) -> None:
         """Name the values about which this MPI rank and the program disagree, unless the reason is known."""
@@ -195,7 +210,7 @@ class Receiver:
         taken = [it for it in self._waiting if it not in self._values and it not in of_script and is_own_module(it[0])]
         for keys, text in (own, _KEEPS), (taken, _TAKES):
             if keys:
-                sys.stderr.write(f"penstock: {text.format(', '.join('.'.join(key) for key in keys))}\n")
+                self.warnings.append(text.format(", ".join(".".join(key) for key in keys)))
 
     @contextmanager
     def initializing(self) -> Iterator[None]:
@@ -227,6 +242,8 @@ class Receiver:
         if self._is_new("argv", described["argv"]):
             sys.argv[:] = described["argv"]
         originals, variables = self._taken.setdefault("originals", {}), described.get("variables", {})
+        if OF_SETUP in os.environ:
+            self.warnings += _contested_variables(described.get("early_variables", {}), variables)
         for name in variables.keys() - originals.keys():
             originals[name] = os.environ.get(name)
         for name, value in {**originals, **variables}.items():

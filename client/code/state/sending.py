@@ -32,6 +32,7 @@ from ..statements import (
     setter_calls,
     value_at,
 )
+from ..surroundings import changed_since_start
 from .contents import ABSENT, WATCHED_MAX, Contents, drivers, homes_in, is_generator, is_importable, is_own_module
 from .libraries import CALL, SETTING, VALUE, Change, changes, is_covered
 from .ranks import changed_by_script, is_of_rank, kept_by_ranks, surroundings_of_ranks
@@ -66,6 +67,7 @@ class StateSender:
         self.reuses = False  # true if the results of the calls may be reused
         # The variables that the program has ever changed. They stay here, because a node may start with other values.
         self.variables: set[str] = set()
+        self._early_variables = changed_since_start(inherited or {})
         self._has_mpi_calls = False
         self._store, self._is_sent, self._inherited = store, is_sent, inherited
         self._roots: dict[object, Any] = {}
@@ -264,6 +266,7 @@ class StateSender:
             now, before = dict(os.environ), self._inherited
             self.variables.update(it for it in {*now, *before} if now.get(it) != before.get(it))
             described["variables"] = {it: now.get(it) for it in sorted(self.variables)}
+            described["early_variables"] = self._early_variables
             described["seeds"] = self._described.get("seeds") or _global_seeds(seeded)
             if (process := sys.modules.get("multiprocessing.process")) is not None:
                 described["authkey"] = bytes(process.current_process().authkey)
