@@ -40,10 +40,10 @@ from ...client.code.cluster import Nodes
 from ...client.jobs.functions import FUNCTIONS_QUEUE
 from ...client.types.demand import KindDemand
 from ...client.types.info import PoolInfo
-from ...compute.process.worker_exit import UNFINISHED
 from ...peers.job_needs import Room
 from . import lead
 from .left_over import cancel, cancel_left_over, remember
+from .node_logs import NodeLogs
 from .node_pool import SAVE_S
 from .run import ENVIRONMENT, NAME, TABLE, Run, last_lines
 from .setup import traced
@@ -64,7 +64,7 @@ def provide(run: Run, nodes: Nodes, endpoint: str, events: int) -> None:
     with connect(endpoint, name="penstock nodes") as client:
         news = News(client, nodes, events)
         source = _own_job(run, client) if run.job else Allocations(run, client, news)
-        is_idle = False
+        is_idle, logs = False, NodeLogs(run.log_of("").parent)
         try:
             while not stops:
                 source.turn()
@@ -72,10 +72,9 @@ def provide(run: Run, nodes: Nodes, endpoint: str, events: int) -> None:
                 time.sleep(FIRST_LOOK_S if isinstance(source, Allocations) and not source.alive else LOOK_S)
             is_idle = not any(each.leased for each in client.list_queues())
         finally:
-            tags = [each.tag for each in source.alive] if isinstance(source, Allocations) else [f"job-{run.job}"]
             source.stop(IDLE_STOP_S if is_idle else STOP_S)
-            if log := next((it for it in map(run.log_of, tags) if UNFINISHED in last_lines(it)), None):
-                news.note(f"{UNFINISHED} in time, so its output may be incomplete: see {log}")
+            for note in logs.notes():
+                news.note(note)
 
 
 def _own_job(run: Run, client: Client) -> lead.Lead:
