@@ -418,7 +418,10 @@ class Executor(futures.Executor):
     def _staged(self, given: Any) -> tuple[JobSpec, Any]:
         """Return the spec and the function for some calls. A stage wraps its function."""
         if type(given) is not WithOptions:
-            return with_context(self._spec_of(given)), given
+            spec = self._spec_of(given)
+            if spec is not self._spec and self._broker is not None:
+                spec = self._broker.with_all_ranks(spec)
+            return with_context(spec), given
         (function, stage), own = given, self._spec_of(given.function)
         if (latest := stage._latest) is None or latest[0] is not own:
             options = {**own.options, **stage._options}
@@ -431,7 +434,9 @@ class Executor(futures.Executor):
             spec = _forced(own._replace(options=options, reuse=reuse), asked is False)
             if version and own.source is not None and self._broker is None:
                 warn_once(f"the version of a stage does not apply to the task {own}")
-            latest = stage._latest = own, spec if self._broker is None else self._broker.fitted(spec)
+            if self._broker is not None:
+                spec = self._broker.with_all_ranks(self._broker.fitted(spec))
+            latest = stage._latest = own, spec
         return with_context(latest[1]), function
 
     def __repr__(self) -> str:

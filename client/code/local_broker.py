@@ -19,8 +19,9 @@ from tempfile import TemporaryFile
 from typing import Any
 
 from ...peers.errors import InvalidArgument, PenstockError
+from ...peers.headers import AS_TASK
 from ...peers.installation import install_hint
-from ...peers.job_needs import NEED_OPTIONS, Room, pack_needs
+from ...peers.job_needs import NEED_OPTIONS, Room, pack_needs, ranks_for
 from ...peers.units import size_text
 from ..jobs.spec import JobSpec
 from ..jobs.support import warn, warn_once
@@ -107,15 +108,20 @@ class LocalBroker:
         self.secrets: str = reply["directory"]
         self._room: list[int] = reply["room"]
         self.nodes: Nodes | None = None
+        self._asked: Nodes | None = None  # the nodes of this batch job or of one allocation, as known at the start
         self.setup = ""  # the digest of the commands that prepare the nodes
-        if cluster and cluster["setup"] and reply["nodes"]:
+        if cluster is not None and settings["cluster"] is not None:
+            self._use_nodes(cluster, reply["nodes"])
+
+    def _use_nodes(self, cluster: Mapping[str, Any], described: Sequence[Any] | None) -> None:
+        if described is None:
+            warn(f"Executor.cluster runs {self.ranks} workers on this machine, since it has no Slurm or PBS")
+            return
+        self.prints, nodes = False, self._learn(described)
+        self._asked = nodes if nodes.is_in_job else nodes._replace(most=cluster.get("nodes", 1))
+        if cluster["setup"]:
             self.setup = digest_of_setup(cluster["setup"])
             warn_of_early_reads(cluster["setup"])
-        if reply["nodes"] is not None:
-            self.prints = False
-            self._learn(reply["nodes"])
-        elif settings["cluster"] is not None:
-            warn(f"Executor.cluster runs {self.ranks} workers on this machine, since it has no Slurm or PBS")
 
     def _learn(self, nodes: Sequence[Any]) -> Nodes:
         self.nodes = Nodes(Room(*nodes[0]), *nodes[1:])
@@ -144,6 +150,23 @@ class LocalBroker:
                 warn_once(f"{spec} needs {asked}, but Executor.local can give it only {has}; the calls run anyway")
                 spec = spec._replace(options={**spec.options, name: most})
         return spec
+
+    def with_all_ranks(self, spec: JobSpec) -> JobSpec:
+        """Give a collective task with `ranks="all"` a number, so that it spans nodes and that number counts for reuse.
+
+        Raises InvalidArgument if the size of the nodes is unknown.
+        """
+        if not spec.uses_mpi or spec.options.get("ranks") or spec.headers.get(AS_TASK):  # The header marks batch tasks.
+            return spec
+        nodes = self._asked or Nodes(Room(*self._room), 1, True)
+        if not (ranks := nodes.room.ranks):
+            hint = "give Executor.cluster cpus and nodes, or write executor.options(ranks=8)"
+            raise InvalidArgument(f'{spec} has ranks="all", but the size of the nodes is not known in advance', hint)
+        taken = ranks_for(needs_in(spec.header())[0], ranks, nodes.room)
+        count = nodes.ranks if nodes.ranks and taken == 1 else max(1, ranks // taken) * nodes.most
+        if not nodes.is_in_job:
+            warn_once(f'ranks="all" means the {count} ranks of one allocation: for more, raise nodes or cpus')
+        return spec._replace(options={**spec.options, "ranks": count})
 
     def watch(self, lost: Callable[[], object], refuse: Callable[[ErrorOf], object]) -> None:
         """Follow the helper process in another thread.

@@ -422,3 +422,21 @@ def test_the_script_says_that_an_mpi_call_is_waiting_for_an_ordinary_call(guest)
     """
     write(guest, "wide.py", script)
     assert "2 told" in guest.ok("head", "salloc -N2 python wide.py")
+
+
+def test_a_task_with_all_ranks_gets_the_world_that_mpiexec_gets_in_the_batch_job(guest):
+    script = """
+        import penstock
+
+        @penstock.task(queue="sizes", ranks="all")
+        def size(comm): return comm.size
+
+        with penstock.Executor.cluster("study") as executor:
+            print("size", executor.submit(size).result())
+    """
+    write(guest, "run.py", script)
+    lines = "mpiexec echo rank; python run.py"
+    guest.ok("head", f"sbatch --wait -N2 --ntasks-per-node=2 -o job.out --wrap '{lines}'")
+    printed = read(guest, "job.out").splitlines()
+    assert (printed.count("rank"), "size 4" in printed) == (4, True), printed
+    assert "the size of the nodes is not known" in guest.run("head", "python run.py").stderr

@@ -183,3 +183,35 @@ def test_the_script_hears_of_an_exit_handler_that_a_node_cuts_off(desk, path):
             executor.submit(work).result(100)
     """
     assert "its output may be incomplete" in desk.python(script, PATH=path).stderr
+
+
+def test_the_script_names_the_log_if_a_subprocess_has_printed_something(desk, path):
+    script = """
+        import os, penstock
+
+        with penstock.Executor.cluster("study", cpus=1, manager="pbs", address="127.0.0.1") as executor:
+            executor.submit(os.system, os.environ["COMMAND"]).result(100)
+    """
+    printed = desk.python(script, PATH=path, COMMAND="echo not converged").stderr
+    assert "not converged" in Path(printed.partition("compiled code, is in ")[2].splitlines()[0]).read_text()
+    assert "compiled code, is in" not in desk.python(script, PATH=path, COMMAND="true").stderr
+
+
+def test_the_number_of_all_ranks_counts_for_reuse(desk, path):
+    done = desk.python(
+        """
+        import penstock
+
+        @penstock.task(queue="sizes", ranks="all")
+        def size(comm): return comm.size
+
+        for workers in 1, 2:
+            with penstock.Executor.local("study", max_workers=workers) as executor:
+                assert executor.submit(size).result(100) == workers
+        with penstock.Executor.cluster("study", cpus=1, nodes=2, manager="pbs", address="127.0.0.1") as executor:
+            assert executor.submit(size).result(100) == 2
+            assert executor.options(ranks=1).submit(size).result(100) == 1
+        """,
+        PATH=path,
+    )
+    assert (done.stderr.count("2 reused"), done.stderr.count("the 2 ranks of one allocation")) == (1, 1)
