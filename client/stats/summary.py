@@ -64,13 +64,13 @@ class TopTen:
         self._heap: list[tuple[float, int, int, Worst]] = []
         self._added = 0
 
-    def add(self, value: float, attempt: Attempt, status: str) -> None:
+    def add(self, value: float, attempt: Attempt, status: str, saved_us: int = 0) -> None:
         run = attempt.run
         for offset in range(run.first, run.first + min(run.count, TOP)):
             if len(self._heap) == TOP and value <= self._heap[0][0]:
                 return
             host, self._added = run.host or host_of(attempt.owner) or "", self._added + 1
-            job = Worst(value, offset, status, run.each_us / 1e6, run.memory_bytes, run.asked_bytes, host)
+            job = Worst(value, offset, status, (run.each_us + saved_us) / 1e6, run.memory_bytes, run.asked_bytes, host)
             (heappushpop if len(self._heap) == TOP else heappush)(self._heap, (value, -offset, self._added, job))
 
     def jobs(self) -> list[Worst]:
@@ -90,7 +90,8 @@ class Summary:
     """The statistics of a study.
 
     `counts` has the statuses of the latest retries. `seconds` and `memory` describe the last attempt of each job that
-    is done or dead, whereas the totals of time include every attempt. Times since 1970 are infinite or 0 if unknown.
+    is done or dead, and `seconds` adds the saved parts of earlier attempts. The totals of time include every attempt.
+    Times since 1970 are infinite or 0 if unknown.
     """
 
     def __init__(self, queue: str, spans: Sequence[Span]) -> None:
@@ -188,13 +189,15 @@ class Summary:
             self.slowest.add(run.each_us, attempt, JobStatus.RUNNING)
         if part.status not in (JobStatus.DONE, JobStatus.DEAD):
             return
-        self.seconds.add(run.each_us / 1e6, run.count)
+        saved_us = sum(it.saved_us for it in part.attempts if it.attempt != attempt.attempt)
+        each_us = run.each_us + saved_us
+        self.seconds.add(each_us / 1e6, run.count)
         if run.sharing != ESTIMATED or run.count == 1:  # Otherwise the duration covers a whole lease.
-            self.slowest.add(run.each_us, attempt, part.status)
+            self.slowest.add(each_us, attempt, part.status, saved_us)
         if run.memory_bytes is not None:
             self.memory.add(run.memory_bytes, run.count)
             self.is_memory_shared |= run.sharing == SHARED
-            self.largest.add(run.memory_bytes, attempt, part.status)
+            self.largest.add(run.memory_bytes, attempt, part.status, saved_us)
             if 0 < run.asked_bytes < run.memory_bytes:
                 self.over_memory_count += run.count
                 self.over_memory.add(run.memory_bytes / run.asked_bytes, attempt, part.status)

@@ -113,6 +113,8 @@ def test_statistics_count_the_saved_part_of_an_interrupted_call_as_useful(desk):
         return "did not succeed" in stats.stdout + stats.stderr
 
     assert [wasted(False), wasted(True)] == [True, False]
+    stats = json.loads(desk.penstock("look", "study", "job", "stats", "functions/1", "--json").stdout)
+    assert min(stats["seconds"]["max"], stats["slowest"][0]["seconds"]) > 2
 
 
 @pytest.mark.parametrize("saves", [True, False])
