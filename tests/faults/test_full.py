@@ -9,6 +9,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -58,10 +59,10 @@ def body(number: int) -> bytes:
     return f"{number:08d} ".encode() + bytes([number % 251]) * BODY_BYTES
 
 
-def publishes(producer: Producer) -> bool:
+def publishes(producer: Producer, message: bytes = AGAIN) -> bool:
     """Is a message taken again? Producers that ask again and again must not keep room from being made."""
     try:
-        producer.send(AGAIN).wait()
+        producer.send(message).wait()
     except StorageFull:
         return False
     return True
@@ -308,8 +309,9 @@ def test_a_full_replica_holds_the_others_up_for_a_limited_time_and_catches_up_on
         with client.producer("q") as producer:
             taken = fill(producer)
             assert 500 < taken < DISK_BYTES // BODY_BYTES
-            wait_until(lambda: publishes(producer), "the others go on without it")
-            producer.send_many([body(number) for number in range(200)]).wait()
+            # A single message may still fit on the full replica, so it would not show that the others go on.
+            for number in range(200):
+                wait_until(partial(publishes, producer, body(number)), "the others go on without it")
             assert daemon.running
             wait_for_log(daemon.log, "copies no more of the log")
             subprocess.run(["mount", "-o", f"remount,size={4 * DISK_BYTES}", str(disk)], check=True)
