@@ -93,6 +93,10 @@ class Manager(ABC):
     def own_nodes(self, run: Run, environment: Mapping[str, str]) -> list[Node]:
         """Return the nodes of the batch job in which a process with this environment is running."""
 
+    def most_nodes(self, run: Run, id: str) -> int | None:
+        """Return how many nodes a pending job could get if all were up, or None if that is unknown."""
+        return None
+
     def own_end(self, run: Run, id: str) -> str:
         """Return the Unix time at which a running batch job ends, or "" if it is unknown."""
         return ""

@@ -145,6 +145,14 @@ class Slurm(Manager):
         words = run(["env", "SLURM_TIME_FORMAT=%s", "squeue", "-h", "-j", id, "-o", "%e"]).split()
         return words[-1] if words and words[-1].isdecimal() else ""
 
+    def most_nodes(self, run: Run, id: str) -> int | None:
+        partitions = run(["squeue", "-h", "-j", id, "-o", "%P"]).split()
+        sizes = []
+        for name in partitions[-1].split(",") if partitions else ():
+            shown = run(["scontrol", "--all", "show", "partition", name])
+            sizes.append(min(map(int, re.findall(r"\b(?:Total|Max)Nodes=(\d+)", shown)), default=0))
+        return max(sizes) if sizes and all(sizes) else None  # An empty partition may get dynamic nodes.
+
     def given(self, script: str) -> list[str]:
         """Return all #SBATCH options of the script, to repeat them on the command line.
 

@@ -131,6 +131,7 @@ class Allocations:
         self.alive: list[Allocation] = []
         self._run, self._client, self._news, self._manager = run, client, news, run.manager
         self._learned = Learned()
+        self._measured: set[str] = set()  # the tags of the allocations that were compared with their partition
         self._since_ms: dict[object, int] = {}  # for each condition that holds, the time since when
         self._changed_ms = self._listed_ms = self._noted_ms = 0
         self._state: object = None
@@ -203,6 +204,21 @@ class Allocations:
                 self._ended(now, seen.now_ms)
                 self._cancel([now] * now.is_alive)
         self.alive = [each for each in self.alive if each.is_alive]
+        for each in [it for it in self.alive if "PartitionNodeLimit" in it.note and it.tag not in self._measured]:
+            self._refuse_if_too_wide(each, seen.now_ms)
+
+    def _refuse_if_too_wide(self, allocation: Allocation, now_ms: int) -> None:
+        """Give up a job that is larger than its partition. Slurm gives the same reason if nodes are only down."""
+        self._measured.add(allocation.tag)
+        try:
+            most = self._manager.most_nodes(run_program, allocation.job)
+        except ManagerFailed as error:
+            self._news.note(error.message)
+            return
+        if most is not None and most < allocation.nodes and not allocation.reason:
+            self._cancel([allocation])
+            text = f"a job of {allocation.nodes} nodes can never start, because its partition allows {most}"
+            self._failed(allocation.nodes, text, "use fewer ranks or nodes, more cpus, or another partition", now_ms)
 
     def _ended(self, allocation: Allocation, now_ms: int) -> None:
         """Tell the program why an allocation has ended, unless that was to be expected."""
