@@ -15,6 +15,7 @@ from ..code.variables import MISSING, SETUP, digest_of_text, digest_of_variable
 from . import inputs
 from .inputs import LIBRARY, TESTED, VARIABLE, WRITTEN, Record, State
 
+_REPEATED: Final = "this applies to reused results: "
 _LABELS: Final = {VARIABLE: "the environment variable ", LIBRARY: "the library "}
 
 
@@ -102,8 +103,10 @@ class InputCheck:
         for kind, name, _ in record.inputs:
             if kind == VARIABLE and name.startswith((inputs.UNWATCHED, inputs.APPENDED)):
                 self._view.unwatched(name)
+            elif (kind, name) == (VARIABLE, inputs.JOB_SIZE) and inputs.is_in_batch_job():
+                self._warn(_REPEATED + inputs.JOB_SIZE_WARNING)
             elif kind == VARIABLE and name.startswith(inputs.WARNED):
-                self._warn(f"reused results were computed with this warning: {name.removeprefix(inputs.WARNED)}")
+                self._warn(_REPEATED + name.removeprefix(inputs.WARNED))
             elif kind == VARIABLE and name.startswith(inputs.DRAWN):
                 package, when = name.removeprefix(inputs.DRAWN).split()
                 if seeds_of_program().get(package, NEVER) > int(when):

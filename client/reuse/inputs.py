@@ -37,6 +37,11 @@ APPENDED: Final = "the end of "  # The name of a file to which the call has appe
 FROM_SETUP: Final = "of `setup`, "  # The name of a variable follows, which the program may override.
 DRAWN: Final = "the random numbers of "  # A package and a constant of `state.seeds` follow this prefix.
 WARNED: Final = "the warning that "  # A worker's warning follows this prefix, so that it is repeated on reuse.
+JOB_SIZE: Final = "the size of the batch job"  # This VARIABLE marks a call that asks for it, itself or through mpiexec.
+JOB_SIZE_WARNING: Final = (
+    "a call does not get the whole batch job, so variables such as SLURM_NTASKS, and mpiexec or srun without a number, "
+    "may give it only one rank: write the number, as in `srun -n 8`, or use executor.options(ranks=8)"
+)
 IN_SUBPROCESS, IN_COMPILED = f"{UNWATCHED}its subprocesses", f"{UNWATCHED}its compiled code"
 
 Stamp = tuple[int, int, int, int]  # a file's size, modification time, change time and inode
@@ -75,6 +80,10 @@ def trailer_of(result: bytes) -> bytes:
         return b""
     end = len(result) - len(_END) - 4
     return result[end - int.from_bytes(result[end : end + 4], "big") : end]
+
+
+def is_in_batch_job() -> bool:
+    return "SLURM_JOB_ID" in os.environ or "PBS_JOBID" in os.environ
 
 
 def unseen_warning(name: str) -> str:

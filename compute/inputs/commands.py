@@ -12,7 +12,7 @@ from functools import lru_cache
 from itertools import pairwise
 from typing import Any, Final
 
-from ...client.reuse.inputs import IN_LIBRARY_PATH, IN_PATH, Stamp, library_file, stamp_in
+from ...client.reuse.inputs import IN_LIBRARY_PATH, IN_PATH, JOB_SIZE, Stamp, library_file, stamp_in
 from .origins import is_data
 
 SCRIPT_BYTES: Final = 256 << 10
@@ -22,6 +22,11 @@ ELF_BYTES: Final = 16 << 20  # Linkers put the names of the needed libraries nea
 _SCRIPTS: Final = re.compile(r"\.((ba)?sh|py|[rR]|jl|m|pl|awk|gp|tex|inp?|nml|cfg|conf|ini|toml|ya?ml)$")
 # After these words, any word of a shell command may name a program.
 _LAUNCHERS: Final = re.compile(r"(.*/)?(mpiexec|mpirun|srun|env|nice|time|timeout|exec|taskset|do|then|else|if)|\w+=.*")
+# This matches a launcher that is not told how many ranks to start.
+_UNSIZED: Final = re.compile(
+    r"(?m)^[^#\n]*?\b(?:mpiexec|mpirun|srun)(?:\.\w+)?\s"
+    r"(?![^;&|\n]*(?<!\S)(?:-np?[\s\d]|--(?:np?|ntasks)[\s=]|--version))"
+)
 _IMPORT: Final = re.compile(r"^\s*(?:from|import)\s+([\w.]+)", re.MULTILINE)
 _VARIABLE: Final = re.compile(r"""\$\{?([A-Z]\w+)|(?:environ|environ\.get|getenv|ENV)\s*[(\[{]\s*["'](\w+)""")
 _ORIGIN: Final = re.compile(r"\$\{?ORIGIN\}?")
@@ -64,6 +69,8 @@ def used_by_command(event: str, about: tuple[Any, ...]) -> tuple[list[str], list
             seen.update(new)
     variables = {"".join(groups) for text in texts for groups in _VARIABLE.findall(text)}
     variables.update(IN_PATH + name for name in found)
+    if _UNSIZED.search("\n".join([" ".join(words), *texts[len(words) :]]).replace("\\\n", " ")):
+        variables.add(JOB_SIZE)
     searched = _library_directories(about[-1] if isinstance(about[-1], Mapping) else os.environ, texts, places)
     tested = []
     for name in names:  # The list grows again, since libraries need further libraries.

@@ -33,6 +33,7 @@ from ...client.reuse.inputs import (
     IN_LIBRARY_PATH,
     IN_PATH,
     IN_SUBPROCESS,
+    JOB_SIZE,
     LINK,
     LISTED,
     MEASURED,
@@ -57,6 +58,7 @@ _EVENTS: Final = (
     "import", "os.fork",
 )  # fmt: skip
 _FILE_SYSTEM: Final = re.compile(r"^(ufs|nfs|lustre|gpfs|xfs|panfs|pvfs2|daos|ime):", re.I)  # prefixes of MPI-IO
+_OF_JOB_SIZE: Final = re.compile(r"SLURM_(N?TASKS|NPROCS|NNODES|JOB_NUM_NODES)")
 _GETTERS: Final = frozenset({"get", "getenv", "__contains__", "setdefault", "pop", "expandvars", "repl"})
 _MAPPING_LIBRARIES: Final = ("polars", "pyarrow")  # They map files into memory, and accept directories and patterns.
 
@@ -274,6 +276,8 @@ class Observer:
     def variables(self, names: Sequence[str | None]) -> Inputs:
         """Return the inputs for some variables, as the program would see them."""
         counted, found = [each for each in names if isinstance(each, str) and not VOLATILE.match(each)], Inputs()
+        if any(_OF_JOB_SIZE.match(str(each)) for each in names):
+            found[VARIABLE, JOB_SIZE] = None, MISSING
         for each in [SETUP, *counted] if counted else ():
             digest = digest_of_variable(each, self._original(each))
             if digest.hex() in (self._original(OF_SETUP) or ""):

@@ -14,10 +14,23 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from ...client.code.variables import MISSING
-from ...client.reuse.inputs import DRAWN, READ, UNKNOWN, VARIABLE, WARNED, Record, unseen_warning, with_trailer
+from ...client.reuse.inputs import (
+    DRAWN,
+    JOB_SIZE,
+    JOB_SIZE_WARNING,
+    READ,
+    UNKNOWN,
+    VARIABLE,
+    WARNED,
+    Record,
+    is_in_batch_job,
+    unseen_warning,
+    with_trailer,
+)
 from ...peers.headers import RECORDED
 from ...peers.large_values import InPieces
 from ...peers.limits import SAVED_BYTES
+from ...peers.log_lines import NOTE
 from ..inputs.origins import task_packages
 from .current_job import Running
 from .program_state import process_doubts
@@ -94,6 +107,11 @@ class RecordedCall:
         self._mark([f"{DRAWN}{package} {when}" for package, when in drawn])
 
     def _note_doubts(self) -> None:
+        footprint, running = self._recording.footprint, self._running
+        asks_for_size = footprint is not None and (VARIABLE, JOB_SIZE) in footprint.inputs
+        if asks_for_size and JOB_SIZE_WARNING not in running.doubts and is_in_batch_job():
+            running.doubts += (JOB_SIZE_WARNING,)
+            running.log([NOTE + JOB_SIZE_WARNING])
         if process_doubts or self._running.doubts:
             self._mark([WARNED + text for text in (*process_doubts, *self._running.doubts)])
 

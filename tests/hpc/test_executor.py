@@ -440,3 +440,17 @@ def test_a_task_with_all_ranks_gets_the_world_that_mpiexec_gets_in_the_batch_job
     printed = read(guest, "job.out").splitlines()
     assert (printed.count("rank"), "size 4" in printed) == (4, True), printed
     assert "the size of the nodes is not known" in guest.run("head", "python run.py").stderr
+
+
+def test_a_call_that_is_wider_than_the_partition_fails_and_others_go_on(guest):
+    script = """
+        import os, penstock
+
+        with penstock.Executor.cluster("study", cpus=1, time="10m") as executor:
+            print(executor.options(ranks=3).submit(abs, -1).exception(50))
+            print(executor.submit(os.system, "mpiexec true").result())
+    """
+    write(guest, "run.py", script)
+    done = guest.run("head", "python run.py")
+    assert "its partition allows 2" in done.stdout, done.stderr
+    assert (done.stdout.split()[-1], "does not get the whole batch job" in done.stderr) == ("0", True)

@@ -596,3 +596,9 @@ def test_the_warnings_of_ranks_appear_once_in_each_run_despite_much_output(desk,
         done = desk.python(script)
         counts = [done.stderr.count(it) for it in ("replaces its own launched.PART", "only the first rank's is stored")]
         assert (done.stdout == "", counts) == (is_reused, [1, 1]), done.stderr
+
+
+def test_a_value_from_a_function_that_reads_the_rank_from_a_variable_gets_a_warning(desk):
+    desk.write("parts.py", "import os\ndef part(): return int(os.environ.get('PMI_RANK', 0))")
+    script = "import penstock, parts\nwith penstock.Executor.local(ranks=2) as it: it.submit(abs, parts.part())"
+    assert "parts reads PMI_RANK, which the script does not have" in desk.python(script).stderr

@@ -2,6 +2,9 @@
 
 import pytest
 
+from penstock.client.reuse.inputs import JOB_SIZE
+from penstock.compute.inputs.commands import used_by_command
+
 pytestmark = pytest.mark.slow
 
 
@@ -26,3 +29,31 @@ def test_a_general_logging_configuration_hides_no_warning(desk, statement, count
                 [*executor.options(gpus=99).map(subprocess.getoutput, ["true"])]
     """)
     assert [done.stderr.count(it) for it in ("the calls run anyway", "cannot see all inputs")] == [count] * 2
+
+
+@pytest.mark.parametrize(
+    ("command", "is_unsized"),
+    [
+        ("mpiexec solver", True),
+        ("cd run && /usr/bin/srun --mpi=pmi2 solver | head -n 3", True),
+        ("mpirun -np 4 solver", False),
+        ("srun --mpi=pmi2 \\\n -n4 solver", False),
+        ("solver # without mpiexec here", False),
+    ],
+)
+def test_a_launcher_without_a_number_is_found_in_commands_and_scripts(tmp_path, command, is_unsized):
+    (script := tmp_path / "run.sh").write_text(command)
+    found = [JOB_SIZE in used_by_command("os.system", (it,))[2] for it in (command, f"sh {script}")]
+    assert found == [is_unsized] * 2
+
+
+def test_a_call_that_expects_the_whole_batch_job_gets_a_warning_there(desk):
+    script = """
+        import os, penstock
+
+        with penstock.Executor.local("study", max_workers=1) as executor:
+            executor.submit(os.system, "echo $SLURM_NTASKS {}").result()
+    """
+    job = {"SLURM_JOB_ID": "7"}
+    runs = [desk.python(script.format(number), **more) for number, more in [(1, {}), (1, job), (2, job), (2, {})]]
+    assert [it.stderr.count("does not get the whole batch job") for it in runs] == [0, 1, 1, 1]

@@ -252,7 +252,7 @@ def check_mpi_call(roots: Collection[Any], are_draws_watched: bool) -> None:
             )
     if any("atexit" in imports_in(it.text) for it in reachable({}, reach.modules).values()):
         warn_once(
-            "the exit handlers of an MPI module get only a few seconds on its ranks, and run again in the script as "
+            "exit handlers get only a few seconds on MPI ranks, and those from an import run again in the script as "
             "rank 0 of 1: write the output at the end of the call instead"
         )
     used = {str(it.__qualname__).partition(".")[0] for it in roots if isinstance(it, type | FunctionType)}
@@ -260,6 +260,10 @@ def check_mpi_call(roots: Collection[Any], are_draws_watched: bool) -> None:
         warn_once(f"the script reads {name}, but the ranks of a call do not run the script: read it inside the call")
     for module, source in sources_of({it: sys.modules[it] for it in filter(is_importable, loaded_modules())}).items():
         if found := _READS_RANK.search(os.fsdecode(source.text)):
+            warn_once(
+                f"{module} reads {found[1]}, which the script does not have: whatever the script derives from it is "
+                "the same on all ranks, so compute that inside the call"
+            )
             for name in sorted(it for it in reach.of_script if not callable(value_at(("__main__", it)))):
                 if (value := value_at((module, name))) is not MISSING and not isinstance(value, ModuleType):
                     warn_once(f"all ranks get the script's {name}: if it depends on {found[1]}, write {module}.{name}")
