@@ -44,12 +44,13 @@ class WatchedRanks:
         address: str,
         silence_s: float,
         code: bytes,
+        host_files: dict[str, str],
         cancel_flags: CancelFlags,
         selector: BaseSelector,
         handle: Callable[[Frame], None],
     ) -> None:
         self._silence_s = silence_s
-        self._code = code
+        self._code, self._host_files = code, host_files
         self._cancel_flags = cancel_flags
         # The set of cancelled jobs, in the encoding in which it was last sent to the other hosts.
         self._cancelled = cancel_flags.content
@@ -127,7 +128,8 @@ class WatchedRanks:
             # connection belongs to another run of mpiexec.
             if not self._by_rank and len(parts) == 3 and secrets.compare_digest(message, self._secret.encode()):
                 self._watchers[name] = _Watcher(parts[2].decode(), now_s)
-                self._link.send(name, Frame(Kind.START, payload=pack(RankStart(now_s, _token(), self._code))).encode())
+                start = RankStart(now_s, _token(), self._code, self._host_files)
+                self._link.send(name, Frame(Kind.START, payload=pack(start)).encode())
             return
         watcher.heard_s = now_s
         frame = frame_of(message)

@@ -65,7 +65,9 @@ class WorldStart:
         connect: Connect = partial(LocalRanks, self._settings, selector, output)
         if config.hosts:
             address, code = plan.own_address, plan.code.pack()
-            connect = partial(WatchedRanks, address, config.host_timeout_s, code, self._cancel_flags, selector)
+            texts = {str(path): path.read_text() for path in self._folder.iterdir()}
+            files = {name: texts[value] for name, value in self._variables.items() if value in texts}
+            connect = partial(WatchedRanks, address, config.host_timeout_s, code, files, self._cancel_flags, selector)
         return MpiWorld(start, self.size, connect, selector, handle)
 
     def close(self) -> None:

@@ -58,12 +58,14 @@ class RankStart(NamedTuple):
     """The data that a watcher needs to start its rank.
 
     `monotonic_s` is the supervisor's current monotonic time, to which `PoolSettings.ending` refers. `token` is the
-    token for the broker, if any. `code` is the pool's packed code.
+    token for the broker, if any. `code` is the pool's packed code. `host_files` has the text of each host file
+    of the world, by the variable that names it. A launcher that the rank starts needs these files on its own host.
     """
 
     monotonic_s: float
     token: str | None
     code: bytes
+    host_files: dict[str, str]
 
 
 class RankEnd(NamedTuple):

@@ -193,6 +193,9 @@ class Watcher:
         variables = {VARIABLE: pool.to_text()}
         threads = share_cores(os.environ, int(os.environ.get("MPI_LOCALNRANKS", os.cpu_count() or 1)))
         variables |= {name: value for name, value in threads.items() if name not in os.environ}
+        for name, text in start.host_files.items():
+            (folder / name).write_text(text)
+            variables[name] = str(folder / name)
         if start.token is not None:
             token = folder / "token"
             token.write_text(start.token)
