@@ -68,6 +68,10 @@ class Lead:
     def is_over(self) -> bool:
         return not self._children and not self._usable
 
+    @property
+    def logs(self) -> list[Path]:
+        return [self._log]
+
     def turn(self) -> None:
         for child in [each for each in self._children if each.process.poll() is not None]:
             self._children.remove(child)

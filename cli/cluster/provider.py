@@ -13,6 +13,7 @@ from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
+from pathlib import Path
 from typing import Any, Final
 
 from ...alloc.allocation import (
@@ -69,11 +70,13 @@ def provide(run: Run, nodes: Nodes, endpoint: str, events: int) -> None:
             while not stops:
                 source.turn()
                 news.turn()
+                for note in logs.notes(source.logs):
+                    news.note(note)
                 time.sleep(FIRST_LOOK_S if isinstance(source, Allocations) and not source.alive else LOOK_S)
             is_idle = not any(each.leased for each in client.list_queues())
         finally:
             source.stop(IDLE_STOP_S if is_idle else STOP_S)
-            for note in logs.notes():
+            for note in logs.last_notes():
                 news.note(note)
 
 
@@ -138,6 +141,10 @@ class Allocations:
         self._next_ms: dict[int, int] = {}  # for each size of allocations, the earliest time for the next submission
         self._failures, self._proven = Counter[int](), set[int]()
         self._note = self._unlisted = ""
+
+    @property
+    def logs(self) -> list[Path]:
+        return [self._run.log_of(each.tag) for each in self.alive if each.was_ready]
 
     def turn(self) -> None:
         now_ms, nodes, demand = time.time_ns() // 1_000_000, self._news.nodes, self._client.demand(FUNCTIONS_QUEUE)

@@ -147,7 +147,7 @@ class LocalBroker:
                 warn_once(f"a call with ranks={need} shares the {most} workers of this machine, and may be slow")
             elif need > most:
                 has, asked = size_text(most) if name == "memory" else most, f"{name}={spec.options[name]!r}"
-                warn_once(f"{spec} needs {asked}, but Executor.local can give it only {has}; the calls run anyway")
+                warn_once(f"{spec} needs {asked}, but this machine can give it only {has}; the calls run anyway")
                 spec = spec._replace(options={**spec.options, name: most})
         return spec
 

@@ -40,7 +40,7 @@ WARNED: Final = "the warning that "  # A worker's warning follows this prefix, s
 JOB_SIZE: Final = "the size of the batch job"  # This VARIABLE marks a call that asks for it, itself or through mpiexec.
 JOB_SIZE_WARNING: Final = (
     "a call does not get the whole batch job, so variables such as SLURM_NTASKS, and mpiexec or srun without a number, "
-    "may give it only one rank: write the number, as in `srun -n 8`, or use executor.options(ranks=8)"
+    "may give it only one rank: write the number, as in `srun -n 8`, or `mpiexec -n 8` for the call's own nodes"
 )
 IN_SUBPROCESS, IN_COMPILED = f"{UNWATCHED}its subprocesses", f"{UNWATCHED}its compiled code"
 

@@ -454,3 +454,37 @@ def test_a_call_that_is_wider_than_the_partition_fails_and_others_go_on(guest):
     done = guest.run("head", "python run.py")
     assert "its partition allows 2" in done.stdout, done.stderr
     assert (done.stdout.split()[-1], "does not get the whole batch job" in done.stderr) == ("0", True)
+
+
+def test_each_rank_of_a_call_can_start_mpiexec_on_the_nodes_of_that_call(guest):
+    script = """
+        import subprocess, sys, penstock
+
+        def launch():
+            from mpi4py import MPI
+            return MPI.COMM_WORLD.allgather(sorted(subprocess.getoutput("mpiexec -n 2 hostname").split()))
+
+        if sys.argv[1:]:
+            sys.stdout.write(f"{launch()}\\n")
+        else:
+            with penstock.Executor.cluster("study") as executor:
+                print(executor.options(ranks=2).submit(launch).result())
+    """
+    write(guest, "run.py", script)
+    control = guest.ok("head", "SLURM_OVERLAP=1 salloc -Q -N2 mpiexec -n 2 python run.py control").splitlines()[0]
+    assert guest.ok("head", "salloc -Q -N2 python run.py") == control == str([["n1", "n2"]] * 2)
+
+
+def test_a_batch_job_that_is_cancelled_has_already_said_where_the_output_of_subprocesses_is(guest):
+    script = """
+        import os, penstock
+
+        with penstock.Executor.cluster("study") as executor:
+            executor.submit(os.system, "echo not converged; sleep 500").result()
+    """
+    write(guest, "run.py", script)
+    job = guest.ok("head", "sbatch --parsable -o job.out --wrap 'python run.py'")
+    wait_until(lambda: "study/penstock-study/logs" in read(guest, "job.out"), "the note")
+    guest.ok("head", f"scancel {job}")
+    until_all_is_free(guest)
+    assert "not converged" in read(guest, f"study/penstock-study/logs/job-{job}.log")

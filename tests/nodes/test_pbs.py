@@ -193,7 +193,8 @@ def test_the_script_names_the_log_if_a_subprocess_has_printed_something(desk, pa
             executor.submit(os.system, os.environ["COMMAND"]).result(100)
     """
     printed = desk.python(script, PATH=path, COMMAND="echo not converged").stderr
-    assert "not converged" in Path(printed.partition("compiled code, is in ")[2].splitlines()[0]).read_text()
+    (log,) = Path(printed.partition("compiled code, is in ")[2].splitlines()[0]).iterdir()
+    assert ("not converged" in log.read_text(), printed.count("compiled code, is in")) == (True, 1)
     assert "compiled code, is in" not in desk.python(script, PATH=path, COMMAND="true").stderr
 
 
