@@ -92,12 +92,13 @@ def join_anew(node: int) -> str:
     )
 
 
-def check_data(folder: Path) -> None:
+def check_data(folder: Path, hint: str = "") -> None:
     """Raise StartError unless the directory contains data and belongs to the current user."""
     if not (folder / DATA).exists():
         raise StartError(
             f"there is no data in {folder.absolute()}",
-            "give the data directory of a node with --data; a relative path, even in daemon.toml, is based on the "
+            hint
+            or "give the data directory of a node with --data; a relative path, even in daemon.toml, is based on the "
             "working directory",
         )
     _check_owner(folder)

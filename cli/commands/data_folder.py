@@ -149,11 +149,15 @@ def look(options: Options, folder: Path, command: tuple[str, ...]) -> int:
       penstock look /backup/today -- job list mail --status dead
       penstock look /backup/today
     """
+    from ...broker.storage import data_folder
     from ...client.code.study import DATA, OWN
     from ..local.look import run_in, shown  # Imported late, so that --help does not load lmdb.
     from ..local.look_at_study import followed_study
 
-    with followed_study(folder.absolute() / OWN) if (folder / OWN / DATA).is_dir() else shown(folder) as broker:
+    if not (is_study := (folder / OWN / DATA).is_dir()):
+        hint = "give a backup, a data directory, or the directory that a script has passed to its executor"
+        data_folder.check_data(folder, hint)
+    with followed_study(folder.absolute() / OWN) if is_study else shown(folder) as broker:
         if words := [word for at, word in enumerate(command) if at or word != "--"]:
             words = [*PENSTOCK, *(words[1:] if words[0] == "penstock" else words)]
             if broker.moment is not None and words[len(PENSTOCK) :][:1] in (["web"], ["top"]):

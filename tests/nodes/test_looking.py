@@ -136,3 +136,7 @@ def test_the_time_of_a_call_counts_although_its_script_was_killed(desk, saves):
     (run,) = json.loads(desk.penstock("look", "study", "--json", "job", "show", "functions/0").stdout)["runs"]
     assert 2.5 < run["seconds"] < 100
     assert "is a pickle" in desk.penstock("look", "study", "job", "result", "functions/1").stderr
+
+
+def test_looking_at_another_directory_says_which_one_to_give(desk):
+    assert "the directory that a script has passed to its executor" in desk.penstock("look", ".", "top", code=1).stderr
