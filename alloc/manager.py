@@ -30,9 +30,10 @@ _NOT_PASSED_ON: Final = re.compile(
     r"|PBS_(O_|JOB|NODE|TASK|ENVIRONMENT|QUEUE|DPREFIX)"
 )
 # These Slurm variables are passed on to allocations anyway. Users set them once for all their jobs, to choose the Slurm
-# cluster, account and partition.
+# cluster, account and partition, and the way in which srun starts MPI.
 _PASSED_ON: Final = frozenset(
     ["SLURM_CONF", "SLURM_CONF_SERVER", "SLURM_CLUSTERS", "SLURM_JWT", "SLURM_SACK_JWKS", "SLURM_SACK_KEY"]
+    + ["SLURM_MPI_TYPE"]
     + [f"SBATCH_{name}" for name in ("ACCOUNT", "CONSTRAINT", "PARTITION", "QOS", "RESERVATION", "WCKEY")]
 )
 _IN_A_JOB: Final = ("SLURM_JOB_ID", "PBS_JOBID")

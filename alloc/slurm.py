@@ -22,6 +22,10 @@ NAMES_MAX: Final = 2_000  # The most job names in one call, because Linux limits
 # contain "|".
 LISTED: Final = ("squeue", "--all", "-h", "-t", "all", "-o", "%i|%j|%T|%r|%S")
 FORGOTTEN: Final = "Invalid job id"  # The error from squeue for a job that ended several minutes ago.
+# srun replaces or removes these variables for its tasks, and an srun that a task starts reads them as its options.
+SET_BY_SRUN: Final = (
+    "SLURM_MPI_TYPE", "SLURM_NTASKS_PER_NODE", "SLURM_CPUS_PER_TASK", "SLURM_TRES_PER_TASK", "SLURM_DISTRIBUTION",
+)  # fmt: skip
 
 # The reasons that `squeue` gives for a pending job. The first matching pattern wins. True means that the job would wait
 # forever, which can happen because `sbatch` accepts jobs that exceed a limit. A per-job or per-node limit can never be
@@ -125,7 +129,8 @@ class Slurm(Manager):
         if allocator.is_world:  # mpiexec calls srun itself.
             return ["env", "SLURM_EXPORT_ENV=ALL"]
         cpus = f'--cpus-per-task="${self.CPUS}"'
-        return ["srun", "--export=ALL", "--ntasks-per-node=1", cpus, "--kill-on-bad-exit=0"]
+        restore = '${SLURM_MPI_TYPE:+env SLURM_MPI_TYPE="$SLURM_MPI_TYPE"}'  # See SET_BY_SRUN.
+        return ["srun", "--export=ALL", "--ntasks-per-node=1", cpus, "--kill-on-bad-exit=0", restore]
 
     def own_nodes(self, run: Run, environment: Mapping[str, str]) -> list[Node]:
         names = environment.get("SLURM_JOB_NODELIST", "").split()
@@ -136,8 +141,11 @@ class Slurm(Manager):
         # --overlap lets the step share its CPUs with the script's own step, and with the steps that MPI starts.
         srun = ["srun", "--quiet", "--export=ALL", "--overlap", "--mpi=none", "--cpu-bind=none", "--input=none"]
         srun += ["--nodes=1", "--ntasks=1", "--ntasks-per-node=1"]
+        restore = ["env", *(f"-u{name}" for name in SET_BY_SRUN)]
+        restore += [f"{name}={environment[name]}" for name in SET_BY_SRUN if name in environment]
+        restore += ["nice", "-n0"]  # This changes nothing, but env would take a path with "=" for a variable.
         return [
-            Node(name, count, [*srun, f"--nodelist={name}", f"--cpus-per-task={count}"])
+            Node(name, count, [*srun, f"--nodelist={name}", f"--cpus-per-task={count}", *restore])
             for name, count in zip(names, chain(cpus, repeat(1)), strict=False)
         ]
 

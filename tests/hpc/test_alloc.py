@@ -117,3 +117,13 @@ def test_what_slurm_refuses_and_what_fails_at_its_start_is_explained(desk: Desk)
     assert records.get("fit").allocations == ()
     assert desk.type(f"penstock alloc log setup/{records.get('setup').learned.tag}") == "no such module"
     assert not desk.site.ok("head", "squeue -h")
+
+
+def test_the_jobs_of_an_allocation_keep_the_mpi_type_of_its_setup(desk):
+    task = "@penstock.task(queue='typed')\ndef mpi_type(): return os.getenv('SLURM_MPI_TYPE')\n"
+    (desk.home / "typed.py").write_text(f"import os, penstock\n{task}")
+    options = "--time 10m --cpus 1 --idle 1s --setup 'export SLURM_MPI_TYPE=pmi2'"
+    desk.type(f"penstock alloc add typed --queue typed --tasks typed {options}")
+    with desk.running(desk.agent()):
+        assert desk.client.call("typed", {}, timeout=100) == "pmi2"
+        wait_until(lambda: not desk.site.ok("head", "squeue -h"), "the idle pool to end its allocation")

@@ -488,3 +488,30 @@ def test_a_batch_job_that_is_cancelled_has_already_said_where_the_output_of_subp
     guest.ok("head", f"scancel {job}")
     until_all_is_free(guest)
     assert "not converged" in read(guest, f"study/penstock-study/logs/job-{job}.log")
+
+
+@pytest.mark.parametrize("guest", ["MpiDefault=none"], indirect=True)
+def test_srun_in_a_call_has_the_options_of_the_batch_job_and_not_those_of_the_pool(guest):
+    script = """
+        import subprocess, penstock
+
+        def launch():
+            command = "srun -n 4 sh -c 'echo $SLURM_PROCID $(hostname) $PMI_SIZE $SLURM_CPUS_PER_TASK'"
+            return sorted(subprocess.getoutput(command).splitlines())
+
+        print(launch())
+        with penstock.Executor.cluster("study") as executor:
+            print(executor.submit(launch).result())
+    """
+    write(guest, "run.py", script)
+    printed = guest.ok("head", "SLURM_MPI_TYPE=pmi2 salloc -Q -N2 --ntasks-per-node=2 python run.py")
+    assert printed.splitlines() == [str(["0 n1 4", "1 n1 4", "2 n2 4", "3 n2 4"])] * 2
+    script = """
+        import os, penstock
+
+        with penstock.Executor.cluster("study", cpus=1, max_nodes=2) as executor:
+            for each in (executor, executor.options(ranks=2)):
+                print(each.submit(os.getenv, "SLURM_MPI_TYPE").result())
+    """
+    write(guest, "login.py", script)
+    assert guest.ok("head", "SLURM_MPI_TYPE=pmi2 python login.py").split() == ["pmi2"] * 2
