@@ -94,6 +94,7 @@ class Housekeeping:
         self._scan = RetentionScan(state, now_ms + SCAN_MS, self.rates)
         self._values = ValueScan(state)
         self._took_over = now_ms, state.stamp_ms  # When this object was created, and the log's last time before that.
+        self._earlier_pools = [*state.pools.open]
         self._last_due_ms = now_ms
         self._grace_ms = now_ms  # No lease or session expires before this time.
         # The housekeeping commands that failed because of a bug, each with the time when it may be proposed again.
@@ -220,6 +221,10 @@ class Housekeeping:
             self._sessions_ms = now_ms if is_behind else now_ms + SESSIONS_MS
         if now_ms >= self._scan.due_ms:
             yield from self._scan.due(now_ms)
+
+    def earlier_pools(self) -> list[Command]:
+        """Return the commands that give up the pools from before this primary, for a broker that they cannot rejoin."""
+        return [self._lose_pool(id) for id in self._earlier_pools if id in self.state.pools.open]
 
     def _lose_pool(self, session_id: int) -> Command:
         heard_ms = self.last_request_ms[session_id]

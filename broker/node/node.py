@@ -23,6 +23,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
+from itertools import chain
 from random import Random
 
 from ...peers import commands as cmd
@@ -359,9 +360,9 @@ class Node:
             self.checkpoint_policy.is_overdue = True
         if self.raft.peers and (promotion := self._promotion(now_ms)) is not None:
             context.propose(0, 0, promotion)
-        for command in self.housekeeping.due(
-            context.now_ms, context.limits.session_timeout_ms, context.disk.spare_bytes
-        ):
+        due = self.housekeeping.due(context.now_ms, context.limits.session_timeout_ms, context.disk.spare_bytes)
+        # The pools of a private broker end with it, and this run may be too short for their timeout.
+        for command in chain(self.housekeeping.earlier_pools(), due) if self.around.files else due:
             if self.housekeeping.is_failed(command, context.now_ms):
                 continue
             try:

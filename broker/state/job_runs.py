@@ -2,8 +2,8 @@
 
 The run that completed a job is stored in its outcome, and earlier runs are stored in its record. A pool also reports a
 long job while it runs. If the pool never reports the end of that run, because the pool was lost or the job was
-cancelled, the run lasts until the broker ended the attempt. If the job was only returned to its queue, the run lasts
-until the pool stopped, and at least until its last save.
+cancelled, the run lasts until the broker ended the attempt, or until the pool was last heard if that was earlier. If
+the job was only returned to its queue, the run lasts until the pool stopped, and at least until its last save.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from ...peers.runs import ESTIMATED, Run, within
 from ..queues.job_records import EXPIRED, INTERRUPTED, NACKED, REJECTED
 from ..queues.message_ranges import JobRecord, Outcome, StoredRun
 from .job_status import Jobs
-from .pool_history import STOPPED
+from .pool_history import LOST, STOPPED
 
 RETURNED: Final = "returned"  # The pool gave the job back, and the attempt does not count as a failure.
 AFTER_FAILURE: Final = {NACKED: "failed", REJECTED: "failed", EXPIRED: "lost", INTERRUPTED: "interrupted"}
@@ -43,6 +43,8 @@ def attempts_of(jobs: Jobs, first: int, end: int, outcome: Outcome | None, recor
             later_us = 1000 * max(0, end_ms - stored.open_ms) if stored.open_ms else 0
             if stored.open_ms and not end_ms:
                 later_us = max(0, max(stored.saved_us, _until_stop(jobs, stored, outcome, record)) - run.took_us)
+            elif later_us and status != JobStatus.RUNNING and (lost_us := _until_loss(jobs, stored)) is not None:
+                later_us = min(later_us, lost_us)
             found.append(Attempt(stored.attempt, stored.owner, status, _extended(run, later_us)))
     if outcome is not None:
         found += [Attempt(outcome.attempt, outcome.owner, outcome.status, Run._make(run)) for run in last]
@@ -65,6 +67,14 @@ def _until_stop(jobs: Jobs, stored: StoredRun, outcome: Outcome | None, record: 
     later = [Run._make(it.run).began_us // 1000 for it in record.runs if it.attempt > stored.attempt]
     later += [] if outcome is None else [jobs.clock.at(outcome.leased_ms or outcome.stamp_ms)]
     return run.took_us + 1000 * (min([period.ended_ms, *later]) - open_ms)
+
+
+def _until_loss(jobs: Jobs, stored: StoredRun) -> int | None:
+    """Return the microseconds from the report of a run to the loss of its pool, or None if the pool is not lost."""
+    open_ms, periods = jobs.clock.at(stored.open_ms), jobs.state.pools.periods.values
+    jobs.state.work += len(periods) >> 2
+    last = next((it for it in reversed(periods.values()) if it.owner == stored.owner), None)
+    return 1000 * max(0, last.ended_ms - open_ms) if last is not None and last.how == LOST else None
 
 
 def _end_of(jobs: Jobs, offset: int, stored: StoredRun, outcome: Outcome | None, record: JobRecord) -> tuple[str, int]:

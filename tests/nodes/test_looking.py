@@ -3,6 +3,7 @@
 import json
 import subprocess
 import sys
+import time
 import urllib.parse
 import urllib.request
 
@@ -140,3 +141,24 @@ def test_the_time_of_a_call_counts_although_its_script_was_killed(desk, saves):
 
 def test_looking_at_another_directory_says_which_one_to_give(desk):
     assert "the directory that a script has passed to its executor" in desk.penstock("look", ".", "top", code=1).stderr
+
+
+def test_the_time_between_a_crash_and_the_next_run_is_not_counted_as_work(desk):
+    script = """
+        import os, subprocess, time, penstock
+
+        def work(script, helper):
+            time.sleep(3)
+            penstock.current_job().save("three seconds of work")
+            os.system(f"kill -9 {script} {helper}")
+            time.sleep(100)
+
+        executor = penstock.Executor.local("study")
+        helper = int(subprocess.check_output(["pgrep", "-P", str(os.getpid())]))
+        executor.submit(work, os.getpid(), helper).result()
+    """
+    desk.run(sys.executable, desk.write("killed.py", script), code=-9)
+    crashed = time.time()
+    desk.python("import penstock\nassert penstock.Executor.local('study').submit(abs, -1).result() == 1")
+    (run,) = json.loads(desk.penstock("look", "study", "--json", "job", "show", "functions/0").stdout)["runs"]
+    assert run["started_at"] + 2.5 < run["ended_at"] < crashed + 0.1
