@@ -179,12 +179,14 @@ class ChunkScheduler:
         """Keep the first `keep_s` seconds of waiting work, and remove and return the remaining jobs."""
         # The ranks of a running wide job all become free at once. If they are enough for the next wide job, that job
         # does not have to stay in this pool just to have ranks reserved for it, while another pool may be idle.
-        running = [each.waiting.shape for each in self._running.values()]
+        running = [each.waiting for each in self._running.values()]
         widest = max((each.shape for each in self._waiting.wide), key=lambda each: each.ranks, default=None)
         if widest is None or widest.is_batch:
-            holds = self.free_ranks > 0 or not any(each.is_batch for each in running)
+            holds = self.free_ranks > 0 or not any(each.shape.is_batch for each in running)
         else:
-            holds = keep_s > 0 or min((each.ranks for each in running), default=0) < max(2, widest.ranks)
+            # A rank with concurrent jobs may never become free unless it is reserved.
+            freed = (each.shape.ranks * (each.kind not in self.concurrency) for each in running)
+            holds = keep_s > 0 or min(freed, default=0) < widest.ranks
         return self._waiting.take_surplus(keep_s, self._work_s, holds)
 
     def chunks_of(self, rank: int) -> list[Assignment]:

@@ -219,6 +219,15 @@ def test_a_wide_job_is_not_kept_behind_a_job_that_is_as_wide() -> None:
     assert scheduler.take_surplus(0.0) == [Span(1, 1, 1)]
 
 
+def test_an_mpi_job_of_one_rank_is_kept_only_behind_concurrent_jobs():
+    for running, returned in (("map", [Span(2, 0, 1)]), ("fetch", [])):
+        scheduler = ChunkScheduler(1, CONCURRENCY)
+        scheduler.add(1, running, 1, 10, 0)
+        scheduler.assign(0)
+        scheduler.add(2, "solve", 1, 10, 0, ALL._replace(processes=1))
+        assert scheduler.take_surplus(0.0) == returned
+
+
 def test_jobs_beyond_some_seconds_of_work_can_be_taken_away() -> None:
     scheduler = learned(1, 0.1)
     scheduler.add(1, "map", 4, 10, 0)
