@@ -602,3 +602,19 @@ def test_a_value_from_a_function_that_reads_the_rank_from_a_variable_gets_a_warn
     desk.write("parts.py", "import os\ndef part(): return int(os.environ.get('PMI_RANK', 0))")
     script = "import penstock, parts\nwith penstock.Executor.local(ranks=2) as it: it.submit(abs, parts.part())"
     assert "parts reads PMI_RANK, which the script does not have" in desk.python(script).stderr
+
+
+def test_a_script_that_has_not_imported_mpi_is_not_told_that_it_uses_mpi(desk):
+    done = desk.python("""
+        import sys, penstock
+
+        def size():
+            from mpi4py import MPI
+            return MPI.COMM_WORLD.size
+
+        if sys.argv[1:]:
+            print(size())
+        with penstock.Executor.local(max_workers=2) as executor:
+            print(executor.options(ranks=2).submit(size).result())
+    """)
+    assert (done.stdout, done.stderr) == ("2\n", "")

@@ -235,7 +235,7 @@ def check_mpi_call(roots: Collection[Any], are_draws_watched: bool) -> None:
                 f"the script computes {'.'.join(key[1:])} with MPI, but the ranks of a call do not run the script",
                 "compute it inside the function, as in `rank = MPI.COMM_WORLD.rank`, or move both into a module",
             )
-    if example := _derived("__main__").example:
+    if "mpi4py.MPI" in sys.modules and (example := _derived("__main__").example):
         warn_once(
             f"the script uses MPI as a single rank, and the ranks of a call do not repeat that: if {example} "
             "depends on the rank or on the number of ranks, move it into the call"
