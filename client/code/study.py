@@ -49,6 +49,11 @@ def has_earlier_results(study: Path) -> bool:
     return not (study / RECORDED).exists()
 
 
+def is_of_study(path: str) -> bool:
+    """Return whether a path is among Penstock's own files in a study, which are never the inputs of a call."""
+    return OWN in path.split(os.sep)
+
+
 def lock(study: Path) -> int:
     """Lock a study, and return the descriptor that holds the lock. Raises AlreadyExists if a program is using it.
 

@@ -18,6 +18,7 @@ from typing import Final
 from ...peers.errors import InvalidArgument, shown
 from ...peers.system import system
 from .modules import Source, attributes_of, codes_in
+from .study import is_of_study
 
 log = logging.getLogger("penstock")
 
@@ -92,7 +93,7 @@ def _matches(pattern: str, directory: str) -> Iterator[str]:
     for name in [pattern] if is_literal else glob.glob(pattern, root_dir=directory, recursive=True):
         path = os.path.normpath(os.path.join(directory, name))
         inside = glob.glob(os.path.join(glob.escape(path), "**"), recursive=True) if os.path.isdir(path) else [path]
-        yield from filter(os.path.isfile, inside)
+        yield from (each for each in inside if os.path.isfile(each) and not is_of_study(each))
 
 
 @cache

@@ -22,6 +22,7 @@ from typing import Final, NamedTuple
 
 import msgpack
 
+from ..code.study import is_of_study
 from ..code.variables import LIBRARY_PATH, MISSING, digest_of_text
 
 # The kinds of inputs. The name of a LISTED input is a directory, a null character, and a glob pattern.
@@ -115,7 +116,8 @@ def state_of(kind: int, name: str, hashes: bool = True) -> State:
     if kind == LISTED:
         directory, _, pattern = name.partition("\0")
         found = glob.glob(pattern, root_dir=directory, recursive=True, include_hidden=True)
-        return None, digest_of_text("\0".join(sorted(each for each in found if "__pycache__" not in each)))
+        names = (each for each in found if "__pycache__" not in each and not is_of_study(each))
+        return None, digest_of_text("\0".join(sorted(names)))
     if kind == LINK:
         return None, digest_of_text(os.readlink(name)) if os.path.islink(name) else MISSING
     # SQLite creates an empty write-ahead log even for a reader.

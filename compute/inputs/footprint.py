@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from itertools import chain, islice
 from typing import Final
 
+from ...client.code.study import is_of_study
 from ...client.code.variables import MISSING
 from ...client.reuse.inputs import (
     DIRECTORY,
@@ -107,7 +108,8 @@ class Footprint:
         for directory in [path for path in self.named if self.inputs.get((READ, path)) == (None, DIRECTORY)]:
             if f"{self.directory}/".startswith(os.path.realpath(directory).rstrip("/") + "/"):
                 continue  # A string such as "." or "/" does not mean that the call reads the whole project.
-            found = (os.path.join(parent, name) for parent, _, names in os.walk(directory) for name in names)
+            walked = (each for each in os.walk(directory) if not is_of_study(each[0]))
+            found = (os.path.join(parent, name) for parent, _, names in walked for name in names)
             if len(paths := [*islice(found, TREE_MAX + 1)]) > TREE_MAX:
                 return False
             # If files have appeared during the call, the directory is for outputs, and other calls write there too.

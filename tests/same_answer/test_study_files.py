@@ -400,3 +400,19 @@ def test_checking_10_000_unchanged_files_opens_none_of_them(study, tmp_path):
     study.start(script, calls=100)
     assert (study.control / "opened.log").read_text() == "10000"
     assert (study.ours / "opened.log").read_text() == "0"
+
+
+@pytest.mark.parametrize("files", [[], ["wing"]])
+def test_the_files_of_penstock_are_no_inputs_if_a_call_names_the_study_directory(desk, files):
+    script = f"""
+        import subprocess, penstock
+
+        def solve(case): return subprocess.check_output(["sh", "-c", "cat $0/mesh", case], text=True)
+
+        with penstock.Executor.local("wing", files={files}) as executor:
+            print(executor.submit(solve, "wing").result())
+    """
+    write_files(desk.directory, {"wing/mesh": "coarse"})
+    assert ["1 reused" in desk.python(script).stderr for _ in range(2)] == [False, True]
+    write_files(desk.directory, {"wing/mesh": "fine"})
+    assert desk.python(script).stdout.strip() == "fine"
