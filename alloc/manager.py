@@ -94,6 +94,14 @@ class Manager(ABC):
     def own_nodes(self, run: Run, environment: Mapping[str, str]) -> list[Node]:
         """Return the nodes of the batch job in which a process with this environment is running."""
 
+    def as_step(self, allocator: Allocator, command: str) -> str:
+        """Return the last lines of a batch script, which run a pool on its only node."""
+        return f"exec {command}"
+
+    def pools_hold_cpus(self, run: Run) -> bool:
+        """Return whether a process that the launcher of a `Node` has started may keep other steps waiting."""
+        return True
+
     def most_nodes(self, run: Run, id: str) -> int | None:
         """Return how many nodes a pending job could get if all were up, or None if that is unknown."""
         return None

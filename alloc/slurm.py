@@ -26,6 +26,7 @@ FORGOTTEN: Final = "Invalid job id"  # The error from squeue for a job that ende
 SET_BY_SRUN: Final = (
     "SLURM_MPI_TYPE", "SLURM_NTASKS_PER_NODE", "SLURM_CPUS_PER_TASK", "SLURM_TRES_PER_TASK", "SLURM_DISTRIBUTION",
 )  # fmt: skip
+_UNCHANGED: Final = ("nice", "-n0")  # This prefix does nothing, but env would take a path with "=" for a variable.
 
 # The reasons that `squeue` gives for a pending job. The first matching pattern wins. True means that the job would wait
 # forever, which can happen because `sbatch` accepts jobs that exceed a limit. A per-job or per-node limit can never be
@@ -132,6 +133,16 @@ class Slurm(Manager):
         restore = '${SLURM_MPI_TYPE:+env SLURM_MPI_TYPE="$SLURM_MPI_TYPE"}'  # See SET_BY_SRUN.
         return ["srun", "--export=ALL", "--ntasks-per-node=1", cpus, "--kill-on-bad-exit=0", restore]
 
+    def as_step(self, allocator: Allocator, command: str) -> str:
+        # Slurm sends a warning signal either to the steps or to the script. The pool must get it whenever the steps of
+        # its jobs do. The script passes it on with scancel, because srun answers SIGTERM by killing its tasks.
+        lines = [
+            " ".join([*self.launcher(allocator), *_UNCHANGED, command, "&"]),
+            """trap 'scancel --signal=TERM "$SLURM_JOB_ID" 2>/dev/null || true' TERM; trap '' USR1 USR2""",
+            "until wait $!; do status=$?; kill -0 $! 2>/dev/null || exit $status; done",
+        ]
+        return "\n".join(lines)
+
     def own_nodes(self, run: Run, environment: Mapping[str, str]) -> list[Node]:
         names = environment.get("SLURM_JOB_NODELIST", "").split()
         if not names or not re.fullmatch(r"[\w.-]+", names[0]):
@@ -143,11 +154,15 @@ class Slurm(Manager):
         srun += ["--nodes=1", "--ntasks=1", "--ntasks-per-node=1"]
         restore = ["env", *(f"-u{name}" for name in SET_BY_SRUN)]
         restore += [f"{name}={environment[name]}" for name in SET_BY_SRUN if name in environment]
-        restore += ["nice", "-n0"]  # This changes nothing, but env would take a path with "=" for a variable.
         return [
-            Node(name, count, [*srun, f"--nodelist={name}", f"--cpus-per-task={count}", *restore])
+            Node(name, count, [*srun, f"--nodelist={name}", f"--cpus-per-task={count}", *restore, *_UNCHANGED])
             for name, count in zip(names, chain(cpus, repeat(1)), strict=False)
         ]
+
+    def pools_hold_cpus(self, run: Run) -> bool:
+        # Since 22.05, the CPUs of a step with --overlap count as free.
+        found = re.search(r"slurm\S* (\d+)\.(\d+)", run(["srun", "--version"]))
+        return not found or (int(found[1]), int(found[2])) < (22, 5)
 
     def own_end(self, run: Run, id: str) -> str:
         words = run(["env", "SLURM_TIME_FORMAT=%s", "squeue", "-h", "-j", id, "-o", "%e"]).split()

@@ -16,11 +16,11 @@ from pathlib import Path
 from typing import Final
 
 from ...alloc.for_programs import Pool, arranged, fitting
-from ...alloc.manager import Node
+from ...alloc.manager import ManagerFailed, Node, run_program
 from ...client import Client
 from ...client.code.cluster import Nodes
 from ...client.jobs.functions import FUNCTIONS_QUEUE
-from ...compute.process.lone_mpi import OF_A_RANK
+from ...compute.process.lone_mpi import HOLDS_NO_CPUS, OF_A_RANK, is_in_step
 from ...peers.errors import PenstockError
 from ...peers.job_needs import Room
 from .node_pool import GRACE_S, REACH_S, UNREACHABLE, run_node_pool
@@ -60,6 +60,10 @@ class Lead:
             name: value for name, value in os.environ.items() if not (_OF_A_STEP.match(name) or OF_A_RANK.match(name))
         }
         self._environment["SLURM_EXPORT_ENV"] = "ALL"
+        self._of_wide_pools = self._environment | (_THROUGH_SRUN if run.settings.manager == "slurm" else {})
+        with suppress(ManagerFailed):  # If srun does not work, the start of the first pool says why.
+            if len(own) > 1 and not is_in_step(os.environ) and not run.manager.pools_hold_cpus(run_program):
+                self._environment[HOLDS_NO_CPUS] = "1"
         cpus = min(each.cpus for each in own)
         ranks = sum(run.settings.ranks or each.cpus for each in own)
         self._nodes = Nodes(Room(run.settings.ranks or cpus, cpus), len(own), ranks=ranks)
@@ -102,10 +106,14 @@ class Lead:
         for child in self._children:
             child.process.terminate()
 
-    def wait(self, patience_s: float) -> None:
+    def wait(self, patience_s: float) -> bool:
+        """Return whether all pools exit within `patience_s`."""
         end_s = time.monotonic() + patience_s
-        while any(each.process.poll() is None for each in self._children) and time.monotonic() < end_s:
+        while any(each.process.poll() is None for each in self._children):
+            if time.monotonic() >= end_s:
+                return False
             time.sleep(0.01)
+        return True
 
     def _busy_nodes(self) -> set[int]:
         pools = (each for each in self._client.pools() if each.name == f"{NAME}/{self._tag}" and each.in_hand)
@@ -145,7 +153,7 @@ class Lead:
             start = log.tell()
             process = subprocess.Popen(
                 command if hosts else ["env", *nodes[0].launcher, *command],  # With `env`, a missing srun is logged.
-                env=self._environment | (_THROUGH_SRUN if hosts and run.settings.manager == "slurm" else {}),
+                env=self._of_wide_pools if hosts else self._environment,
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
@@ -198,7 +206,8 @@ def main(run: Run, tag: str) -> int:
             lead.turn()
             time.sleep(LOOK_S)
     finally:
-        lead.wait(GRACE_S * 2 if stops else 0)  # The batch system has told the pools too.
+        if stops and not lead.wait(1.0):  # The batch system has usually told the pools too.
+            lead.stop(GRACE_S * 2)
     return int(bool(lead._error))
 
 

@@ -64,7 +64,7 @@ def run_node_pool(run: Run, tag: str, id: str, cpus: int, hosts: str = "") -> No
     if system.HAS_PRCTL:
         program_runner.adopt_orphans()
     try:
-        watch = _Watch(run, id, config, directory)
+        watch = _Watch(run, tag, id, config, directory)
         threading.Thread(target=watch.follow, name="penstock orders", daemon=True).start()
         status = run_and_tell(config, None, watch.started)
     except PenstockError as error:
@@ -75,14 +75,14 @@ def run_node_pool(run: Run, tag: str, id: str, cpus: int, hosts: str = "") -> No
 class _Watch:
     """The second connection of a pool. Raises PenstockError if the program cannot be reached."""
 
-    def __init__(self, run: Run, id: str, config: PoolConfig, directory: str) -> None:
+    def __init__(self, run: Run, tag: str, id: str, config: PoolConfig, directory: str) -> None:
         try:
             self._client = run.connect(f"orders of {config.name}", REACH_S)
         except PenstockError as error:
             raise PenstockError(error.message, UNREACHABLE if error.retryable else error.hint) from error
         self._client._connection.retry_for(round(1000 * SILENCE_S))
         self._client._connection.is_impatient = True
-        self._id, self._config, self._directory = id, config, directory
+        self._tag, self._id, self._config, self._directory = tag, id, config, directory
         self._supervisor: Supervisor | None = None
         self._is_ready = threading.Event()
 
@@ -98,9 +98,10 @@ class _Watch:
                 time.sleep(LOOK_S) if has_told else self._is_ready.wait(LOOK_S)
                 if self._supervisor is not None and not has_told:
                     room = None if config.hosts else resources_of(config, os.environ).room(config.ranks)
-                    has_told = bool(table.put(f"ready/{self._id}", room and [*room[:4]]))
+                    for name in {self._tag, self._id}:
+                        has_told = bool(table.put(f"ready/{name}", room and [*room[:4]]))
                 order = (row := table.get(f"orders/{self._id}")) and row.value
-                if order == STOP:
+                if order == STOP and not (self._supervisor and self._supervisor.is_stopped):
                     os.kill(os.getpid(), signal.SIGTERM)
                 elif order == RETIRE and self._supervisor is not None:
                     self._supervisor.retire()

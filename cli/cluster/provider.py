@@ -263,7 +263,8 @@ class Allocations:
         command = shlex.join([sys.executable, "-P", "-m", lead.__name__, str(run.directory), tag])
         lines = ["#!/bin/bash", *manager.header(settings, job_name(tag), str(run.log_of(tag))), "set -e"]
         lines += [f". {shlex.quote(str(run.directory / ENVIRONMENT))}", f"cd {shlex.quote(settings.folder)}"]
-        lines += [traced(settings.setup), f"export PENSTOCK_ENDS={manager.ends(settings)}", f"exec {command}", ""]
+        lines += [traced(settings.setup), f"export PENSTOCK_ENDS={manager.ends(settings)}"]
+        lines += [manager.as_step(settings, command) if size == 1 else f"exec {command}", ""]
         made = Allocation(tag, size, settings.time_ms, now_ms, since_ms=now_ms)
         remember(run.study, manager, tag)
         try:

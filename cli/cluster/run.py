@@ -32,8 +32,8 @@ from ...peers.transport.curve import new_keys
 from ...peers.users.addresses import Address, Token
 from .setup import run_setup
 
-# The table through which the processes of a run talk. A pool writes `ready/ID` with its room, a lead writes `orders/ID`
-# with RETIRE or STOP for that pool, and `errors/ID` has a reason why some calls cannot run.
+# The table through which the processes of a run talk. A pool writes its room to `ready/ID` and to `ready/TAG` of its
+# allocation, a lead writes RETIRE or STOP to `orders/ID`, and `errors/ID` has a reason why some calls cannot run.
 TABLE: Final = "nodes"
 RETIRE, STOP = "retire", "stop"
 NAME: Final = "nodes"  # The pools of an allocation are called NAME/TAG.

@@ -10,7 +10,7 @@ from functools import partial
 from pathlib import Path
 from selectors import BaseSelector
 
-from ..process.lone_mpi import OVERLAP
+from ..process.lone_mpi import overlap
 from ..process.places import Place, place_variables
 from ..protocol.cancel_flags import CancelFlags
 from ..protocol.frames import Frame
@@ -45,7 +45,7 @@ class WorldStart:
         self._plan, self._settings, self._cancel_flags = plan, settings, cancel_flags
         self._variables = {**variables, VARIABLE: settings.to_text(), **place_variables(places)}
         if "SLURM_JOB_ID" in os.environ:
-            self._variables |= OVERLAP
+            self._variables |= overlap(os.environ)
         self._folder = Path(settings.folder, f"hosts-{settings.world}")
         if config.hosts:
             self._folder.mkdir()

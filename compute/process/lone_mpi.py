@@ -31,8 +31,7 @@ OF_A_RANK = re.compile(
 # These variables make mpiexec (MPICH, Open MPI 5 and Open MPI 4) start all processes on this host without asking Slurm.
 # Otherwise it would use srun, which hangs if srun started the pool, or it would assume that there is only one slot.
 ON_THIS_HOST = {"HYDRA_RMK": "user", "PRTE_MCA_ras": "^slurm", "OMPI_MCA_ras": "^slurm"}
-# Without this variable, srun waits for the CPUs that the pool's own step or another MPI world holds.
-OVERLAP = {"SLURM_OVERLAP": "1"}
+HOLDS_NO_CPUS = "PENSTOCK_STEP_HOLDS_NO_CPUS"  # This variable is set if the pool's step keeps no other step waiting.
 # Without a launcher, Open MPI 4 starts a helper daemon, and ends the process when that daemon gets SIGTERM. Batch
 # systems send SIGTERM to all processes, so the pool would die without its grace period. Only MPI_Comm_spawn needs the
 # daemon. Without it, all processes would share one session directory and remove it under each other, so they get none.
@@ -49,13 +48,21 @@ def is_in_step(environment: Mapping[str, str]) -> bool:
     return step.isdecimal() and int(step) < INTERACTIVE_STEP
 
 
+def overlap(environment: Mapping[str, str]) -> dict[str, str]:
+    """Return the variables that keep srun from waiting for the CPUs of the pool's own step or of another MPI world.
+
+    They are left out where possible, because Slurm starts all overlapping steps on the same node.
+    """
+    return {} if HOLDS_NO_CPUS in environment else {"SLURM_OVERLAP": "1"}
+
+
 def outside_launcher(environment: Mapping[str, str]) -> dict[str, str]:
     """Return an environment in which MPI starts alone, and in which mpiexec and srun can start new worlds."""
     kept = {name: value for name, value in environment.items() if not OF_A_RANK.match(name)}
     if not is_in_step(environment):
         return kept
     # A new srun would take the cores of the pool's own step as its --cpu-bind option.
-    return ON_THIS_HOST | OVERLAP | {name: kept[name] for name in kept if not name.startswith("SLURM_CPU_BIND")}
+    return ON_THIS_HOST | overlap(kept) | {name: kept[name] for name in kept if not name.startswith("SLURM_CPU_BIND")}
 
 
 def is_finalized() -> bool:

@@ -452,7 +452,8 @@ def test_a_call_that_is_wider_than_the_partition_fails_and_others_go_on(guest):
     """
     write(guest, "run.py", script)
     done = guest.run("head", "python run.py")
-    assert "its partition allows 2" in done.stdout, done.stderr
+    # Slurm changes its reason for such a job after a moment, and the script may see either one.
+    assert "its partition allows 2" in done.stdout or "so many nodes" in done.stdout, done.stderr
     assert (done.stdout.split()[-1], "does not get the whole batch job" in done.stderr) == ("0", True)
 
 
@@ -515,3 +516,59 @@ def test_srun_in_a_call_has_the_options_of_the_batch_job_and_not_those_of_the_po
     """
     write(guest, "login.py", script)
     assert guest.ok("head", "SLURM_MPI_TYPE=pmi2 python login.py").split() == ["pmi2"] * 2
+
+
+@pytest.mark.parametrize(("option", "nodes"), [("", 1), ("--batch", 1), ("--batch", 2)])
+def test_a_warning_signal_to_the_steps_or_the_batch_script_reaches_the_pool(guest, option, nodes):
+    script = f"""
+        import os, subprocess, time, penstock
+
+        def solve(uses_srun):
+            job = penstock.current_job()
+            if os.environ["SLURM_JOB_ID"] != "1":
+                return job.saved or "whole"
+            if uses_srun:
+                solver = "trap 'echo partial; exit' TERM; mkdir $(echo star)ted; sleep 500"
+                return subprocess.run(["srun", "-n1", "sh", "-c", solver], capture_output=True).stdout
+            os.symlink(".", "started")
+            while not job.ending:
+                time.sleep(0.05)
+            job.save("saved")
+            raise penstock.Interrupted
+
+        with penstock.Executor.cluster("study", cpus=1, nodes={nodes}, max_nodes={nodes}) as executor:
+            print("result", executor.submit(solve, {not option}).result())
+    """
+    write(guest, "run.py", script)
+    with guest.running("head", "python run.py") as log:
+        wait_until((guest.home / "started").exists, "the call to start")
+        guest.ok("head", f"scancel --signal=TERM {option} 1")
+        wait_until(lambda: "result " in log.read_text(), "the result")
+        until_all_is_free(guest)
+    assert f"result {'saved' if option else 'whole'}" in log.read_text()
+
+
+def test_the_solvers_of_several_calls_run_at_once_and_on_all_nodes(guest):
+    script = """
+        import os, subprocess, sys, penstock
+        from concurrent.futures import ProcessPoolExecutor
+
+        def solve(launcher, place):
+            meet = f"touch {place}/$(hostname)$$; until test $(ls {place} | wc -l) = 2; do sleep 0.1; done; hostname"
+            return subprocess.check_output([*launcher.split(), "timeout", "40", "sh", "-c", meet], text=True).strip()
+
+        def run(executor):
+            for launcher in sys.argv[1:]:
+                os.mkdir(place := os.urandom(4).hex())
+                print(len({*executor.map(solve, [launcher] * 2, [place] * 2)}))
+
+        if __name__ == "__main__":
+            with penstock.Executor.cluster("study", cpus=2, max_nodes=1) as executor:
+                run(executor)
+                if "SLURM_JOB_ID" in os.environ:
+                    run(executor.options(ranks=1))
+                    run(ProcessPoolExecutor(2))
+    """
+    write(guest, "run.py", script)
+    assert guest.ok("head", "salloc -Q -N2 python run.py 'srun -N1 -n1 --exact'").split() == ["2"] * 3
+    assert guest.ok("head", "python run.py 'srun -n1' 'mpiexec -n 1'").split() == ["1"] * 2
