@@ -218,6 +218,7 @@ class Settlement:
             self._source.release([message])
         elif fault.interrupted and self._ending.binding == NEVER and self._ending.is_near(now_s := time.monotonic()):
             # This pool keeps taking jobs, so without a delay the job would start and save over and over.
+            self.note(message, "the time of this batch job is nearly up, so an interrupted call waits for the next run")
             self._source.release([message], self._ending.void_s - now_s)
         elif fault.interrupted:
             self._source.release([message], interrupted=unpack(fault.error)["message"])

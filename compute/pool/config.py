@@ -22,7 +22,7 @@ from ..process.lone_mpi import lone_mpi
 from ..process.open_files import check_ranks
 from ..process.resources import Resources, cores_of, gpus_of, memory_of
 from ..protocol.pool_settings import PoolSettings
-from ..tasks.ending import NEVER, Ending
+from ..tasks.ending import NEVER, OVERRUN_S, Ending
 from ..tasks.functions import check_allowed
 from ..tasks.pool_code import PoolCode
 from ..tasks.task import Task, without_mpi
@@ -154,7 +154,7 @@ def ending_of(config: PoolConfig, environment: Mapping[str, str], now_s: float, 
             save_s = ending_of(replace(config, is_private=False), environment, now_s, monotonic_s).save_s
         except InvalidArgument:  # The variable may be left over from another allocation.
             return NEVER
-        return Ending(save_s, save_s + config.save_s, save_s + config.save_s)
+        return Ending(save_s, save_s + config.save_s, save_s + config.save_s + OVERRUN_S)
     name, value = "ends", config.ends
     if value is None:
         found = ((each, environment[each]) for each in ENDS_VARIABLES if environment.get(each))

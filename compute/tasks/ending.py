@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 CLEANUP_S: Final = 2.0  # How long an interrupted task gets for its `finally` blocks before its process is killed.
+OVERRUN_S: Final = 60.0  # A batch job outlives its time limit until the batch system next checks the limits.
 
 
 class Killed(BaseException):
@@ -43,6 +44,7 @@ class PoolStop:
 
     def __init__(self) -> None:
         self.deadline_s: Callable[[], float] = lambda: math.inf
+        self.warning: Callable[[], tuple[int, float]] = lambda: (0, 0.0)  # See `CancelFlags.warning`.
 
 
 pool_stop: Final = PoolStop()

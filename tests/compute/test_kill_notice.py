@@ -141,8 +141,8 @@ def test_a_task_saves_after_sigterm_and_no_interruption_is_counted(client, spawn
 def test_an_estimated_end_that_is_invalid_or_over_is_ignored():
     config = PoolConfig("", "work", "", is_private=True)
     found = [ending_of(config, {"PENSTOCK_ENDS": each}, 1.9e9, 0) for each in ("1900000100", "1800000000", "soon", "")]
-    assert found == [Ending(40, 100, 100), NEVER, NEVER, NEVER]
-    assert [found[0].is_near(now_s) for now_s in (39, 41, 101)] == [False, True, False]
+    assert found == [Ending(40, 100, 160), NEVER, NEVER, NEVER]
+    assert [found[0].is_near(now_s) for now_s in (39, 41, 101, 161)] == [False, True, True, False]
 
 
 def test_a_job_that_saves_for_an_estimated_end_waits_for_that_end(tmp_path):
