@@ -209,6 +209,8 @@ class MpiCalls:
         is_unknown = not (faults or is_outside or on_purpose)
         if is_unknown and len(begun) == 1:
             faults, is_unknown = {begun[0].assignment.chunk: _crash(begun[0], rank, cause, stacks)}, False
+        for call in () if on_purpose else begun:
+            call.strategy.note_loss(call, cause)
         for call in reversed(calls):
             call.strategy.broken_off(call, faults.get(call.assignment.chunk), cause, is_unknown and call.has_begun)
         return (bool(begun) or on_purpose) and not is_outside
@@ -251,6 +253,12 @@ class MpiStrategy(DispatchStrategy):
 
         `fault` is the error to report if this call is known to have caused the exit, and None otherwise.
         """
+
+    def note_loss(self, call: MpiCall, cause: str) -> None:
+        """Tell the user that the ranks of a call have died, because its retry would hide the lost work."""
+        _, _, batch, first, *_ = call.assignment
+        if call.waiting and (message := self._jobs.in_flight.message(batch, first)) is not None:
+            self._jobs.settlement.note(message, f"an attempt is lost, because its MPI ranks have ended: {cause}")
 
     def look(self, now_s: float, long_s: float) -> int:
         running = [call for call in self._own() if call.has_begun]

@@ -189,11 +189,13 @@ class _Run:
             reporter.state = state
             self._state_file.write(state)
 
-        def scale(_number: int, _frame: FrameType | None) -> None:
+        def scale(number: int, frame: FrameType | None) -> None:
             if ranks := self._state_file.wanted_ranks():
                 supervisor.scale(ranks)
             elif ranks == 0:
                 supervisor.retire()
+            else:
+                supervisor.handle_signal(number, frame)
 
         reporter.runs, reporter.defaults = plan.runs, plan.defaults
         source = QueueSource(client, plan.accepted, plan.config.lease, plan.only_tasks, full_names(plan.tasks))

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import logging
 import math
+import os
 import signal
 import socket
 import time
@@ -35,8 +36,9 @@ from ..dispatch.job_source import JobSource
 from ..dispatch.leasing import QueueShares
 from ..dispatch.placement import OWN_CODE, ProcessKind
 from ..dispatch.settlement import Counters
-from ..process.lone_mpi import outside_launcher
+from ..process.lone_mpi import is_in_step, outside_launcher
 from ..process.memory_limit import MemoryLimit
+from ..process.startup import WARNINGS
 from ..process.threads import NUMBA_VARIABLE
 from ..protocol.cancel_flags import CancelFlags
 from ..protocol.pool_settings import END_S, VARIABLE, PoolSettings
@@ -195,8 +197,14 @@ class Supervisor:
         """Install handlers for SIGTERM and SIGINT that call `stop`. Call this only from the main thread."""
         # This wakes the loop even if another thread receives the signal.
         signal.set_wakeup_fd(self._wakeup_out.fileno())
-        for number in (signal.SIGTERM, signal.SIGINT):
-            signal.signal(number, lambda _number, _frame: self.stop())
+        for number in (signal.SIGTERM, *WARNINGS):
+            signal.signal(number, self.handle_signal)
+
+    def handle_signal(self, number: int, _frame: object) -> None:
+        if number in WARNINGS and is_in_step(os.environ):  # Slurm sends a signal to all processes of a step.
+            self._cancel_flags.announce_warning(number, time.monotonic())
+        if number in (signal.SIGTERM, signal.SIGINT):
+            self.stop()
 
     def run(self) -> str:
         """Run the pool. Return an error message if it failed, or "" after a normal exit.

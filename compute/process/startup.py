@@ -18,6 +18,8 @@ from .threads import NUMBA_VARIABLE, THREAD_VARIABLES
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3  # Constants from glibc's malloc.h.
 # The signals with which Slurm or PBS warns that the time of the batch job is nearly up.
 NOTICES = frozenset({signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2})
+# Users may choose these signals as such a warning too. Workers survive them, but their subprocesses may stop early.
+WARNINGS = (signal.SIGINT, signal.SIGUSR1, signal.SIGUSR2, signal.SIGURG)
 Handler = Callable[[int, FrameType | None], None]
 
 

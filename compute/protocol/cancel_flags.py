@@ -1,4 +1,4 @@
-"""A memory-mapped file in which the supervisor marks cancelled jobs, and announces that the pool is stopping.
+"""A memory-mapped file in which the supervisor marks cancelled jobs, and announces signals and the pool's stop.
 
 A process reads no frames while it runs a job, but it can read shared memory. `current_job().cancelled` costs less than
 a microsecond, and almost nothing while no job in the pool is cancelled.
@@ -16,6 +16,8 @@ _ENTRY = struct.Struct("<QQ")  # The batch number, and the job's index in the ba
 ENTRIES_MAX = 16_384  # The number of cancelled jobs that the file can list. A pool never holds more jobs than this.
 _STOP = struct.Struct("d")  # The monotonic time at which the grace period ends, or 0 until the pool is told to stop.
 _STOP_AT = _COUNT.size + ENTRIES_MAX * _ENTRY.size
+_WARNING = struct.Struct("qd")  # The number and the monotonic time of the latest signal that all processes have got.
+_WARNING_AT = _STOP_AT + _STOP.size
 
 
 class CancelFlags:
@@ -23,12 +25,12 @@ class CancelFlags:
 
     def __init__(self, path: Path) -> None:
         with path.open("r+b") as file:
-            self._map = mmap.mmap(file.fileno(), _STOP_AT + _STOP.size)
+            self._map = mmap.mmap(file.fileno(), _WARNING_AT + _WARNING.size)
         self._written = 0
 
     @classmethod
     def create(cls, path: Path) -> CancelFlags:
-        path.write_bytes(bytes(_STOP_AT + _STOP.size))
+        path.write_bytes(bytes(_WARNING_AT + _WARNING.size))
         return cls(path)
 
     def add(self, batch: int, place: int) -> None:
@@ -74,11 +76,20 @@ class CancelFlags:
         return at >= 0
 
     def announce_stop(self, deadline_s: float) -> None:
-        self._map[_STOP_AT:] = _STOP.pack(deadline_s)  # `pack_into` would first write zeros, which a reader could see.
+        # `pack_into` would first write zeros, which a reader could see.
+        self._map[_STOP_AT:_WARNING_AT] = _STOP.pack(deadline_s)
 
     def stop_deadline_s(self) -> float:
         """Return the time at which the grace period ends, or infinity if the pool has not been told to stop."""
         return _STOP.unpack_from(self._map, _STOP_AT)[0] or math.inf
+
+    def announce_warning(self, number: int, at_s: float) -> None:
+        if not self._map.closed:  # Signals arrive at any time.
+            self._map[_WARNING_AT:] = _WARNING.pack(number, at_s)
+
+    def warning(self) -> tuple[int, float]:
+        """Return the latest signal of a batch system and its time, or zeros. A task's own handler cannot hide it."""
+        return _WARNING.unpack_from(self._map, _WARNING_AT)
 
     def close(self) -> None:
         self._map.close()

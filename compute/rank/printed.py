@@ -28,11 +28,15 @@ class _Copying(io.TextIOWrapper):
         self._pid = os.getpid()
 
     def write(self, text: str) -> int:
-        written = super().write(text)
-        running = printing_call()
-        if running is not None and self._pid == os.getpid() and not _is_logged(sys._getframe().f_back):
+        running = printing_call() if self._pid == os.getpid() else None
+        try:
+            super().write(text)
+        except BrokenPipeError:
+            if running is None:  # The death of its MPI launcher is not a job's error, and its log still gets the text.
+                raise
+        if running is not None and not _is_logged(sys._getframe().f_back):
             running.printed(text, self._is_stderr)
-        return written
+        return len(text)
 
     def __del__(self) -> None:
         """Leave the underlying buffer open, because a task that replaces `sys.stdout` may still use it."""

@@ -33,7 +33,7 @@ from ...peers.transport.curve import new_keys
 from ..process import mpi_files
 from ..process.child_end import ChildEnd
 from ..process.stacks import give_notice, take_stacks
-from ..process.startup import share_cores
+from ..process.startup import WARNINGS, share_cores
 from ..protocol.cancel_flags import CancelFlags
 from ..protocol.frame_stream import FrameStream
 from ..protocol.frames import Frame, Kind, pack, unpack
@@ -57,7 +57,7 @@ def become_rank(settings: LinkSettings, launcher: int) -> None:
     `launcher` is the pid of the MPI launcher on this host.
     """
     # The supervisor also receives these signals, and shuts down cleanly.
-    for number in (signal.SIGTERM, signal.SIGINT):
+    for number in (signal.SIGTERM, *WARNINGS):
         signal.signal(number, signal.SIG_IGN)
     # Only this process keeps the pipe's write end open, so the watcher sees `started` become readable when it exits.
     started, alive = os.pipe()
@@ -184,7 +184,9 @@ class Watcher:
         later_s = time.monotonic() - start.monotonic_s
         ending = Ending(*(each_s + later_s for each_s in pool.ending))
         self._pool = pool = replace(pool, folder=str(folder), ending=ending)
-        self._cancel_flags = CancelFlags.create(pool.cancel_file)
+        self._cancel_flags = flags = CancelFlags.create(pool.cancel_file)
+        for each in WARNINGS:
+            signal.signal(each, lambda number, frame: flags.announce_warning(number, time.monotonic()))
         pool.write_code(start.code)
         listener = socket.socket(socket.AF_UNIX)
         listener.bind(pool.ranks_socket)

@@ -277,6 +277,7 @@ def main(stream: int, parent: int, is_for_bundle: bool) -> None:
         worker = WorkerProcess(slots, cancel_flags, tasks, calling, connection, lender.take_back, settings, bundles)
         worker.own_process()
         notice.is_meant, pool_stop.deadline_s = worker.is_doomed, cancel_flags.stop_deadline_s
+        pool_stop.warning = cancel_flags.warning
         try:
             exit_worker(calling, worker.serve())
         except Killed:

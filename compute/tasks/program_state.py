@@ -54,7 +54,7 @@ class ProgramStates:
         directory, digest = os.path.split(header)
         self._fetch = (lambda name: _read(Path(directory, name))) if directory else fetch
         if directory and not os.path.isdir(directory):
-            log.warning("this call runs without sys.argv and without what its program had changed in its modules")
+            log.warning("this call runs without sys.argv and without its program's changes to modules and os.environ")
         elif "values" in (described := self._description(header, lambda: self._fetch(digest))):
             self._receiver = self._receiver or Receiver(space, lambda name: self._fetch(name), directory)
             if "seeded" in described and (described["reuses"] or is_on_ranks()):

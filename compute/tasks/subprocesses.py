@@ -19,6 +19,7 @@ from contextlib import suppress
 from resource import RUSAGE_CHILDREN, getrusage
 from typing import Any, Final
 
+from ...peers.log_lines import NOTE
 from ...peers.system import system
 from ..process.audit import listen
 from ..process.job_meter import meter
@@ -45,17 +46,28 @@ class SubprocessWatch:
         # The latest times at which a subprocess was started, was known to exist, and was found to have exited.
         self._start_s = self._alive_s = self._exit_s = -math.inf
         self._warning = "", -math.inf  # The latest signal other than SIGTERM, and its time.
+        self._warned: list[Running] = []  # The calls that had a subprocess at that time.
         self._is_watching = self._is_deaf = self._is_terminated = False
         listen(STARTS, self._started)
         meter.also = self._look
 
     def note(self, number: int, frame: object) -> None:
-        """Handle a signal of a batch system. Unlike SIGTERM, the others count only if a subprocess dies of them."""
-        if number != signal.SIGTERM:
-            self._warning = signal.Signals(number).name, time.monotonic()
+        """Handle a signal of a batch system. Unlike SIGTERM, the others interrupt only if a subprocess exits."""
         self._look()
         if number == signal.SIGTERM:
             self._terminated()
+        else:
+            self._look_at_warning(number, time.monotonic())
+
+    def _look_at_warning(self, number: int, at_s: float) -> None:
+        if number and at_s > self._warning[1] + APART_S:  # The pool reports the same signal as the handler.
+            self._warned = _calls() if at_s < self._alive_s + APART_S else []
+            self._warning = signal.Signals(number).name, at_s
+            for call in self._warned:
+                call.await_signal = self._hold
+        if abs(self._exit_s - self._warning[1]) < APART_S:
+            for call in self._warned:
+                call.signal = self._warning[0]
 
     def _started(self, event: str, about: tuple[Any, ...]) -> None:
         if _calls() or not open_calls:
@@ -63,6 +75,7 @@ class SubprocessWatch:
             self._is_watching = True
 
     def _note_start(self) -> None:
+        self._look_at_warning(*pool_stop.warning())  # An earlier signal does not concern the new subprocess.
         self._start_s = self._alive_s = time.monotonic()
         for call in _calls():
             call.await_signal = self._hold
@@ -84,8 +97,7 @@ class SubprocessWatch:
             self._alive_s = now_s
         elif now_s > self._alive_s + APART_S:
             self._is_watching = self._is_deaf = False
-        if now_s - min(self._exit_s, self._warning[1]) < APART_S:
-            _mark(self._warning[0])
+        self._look_at_warning(*pool_stop.warning())
         self._look_at_handler()
         if self._is_deaf and self._is_in_batch_job and not self._is_terminated and pool_stop.deadline_s() < math.inf:
             self._terminated()
@@ -106,7 +118,8 @@ class SubprocessWatch:
     def _terminated(self) -> None:
         self._is_terminated = True
         if time.monotonic() < self._alive_s + APART_S:
-            _mark("SIGTERM")
+            for call in _calls():
+                call.signal = "SIGTERM"
 
     def _hold(self) -> None:
         self._look()
@@ -114,16 +127,16 @@ class SubprocessWatch:
             held_s = HELD_MAX_S if self._is_deaf else HELD_SHARE * (self._alive_s - self._start_s)
             time.sleep(max(0.0, self._alive_s + min(HELD_MAX_S, max(HELD_MIN_S, held_s)) - time.monotonic()))
             self._look()
+        for call in [each for each in self._warned if each in open_calls and not each.signal]:
+            text = f"{self._warning[0]} has reached a subprocess of a call, which may have stopped early"
+            if text not in call.doubts:
+                call.doubts += (text,)
+                call.log([NOTE + text])
 
 
 def _calls() -> list[Running]:
     """Return the running calls except commands, for which the exit code decides."""
     return [call for call in open_calls if not call.polls_notices]
-
-
-def _mark(name: str) -> None:
-    for call in _calls():
-        call.signal = name
 
 
 def _orphans(has_daemons: bool) -> dict[int, int]:

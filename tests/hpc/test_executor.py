@@ -572,3 +572,38 @@ def test_the_solvers_of_several_calls_run_at_once_and_on_all_nodes(guest):
     write(guest, "run.py", script)
     assert guest.ok("head", "salloc -Q -N2 python run.py 'srun -N1 -n1 --exact'").split() == ["2"] * 3
     assert guest.ok("head", "python run.py 'srun -n1' 'mpiexec -n 1'").split() == ["1"] * 2
+
+
+@pytest.mark.parametrize(("name", "ranks"), [("USR1", 0), ("INT", 0), ("URG", 0), ("USR1", 4), ("USR2", 4)])
+def test_a_solver_that_a_warning_signal_stops_runs_exactly_once_more(guest, name, ranks):
+    solver = f"""
+        import os, signal, sys, time
+
+        signal.signal(signal.SIG{name}, lambda *_: (os.write(1, b"partial"), os._exit(0)))
+        os.mkdir(f"started-{{os.urandom(4).hex()}}")
+        time.sleep(500 * (sys.argv[1] == "1"))
+        print("whole")
+    """
+    script = f"""
+        import signal, subprocess, penstock
+
+        def solve(has_handler):
+            if has_handler:
+                signal.signal(signal.SIG{name}, lambda *_: None)
+            is_first = penstock.current_job().attempt == 1
+            return subprocess.check_output(["python", "solver.py", str(int(is_first))], text=True).strip()
+
+        with penstock.Executor.cluster("study") as executor:
+            print("result", *{{*executor.options(ranks={ranks or None}).map(solve, {[True] + [False] * (not ranks)})}})
+    """
+    write(guest, "solver.py", solver)
+    write(guest, "run.py", script)
+    guest.ok("head", f"sbatch -N{2 if ranks == 4 else 1} -c2 -o job.out --wrap 'python run.py'")
+    wait_until(lambda: len([*guest.home.glob("started-*")]) == (ranks or 2), "the solvers to start")
+    guest.ok("head", f"scancel --signal={name} 1")
+    until_all_is_free(guest)
+    printed = read(guest, "job.out")
+    assert "result whole\n" in printed, printed
+    is_lost = name == "USR2" and "an attempt is lost" in printed  # The launcher of MPICH dies of this signal.
+    assert is_lost or f"SIG{name} has reached a subprocess" in printed, printed
+    assert len([*guest.home.glob("started-*")]) == 2 * (ranks or 2)

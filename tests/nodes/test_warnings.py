@@ -57,3 +57,18 @@ def test_a_call_that_expects_the_whole_batch_job_gets_a_warning_there(desk):
     job = {"SLURM_JOB_ID": "7"}
     runs = [desk.python(script.format(number), **more) for number, more in [(1, {}), (1, job), (2, job), (2, {})]]
     assert [it.stderr.count("does not get the whole batch job") for it in runs] == [0, 1, 1, 1]
+
+
+@pytest.mark.slow
+def test_a_result_has_a_warning_if_its_solver_went_on_after_a_signal(desk):
+    script = """
+        import os, subprocess, penstock
+
+        def solve(): return subprocess.getoutput(f"kill -USR1 {os.getpid()}; sleep 2; echo early")
+
+        with penstock.Executor.local("study") as executor:
+            print(executor.submit(solve).result())
+    """
+    for count in ("0 reused", "1 reused"):
+        done = desk.python(script)
+        assert (done.stdout, count in done.stderr, done.stderr.count("may have stopped early")) == ("early\n", True, 1)
