@@ -144,6 +144,11 @@ class JobMeter:
                 known = self._sample(since_s, known)
             pause_s = max(SAMPLE_S, REST * (time.thread_time() - cpu_s))
 
+    @property
+    def running_s(self) -> float:
+        """The seconds for which the current job has run, or 0 if there is none."""
+        return 0.0 if (since_s := self._since_s) is None else time.perf_counter() - since_s
+
     def _sleep(self) -> None:
         self._is_asleep = True
         if self._since_s is None:  # Check again, because `start` may not have seen the flag.

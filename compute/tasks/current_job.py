@@ -244,7 +244,7 @@ class CurrentJob:
         self._compare_ranks(f"the step {name!r}", call)
         with self._saved.step(name):
             data = self._saved.find(name)
-            return self._saved.value_of(self._saved.save(name, call) if data is None else data)
+            return self._saved.value_of(self._saved.save(name, lambda: _checked(call())) if data is None else data)
 
     def _compare_ranks(self, step: str, value: Any) -> None:
         if warning := self._saved.compare_ranks(step, value):
@@ -260,7 +260,7 @@ class CurrentJob:
         with self._saved.step(name):
             data = await to_thread(self._saved.find, name)
             if data is None:
-                value = await call()
+                value = _checked(await call())
                 data = await to_thread(self._saved.save, name, lambda: value)
             return self._saved.value_of(data)
 
@@ -406,6 +406,10 @@ class Running:
     polls_notices = False  # Whether the task watches `notices`, and needs no exception.
     signal = ""  # The name of a signal that has reached the task's subprocesses. See `subprocesses.py`.
     await_signal: Callable[[], None] | None = None  # Waits for such a signal if one may be on its way.
+    check_value: Callable[[], None] | None = None  # Judges the value of the call or of a step. See `own_handlers.py`.
+    checked_s = 0.0  # When that last happened.
+    handles_signals = False  # Whether the task was seen with a signal handler of its own.
+    is_distrusted = False  # Whether a signal may have cut the call short, so that its result must not be reused.
     coroutine: asyncio.Task[Any] | None = None  # The asyncio task to cancel instead of raising an exception.
     call: int | None = None  # If the job is a block of calls, the number of the running call.
     doubts: tuple[str, ...] = ()  # The warnings that are stored with this call's result.
@@ -514,9 +518,20 @@ class Running:
             self.await_signal = None
             wait()
         if name := self.signal if comm is None else max(comm.allgather(self.signal)):
-            self.signal, reason = name, f"{name} has reached a subprocess, whose output may be incomplete"
-            sys.stderr.write(f"penstock: {reason}, so the job will continue from its last save before that signal.\n")
-            raise Interrupted(reason)
+            self.signal = name
+            self.interrupt(f"{name} has reached a subprocess, whose output may be incomplete")
+
+    def interrupt(self, reason: str) -> None:
+        sys.stderr.write(f"penstock: {reason}, so the job will continue from its last save.\n")
+        raise Interrupted(reason)
+
+    def distrust(self, event: str) -> None:
+        """Warn once of a signal that the job has outlived, and keep its result from being reused."""
+        if not self.is_distrusted and self.metadata:
+            self.is_distrusted = True
+            text = f"{event} of job {self.first_job().id}, which may have stopped early: its result is not reused"
+            sys.stderr.write(f"{NOTE}{text}\n")
+            self.doubts += (f"{event} of a call, so the values that it has saved may be incomplete",)
 
     def _inputs(self, comm: Any = None) -> bytes:
         return b"" if self.record_so_far is None else self.record_so_far(comm)
@@ -552,6 +567,15 @@ def mark_returned() -> None:
             raise Killed
         if running.signal or running.await_signal:
             running.check_subprocesses()
+        if running.check_value is not None:
+            running.check_value()
+
+
+def _checked(value: Any) -> Any:
+    """Return the value of a step. Raises Interrupted if a signal handler of the task may have stopped that step."""
+    if (running := _running.get()) is not None and running.check_value is not None:
+        running.check_value()
+    return value
 
 
 def mark_coroutine() -> None:

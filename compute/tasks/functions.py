@@ -20,7 +20,7 @@ from ...client.jobs.functions import EVERYTHING, PYTHON, VERSIONED_CALL, appendi
 from ...client.types.job_errors import ARGUMENTS_MAX, SAVED_ERROR, WithoutInit, arguments_of, keep_pickle
 from ...peers import values
 from ...peers.bundles import Reference, reference_in
-from ...peers.errors import InvalidArgument, PenstockError
+from ...peers.errors import Interrupted, InvalidArgument, PenstockError
 from ...peers.headers import (
     AS_TASK,
     BUNDLED,
@@ -401,6 +401,8 @@ def _call(function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str
     except Killed:
         raise
     except BaseException as error:  # including SystemExit, which argparse raises
+        if not isinstance(error, Interrupted) and (running := running_call()) is not None:
+            running.check_subprocesses()  # A subprocess that a signal has killed is no error of the call.
         if final:
             raise FinalError from error
         raise

@@ -157,6 +157,8 @@ class RecordedCall:
 
     def _record(self) -> bytes:
         self._note_doubts()
+        if self._running.is_distrusted:
+            self._recording.earlier = {**(self._recording.earlier or {}), (READ, "a signal during the call"): UNKNOWN}
         record = self._recorder.record(self._recording)
         if self._recording.is_incomplete:
             self._warn_once()

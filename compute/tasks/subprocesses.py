@@ -19,18 +19,15 @@ from contextlib import suppress
 from resource import RUSAGE_CHILDREN, getrusage
 from typing import Any, Final
 
-from ...peers.log_lines import NOTE
 from ...peers.system import system
 from ..process.audit import listen
 from ..process.job_meter import meter
 from .current_job import Running, open_calls
 from .ending import pool_stop
+from .own_handlers import HELD_MAX_S, HELD_MIN_S, HELD_SHARE, HandlerWatch
 
 STARTS: Final = ("subprocess.Popen", "os.system", "os.posix_spawn", "os.fork", "os.forkpty")
 APART_S: Final = 0.5  # One signal reaches all processes within this time.
-# Slurm may signal a subprocess before its parent. So in a batch job, a value is held back for a share of the time for
-# which the subprocess has run, within these bounds.
-HELD_SHARE, HELD_MIN_S, HELD_MAX_S = 0.05, 0.01, 0.2
 # This matches an argument in the command line of Penstock's own processes.
 _OF_POOLS: Final = re.compile(r"\bpenstock(\.\w|$)|/program_runner\.py$")
 
@@ -48,11 +45,18 @@ class SubprocessWatch:
         self._warning = "", -math.inf  # The latest signal other than SIGTERM, and its time.
         self._warned: list[Running] = []  # The calls that had a subprocess at that time.
         self._is_watching = self._is_deaf = self._is_terminated = False
+        self._handlers = HandlerWatch(self.note)
         listen(STARTS, self._started)
-        meter.also = self._look
+        meter.also = self._sample
+
+    def _sample(self) -> None:
+        if self._is_in_batch_job:  # This comes first, because the task may return during any system call.
+            self._handlers.look(_calls())
+        self._look()
 
     def note(self, number: int, frame: object) -> None:
         """Handle a signal of a batch system. Unlike SIGTERM, the others interrupt only if a subprocess exits."""
+        self._handlers.noted_s[number] = time.monotonic()
         self._look()
         if number == signal.SIGTERM:
             self._terminated()
@@ -128,10 +132,7 @@ class SubprocessWatch:
             time.sleep(max(0.0, self._alive_s + min(HELD_MAX_S, max(HELD_MIN_S, held_s)) - time.monotonic()))
             self._look()
         for call in [each for each in self._warned if each in open_calls and not each.signal]:
-            text = f"{self._warning[0]} has reached a subprocess of a call, which may have stopped early"
-            if text not in call.doubts:
-                call.doubts += (text,)
-                call.log([NOTE + text])
+            call.distrust(f"{self._warning[0]} has reached a subprocess")
 
 
 def _calls() -> list[Running]:

@@ -607,3 +607,51 @@ def test_a_solver_that_a_warning_signal_stops_runs_exactly_once_more(guest, name
     is_lost = name == "USR2" and "an attempt is lost" in printed  # The launcher of MPICH dies of this signal.
     assert is_lost or f"SIG{name} has reached a subprocess" in printed, printed
     assert len([*guest.home.glob("started-*")]) == 2 * (ranks or 2)
+
+
+@pytest.mark.parametrize("name", ["TERM", "USR1"])
+def test_a_value_is_not_reused_if_its_call_has_handled_a_signal_itself(guest, name):
+    script = f"""
+        import ctypes, itertools, operator, os, signal, subprocess, time, penstock
+
+        def iterate(how):
+            if os.environ["SLURM_JOB_ID"] != "1" or penstock.current_job().attempt > 1:
+                return "whole"
+            if how == "shell":
+                subprocess.run("mkdir $(echo star)ted-shell; sleep 500", shell=True, check=True)
+            if how == "gil":  # No other thread runs while this handler is installed.
+                libc, number = ctypes.PyDLL(None), signal.SIG{name}
+                libc.PyOS_getsig.restype = ctypes.c_void_p
+                before = ctypes.c_void_p(libc.PyOS_getsig(number))
+                steps = [(libc.signal, number, libc.getpid), (libc.sleep, 2), (libc.symlink, b".", b"started-gil")]
+                list(itertools.starmap(operator.call, [*steps, (libc.sleep, 10), (libc.signal, number, before)]))
+                return "partial"
+            libc, stops = ctypes.CDLL(None), []
+            if how == "c":
+                libc.signal(signal.SIG{name}, libc.getpid)
+            else:
+                before = signal.signal(signal.SIG{name}, lambda *_: stops.append(1))
+            time.sleep(2)  # Workers sample the handlers of calls that take some time.
+            os.symlink(".", f"started-{{how}}")
+            if how == "c":
+                libc.sleep(10)
+            else:
+                while not stops:
+                    time.sleep(0.01)
+                signal.signal(signal.SIG{name}, before)
+            return "partial"
+
+        def solve(how): return penstock.current_job().step("all", iterate, how) if how == "step" else iterate(how)
+
+        with penstock.Executor.cluster("study") as executor:
+            print("result", *executor.map(solve, ["python", "c", "gil", "step", "shell"]))
+    """
+    write(guest, "run.py", script)
+    guest.ok("head", "sbatch -N2 -c3 -o job.out --wrap 'python run.py'")
+    wait_until(lambda: len([*guest.home.glob("started-*")]) == 5, "the calls to start")
+    guest.ok("head", "scancel 1" if name == "TERM" else f"scancel --signal={name} 1")
+    until_all_is_free(guest)
+    if name != "TERM":
+        printed = read(guest, "job.out")
+        assert (printed.count("may have stopped early"), "partial whole" in printed) == (4, True), printed
+    assert guest.ok("head", "salloc -Q python run.py") == "result" + " whole" * 5

@@ -69,6 +69,7 @@ def test_a_result_has_a_warning_if_its_solver_went_on_after_a_signal(desk):
         with penstock.Executor.local("study") as executor:
             print(executor.submit(solve).result())
     """
-    for count in ("0 reused", "1 reused"):
+    for number in range(2):
         done = desk.python(script)
-        assert (done.stdout, count in done.stderr, done.stderr.count("may have stopped early")) == ("early\n", True, 1)
+        assert (done.stdout, "0 reused" in done.stderr) == ("early\n", True)
+        assert done.stderr.count(f"a subprocess of job functions/{number}, which may have stopped early") == 1

@@ -1,0 +1,63 @@
+"""Notices that a signal of a batch system has reached a task's own handler, which may have stopped its work early.
+
+Such a task may save its state, but the value that it returns cannot be trusted. Solvers often restore the earlier
+handler before they return, so the meter's thread samples the handlers. While compiled code holds the GIL, there are no
+samples, and a signal counts unless the worker's own handler has seen it.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import math
+import signal
+import time
+from collections.abc import Iterable
+from functools import partial
+from typing import Final
+
+from ...peers.system import system
+from ..process.job_meter import meter
+from ..process.startup import NOTICES, WARNINGS, Handler
+from .current_job import Running
+from .ending import pool_stop
+
+# Slurm signals one process after the other. So in a batch job, a value is held back for a share of the time for which
+# a signal could have spoiled it, within these bounds.
+HELD_SHARE, HELD_MIN_S, HELD_MAX_S = 0.05, 0.01, 0.2
+BLIND_S: Final = 1.0  # After so long without a sample, any handler may have been installed in the meantime.
+_WATCHED: Final = {signal.SIGTERM, *WARNINGS} - {system.STACK_SIGNAL}
+_handler_in_c: Final = ctypes.PYFUNCTYPE(ctypes.c_size_t, ctypes.c_int)(("PyOS_getsig", ctypes.pythonapi))
+
+
+class HandlerWatch:
+    """Finds the handlers, in Python or in C, that differ from the worker's `own`. Create it in the main thread."""
+
+    def __init__(self, own: Handler) -> None:
+        signal.signal(signal.SIGTERM, own)  # This reveals the C function that is behind all handlers in Python.
+        self._usual = (signal.SIG_DFL, signal.SIG_IGN, own, _handler_in_c(signal.SIGTERM))
+        self.noted_s = dict.fromkeys(map(int, NOTICES), -math.inf)  # when `own` last got each signal
+        self._since_s: dict[Running, dict[int, float]] = {}  # since when each call may have handled each signal
+        self._sampled_s = 0.0
+
+    def look(self, calls: Iterable[Running]) -> None:
+        now_s = time.monotonic()
+        before_s, self._sampled_s = max(self._sampled_s, now_s - meter.running_s), now_s
+        self._since_s = known = {call: self._since_s.get(call, {}) for call in calls}
+        for number in _WATCHED if known else ():
+            is_foreign = signal.getsignal(number) not in self._usual or _handler_in_c(number) not in self._usual
+            if is_foreign or (number in NOTICES and now_s - before_s > BLIND_S):
+                for call, since_s in known.items():
+                    since_s.setdefault(number, before_s)
+                    call.handles_signals |= is_foreign
+                    call.check_value = partial(self._check, call, since_s)
+
+    def _check(self, call: Running, since_s: dict[int, float]) -> None:
+        time.sleep(min(HELD_MAX_S, HELD_SHARE * (time.monotonic() - max(call.checked_s, min(since_s.values())))))
+        call.checked_s, (number, at_s) = time.monotonic(), pool_stop.warning()
+        if not call.handles_signals:
+            since_s = {each: s for each, s in {**since_s}.items() if self.noted_s.get(each, -math.inf) < s}
+        is_warned = at_s > since_s.get(number, math.inf)
+        if pool_stop.deadline_s() < math.inf and (is_warned or signal.SIGTERM in since_s):
+            call.interrupt("the job may have handled a signal by stopping early")
+        elif is_warned:
+            call.distrust(f"{signal.Signals(number).name} has reached a signal handler")
