@@ -406,8 +406,10 @@ class Running:
     polls_notices = False  # Whether the task watches `notices`, and needs no exception.
     signal = ""  # The name of a signal that has reached the task's subprocesses. See `subprocesses.py`.
     await_signal: Callable[[], None] | None = None  # Waits for such a signal if one may be on its way.
-    check_value: Callable[[], None] | None = None  # Judges the value of the call or of a step. See `own_handlers.py`.
+    # In a batch job, this judges the values of all calls and steps. See `own_handlers.py`.
+    check_value: Callable[[Running], None] | None = None
     checked_s = 0.0  # When that last happened.
+    handled_since_s: dict[int, float] | None = None  # Since when the task may have handled each signal itself.
     handles_signals = False  # Whether the task was seen with a signal handler of its own.
     is_distrusted = False  # Whether a signal may have cut the call short, so that its result must not be reused.
     coroutine: asyncio.Task[Any] | None = None  # The asyncio task to cancel instead of raising an exception.
@@ -568,13 +570,13 @@ def mark_returned() -> None:
         if running.signal or running.await_signal:
             running.check_subprocesses()
         if running.check_value is not None:
-            running.check_value()
+            running.check_value(running)
 
 
 def _checked(value: Any) -> Any:
     """Return the value of a step. Raises Interrupted if a signal handler of the task may have stopped that step."""
     if (running := _running.get()) is not None and running.check_value is not None:
-        running.check_value()
+        running.check_value(running)
     return value
 
 

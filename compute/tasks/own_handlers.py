@@ -11,8 +11,7 @@ import ctypes
 import math
 import signal
 import time
-from collections.abc import Iterable
-from functools import partial
+from collections.abc import Sequence
 from typing import Final
 
 from ...peers.system import system
@@ -36,26 +35,29 @@ class HandlerWatch:
         signal.signal(signal.SIGTERM, own)  # This reveals the C function that is behind all handlers in Python.
         self._usual = (signal.SIG_DFL, signal.SIG_IGN, own, _handler_in_c(signal.SIGTERM))
         self.noted_s = dict.fromkeys(map(int, NOTICES), -math.inf)  # when `own` last got each signal
-        self._since_s: dict[Running, dict[int, float]] = {}  # since when each call may have handled each signal
         self._sampled_s = 0.0
 
-    def look(self, calls: Iterable[Running]) -> None:
+    def look(self, calls: Sequence[Running]) -> None:
         now_s = time.monotonic()
-        before_s, self._sampled_s = max(self._sampled_s, now_s - meter.running_s), now_s
-        self._since_s = known = {call: self._since_s.get(call, {}) for call in calls}
-        for number in _WATCHED if known else ():
+        before_s = max(self._sampled_s, now_s - meter.running_s)
+        for number in _WATCHED if calls else ():
             is_foreign = signal.getsignal(number) not in self._usual or _handler_in_c(number) not in self._usual
             if is_foreign or (number in NOTICES and now_s - before_s > BLIND_S):
-                for call, since_s in known.items():
-                    since_s.setdefault(number, before_s)
+                for call in calls:
+                    call.handled_since_s = {number: before_s, **(call.handled_since_s or {})}
                     call.handles_signals |= is_foreign
-                    call.check_value = partial(self._check, call, since_s)
+        self._sampled_s = now_s
 
-    def _check(self, call: Running, since_s: dict[int, float]) -> None:
+    def check(self, call: Running) -> None:
+        """Raise Interrupted or warn if a signal may have spoiled the value that a call or its step is returning."""
+        if time.monotonic() > self._sampled_s + BLIND_S and not call.polls_notices:
+            self.look([call])
+        if (since_s := call.handled_since_s) is None:
+            return
         time.sleep(min(HELD_MAX_S, HELD_SHARE * (time.monotonic() - max(call.checked_s, min(since_s.values())))))
         call.checked_s, (number, at_s) = time.monotonic(), pool_stop.warning()
         if not call.handles_signals:
-            since_s = {each: s for each, s in {**since_s}.items() if self.noted_s.get(each, -math.inf) < s}
+            since_s = {each: s for each, s in since_s.items() if self.noted_s.get(each, -math.inf) < s}
         is_warned = at_s > since_s.get(number, math.inf)
         if pool_stop.deadline_s() < math.inf and (is_warned or signal.SIGTERM in since_s):
             call.interrupt("the job may have handled a signal by stopping early")

@@ -46,11 +46,13 @@ class SubprocessWatch:
         self._warned: list[Running] = []  # The calls that had a subprocess at that time.
         self._is_watching = self._is_deaf = self._is_terminated = False
         self._handlers = HandlerWatch(self.note)
+        if self._is_in_batch_job:
+            Running.check_value = self._handlers.check
         listen(STARTS, self._started)
         meter.also = self._sample
 
     def _sample(self) -> None:
-        if self._is_in_batch_job:  # This comes first, because the task may return during any system call.
+        if self._is_in_batch_job:
             self._handlers.look(_calls())
         self._look()
 
