@@ -16,6 +16,9 @@ from weakref import WeakSet
 
 from ...peers.system import system
 
+_BUFFERED = {*map(id, (io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom))}  # Some classes cannot be hashed.
+SEARCHES = 3  # A collection may also start while `open` is creating the layers of a file.
+
 
 class OpenFiles:
     """The files that tasks have opened for writing. Create it before the tasks are imported."""
@@ -26,6 +29,10 @@ class OpenFiles:
         self._has_opened = self._has_run_script = False
         self._flush_c = ctypes.CDLL(None).fflush
         self._writing = os.O_WRONLY | os.O_RDWR
+        self._buffered: WeakSet[io.IOBase] = WeakSet()
+        self._held: list[io.IOBase] = []
+        self._searches = 0  # How many more collections look for new files.
+        gc.callbacks.append(self._hold)
         sys.addaudithook(self._note)
 
     def flush(self) -> None:
@@ -45,6 +52,13 @@ class OpenFiles:
         if is_new:
             gc.collect()  # This closes the files of a script that has ended. Compressed files are complete only then.
 
+    def _hold(self, phase: str, info: object) -> None:
+        """Keep files alive during a collection, which would close their descriptors first and lose their buffers."""
+        if phase == "start" and self._searches:
+            self._searches -= 1
+            self._buffered.update(each for each in gc.get_objects(0) if id(type(each)) in _BUFFERED)
+        self._held = [*self._buffered] if phase == "start" else []
+
     def _search(self) -> None:
         objects = gc.get_objects()
         kinds = {kind for kind in {*map(type, objects)} if issubclass(kind, io.IOBase) and kind.__hash__ is not None}
@@ -58,6 +72,6 @@ class OpenFiles:
 
     def _note(self, event: str, about: tuple[Any, ...]) -> None:
         if event == "open" and about[2] & self._writing:
-            self._has_opened = True
+            self._has_opened, self._searches = True, SEARCHES
         elif event == "exec" and sys._getframe(1).f_globals.get("__name__") == "runpy":
             self._has_run_script = True

@@ -2,6 +2,7 @@
 
 import ctypes
 import functools
+import gc
 import json
 import pickle
 import sys
@@ -157,6 +158,9 @@ def open_files(x):
     open_files.kept = sys.stdout = open(f"printed-{rank}", "w")  # noqa: SIM115
     sys.stdout.write(str(x))
     solver().write_file(f"compiled-{rank}".encode(), x)
+    if x == 2:  # The collector may also find the script's file before the job ends.
+        del script
+        gc.collect()
     return was_redirected
 
 
