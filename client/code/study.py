@@ -51,7 +51,9 @@ def has_earlier_results(study: Path) -> bool:
 
 def is_of_study(path: str) -> bool:
     """Return whether a path is among Penstock's own files in a study, which are never the inputs of a call."""
-    return OWN in path.split(os.sep)
+    places = (Path(path), *Path(path).parents) if OWN in path else ()
+    # A directory of the user may have the same name, but it has no lock file.
+    return any(each.name == OWN and os.path.isfile(each / LOCK) for each in places)
 
 
 def lock(study: Path) -> int:

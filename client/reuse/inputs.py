@@ -116,7 +116,7 @@ def state_of(kind: int, name: str, hashes: bool = True) -> State:
     if kind == LISTED:
         directory, _, pattern = name.partition("\0")
         found = glob.glob(pattern, root_dir=directory, recursive=True, include_hidden=True)
-        names = (each for each in found if "__pycache__" not in each and not is_of_study(each))
+        names = (each for each in found if "__pycache__" not in each and not is_of_study(os.path.join(directory, each)))
         return None, digest_of_text("\0".join(sorted(names)))
     if kind == LINK:
         return None, digest_of_text(os.readlink(name)) if os.path.islink(name) else MISSING

@@ -416,3 +416,17 @@ def test_the_files_of_penstock_are_no_inputs_if_a_call_names_the_study_directory
     assert ["1 reused" in desk.python(script).stderr for _ in range(2)] == [False, True]
     write_files(desk.directory, {"wing/mesh": "fine"})
     assert desk.python(script).stdout.strip() == "fine"
+
+
+def test_a_directory_of_the_user_is_an_input_even_if_it_is_called_penstock_study(desk):
+    script = """
+        import subprocess, penstock
+
+        def solve(case): return subprocess.check_output(["sh", "-c", "cat $0/mesh", case], text=True)
+
+        with penstock.Executor.local("penstock-study") as executor:
+            print(executor.submit(solve, "penstock-study/data").result())
+    """
+    for mesh in ("coarse", "fine"):
+        write_files(desk.directory, {"penstock-study/data/mesh": mesh})
+        assert desk.python(script).stdout.strip() == mesh
