@@ -34,7 +34,7 @@ class NodeLogs:
         self._look_s = time.monotonic() + LOOK_S
         if any(map(self._has_output, active)):
             self._has_told = True
-            yield f"the nodes' whole output, including that of subprocesses and compiled code, is in {self._directory}"
+            yield f"all output of the calls, also from subprocesses and compiled code, is in {self._directory}"
 
     def last_notes(self) -> Iterator[str]:
         """Yield what the user should still know at the end of the run."""
