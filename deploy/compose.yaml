@@ -1,6 +1,6 @@
 # Three nodes that are one broker, to try a cluster on one machine. docs/operating/deploying.md explains it.
 x-node: &node
-  image: penstock:0.5.0
+  image: penstock:0.6.0
   restart: unless-stopped
   stop_grace_period: 60s
   shm_size: 1gb  # MPI pools exchange messages there

@@ -2,7 +2,7 @@
 
 from typing import Final, NamedTuple
 
-VERSION = "0.5.0"  # Reported by the package metadata, the broker and the command line.
+VERSION = "0.6.0"  # Reported by the package metadata, the broker and the command line.
 
 
 class Protocol(NamedTuple):
@@ -27,6 +27,7 @@ PROTOCOLS: Final = {
     3: Protocol("0.3.0", 10, 8),
     4: Protocol("0.4.0", 11, 9),
     5: Protocol("0.5.0", 12, 10),
+    6: Protocol("0.6.0", 13, 11),
 }
 PROTOCOL: Final = max(PROTOCOLS)
 RIGHTS_PROTOCOL: Final = 3  # Adds the `read` right, and makes schedules follow the rights of their owners.
@@ -37,3 +38,6 @@ TASKS_PROTOCOL: Final = 4
 # Lets a pool reclaim its jobs after their lease has ended, and keeps the results of unfinished arrays. It also keeps
 # the `on_failure` of jobs and the default tasks of pools, and stores large values.
 RESULTS_PROTOCOL: Final = 5
+# Ties references to the id of their queue, holds the results of parents, thins old log entries, leaves finished
+# messages out of `max_bytes`, and records which options were set.
+LONG_LIFE_PROTOCOL: Final = 6
