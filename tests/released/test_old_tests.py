@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from upgrade.old_release import FIRST, FOURTH, PREVIEW, SECOND, extract, unpack_release
+from upgrade.old_release import FIFTH, FIRST, FOURTH, PREVIEW, SECOND, extract, unpack_release
 
 pytestmark = pytest.mark.slow
 
@@ -52,6 +52,11 @@ CHOSEN = (
     (FOURTH, "tests/reuse/test_reused_tasks.py", "tests/reuse/test_reruns.py", "tests/cli/test_job_run.py"),
     (FOURTH, "tests/cli/test_jobs.py", "tests/cli/test_queues.py", "tests/reuse/test_debugging.py"),
     (FOURTH, "tests/reuse/test_studies.py", "tests/code/test_tasks.py"),
+    (
+        FIFTH, "tests/client/test_job.py", "tests/client/test_job_array.py", "tests/client/test_job_options.py",
+        "tests/client/test_schedules.py", "tests/client/test_topics.py",
+    ),
+    (FIFTH, "tests/cli/test_queues.py", "tests/client/test_client.py", "tests/values/test_large_calls.py"),
 )  # fmt: skip
 ACKED_IS_DONE = "a job that was acked is done, and not expired"
 OWN_FORECAST = "without a pool of the demo, the queue forecast may be the user's own, and its jobs are not checked"
@@ -116,7 +121,7 @@ EXCLUDED = {
 
 def is_long(chosen: tuple[str, ...]) -> bool:
     """Leave the preview's commands and the slowest examples and tests to `make test-long`."""
-    if chosen[0] == FOURTH:
+    if chosen[0] in (FOURTH, FIFTH):
         return chosen[1] in ("tests/cli/test_jobs.py", "tests/cli/test_queues.py", "tests/reuse/test_studies.py")
     return (chosen[0] == PREVIEW and "tests/cli" in chosen[1]) or chosen[1] == "examples/data_service"
 
@@ -131,7 +136,8 @@ def test_programs_and_tests_of_earlier_releases_pass(chosen: tuple[str, ...], tm
     unpack_release(tmp_path, version)
     extract(version, tmp_path / "code")  # a copy of its own, in which pytest writes
     left_out = [word for name in EXCLUDED.get(version, ()) for word in ("--deselect", name)]
-    marks = "not long" if version == FOURTH else "not slow"  # In 0.4.0, every test that starts a process is slow.
+    # Since 0.4.0, every test that starts a process is slow.
+    marks = "not long" if version in (FOURTH, FIFTH) else "not slow"
     options = ["-q", "-p", "earlier_tests", "-p", "no:cacheprovider", "-m", marks, "--tb", "short", *left_out]
     done = subprocess.run(
         [sys.executable, "-m", "pytest", *options, *files],

@@ -27,6 +27,7 @@ LISTS = {  # the SHA-256 of each, since the list of a release never changes
     "0.2.0": "89cac3dfb0dfd45e3905517c23e501dfa3a03f4656a2c33872526f9d7de89592",
     "0.3.0": "fd978e6eb821173c0040969c1298b3715cb1093c4aee0b28bd98f9a6231dd91a",
     "0.4.0": "054b5ba0d26861a722e5b69dd88d41755d6e8a905243c4edb1bf5c30e5e5aac8",
+    "0.5.0": "9dcd5c332f3e1f77b7f3ff8ec225b5e15b7d6d5b72a330776badeebeb0d6c68f",
 }
 
 

@@ -4,6 +4,7 @@
 
 tests/upgrade/0.4.0-study.tar.xz has a program, the directory that the program wrote with `Executor.local("study")`, and
 `written.json`, which says when and with which Python that happened. Use the Python of continuous integration.
+Since 0.5.0, a second program has used the same study, and was interrupted.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from .keep import NOT_KEPT, archive_of, without_owner
-from .old_release import OldRelease
+from .old_release import FOURTH, OldRelease
 
 COUNT: Final = 3  # The number of stored calls of each function.
 RUN_S: Final = 120.0
@@ -69,22 +70,85 @@ for function, version in ((by_code, None), (by_version, "1")):
         heights[function.__name__] = [throw.height for throw in executor.map(function, speeds, options)]
 print(json.dumps(heights))
 """
+# The variable JOB_ID belongs to batch systems, so it does not count as an input. It has the pid to interrupt.
+INTERRUPTED: Final = """\
+import json
+import os
+import signal
+import sys
+import time
+from dataclasses import dataclass
+
+import penstock
+from penstock import NotFound
+
+
+@dataclass
+class Landing:
+    distance: int
+
+
+def note(text):
+    with open("calls.txt", "a") as file:
+        print(text, file=file)
+
+
+def land(speed):
+    note(f"land {speed}")
+    return Landing(2 * speed)
+
+
+def look_up(speed):
+    note(f"look_up {speed}")
+    try:
+        raise NotFound(f"no record of {speed}")
+    except penstock.NotFound as error:
+        return error.message
+
+
+def train():
+    job = penstock.current_job()
+    job.step("prepare", note, "prepare")
+    note(f"train from {job.saved}")
+    if program := os.environ["JOB_ID"]:
+        job.save("halfway")
+        os.kill(int(program), signal.SIGINT)
+        time.sleep(60)
+    return job.saved
+
+
+os.environ["JOB_ID"] = str(os.getpid()) if os.environ.get("INTERRUPT") else ""
+signal.signal(signal.SIGINT, signal.default_int_handler)
+speeds, results = range(int(sys.argv[1])), {}
+try:
+    with penstock.Executor.local("study", max_workers=1) as executor:
+        results["land"] = [each.distance for each in executor.map(land, speeds) if type(each) is Landing]
+        results["look_up"] = list(executor.map(look_up, speeds))
+        results["train"] = executor.submit(train).result()
+except KeyboardInterrupt:
+    results["train"] = "interrupted"
+print(json.dumps(results))
+"""
 
 
 def write(release: OldRelease, directory: Path) -> None:
-    """Write the program into a new directory, and run it with the code of a release."""
+    """Write the programs into a new directory, and run them with the code of a release."""
     directory.mkdir()
     (directory / "model.py").write_text(MODEL)
     (directory / "throws.py").write_text(PROGRAM)
     _, calls = run(directory, COUNT, PYTHONPATH=str(release.path))
     assert len(calls) == 2 * COUNT, calls
+    if release.version != FOURTH:
+        (directory / "landings.py").write_text(INTERRUPTED)
+        results, calls = run(directory, COUNT, "landings.py", PYTHONPATH=str(release.path), INTERRUPT="1")
+        assert (results["train"], len(calls)) == ("interrupted", 2 * COUNT + 2), (results, calls)
 
 
-def run(directory: Path, count: int, **variables: str) -> tuple[dict[str, list[float]], list[str]]:
-    """Run the program with `count` inputs. Return the results of each function, and the calls that really ran."""
+def run(directory: Path, count: int, program: str = "throws.py", **variables: str) -> tuple[dict[str, Any], list[str]]:
+    """Run a program with `count` inputs. Return the results of each function, and the calls that really ran."""
     calls = directory / "calls.txt"
     calls.touch()
-    command = [sys.executable, "throws.py", str(count)]
+    command = [sys.executable, program, str(count)]
     output = subprocess.check_output(command, cwd=directory, env=os.environ | variables, timeout=RUN_S)
     ran = sorted(calls.read_text().splitlines())
     calls.unlink()

@@ -21,7 +21,7 @@ from penstock.cli.local.private_daemon import PrivateDaemon
 
 from . import arrays, content, keep, large_values, old_client, reading
 from .keep import Kept, unpack
-from .old_release import NEXT, PREVIEW, RELEASES
+from .old_release import FIFTH, NEXT, PREVIEW, RELEASES
 
 pytestmark = pytest.mark.slow
 ACKED = (
@@ -52,7 +52,7 @@ def daemon(kept: Kept, tmp_path: Path) -> Iterator[PrivateDaemon]:
 
 
 @pytest.mark.long_except(
-    "preview-stopped", "0.1.0-logged", "0.2.0-stopped", "0.3.0-killed", "0.4.0-logged", "0.5.0-killed"
+    "preview-stopped", "0.1.0-logged", "0.2.0-stopped", "0.3.0-killed", "0.4.0-logged", "0.5.0-killed", "0.6.0-logged"
 )
 def test_everything_is_there_and_work_goes_on(kept: Kept, daemon: PrivateDaemon) -> None:
     assert "\n".join(differences(kept, read(kept, daemon))) == ""
@@ -74,7 +74,9 @@ def test_everything_is_there_and_work_goes_on(kept: Kept, daemon: PrivateDaemon)
             assert client.whoami().user == "ana"
 
 
-@pytest.mark.long_except("preview-killed", "0.1.0-stopped", "0.2.0-killed", "0.3.0-logged", "0.4.0-killed")
+@pytest.mark.long_except(
+    "preview-killed", "0.1.0-stopped", "0.2.0-killed", "0.3.0-logged", "0.4.0-killed", "0.5.0-stopped"
+)
 def test_everything_is_sound_and_can_be_exported(kept: Kept, tmp_path: Path) -> None:
     assert check_folder(tmp_path / "data", in_cluster=False).damaged == []
     lines = [json.dumps(as_json(record)) for record in read_all(tmp_path / "data", 1 << 30)]
@@ -85,12 +87,14 @@ def test_everything_is_sound_and_can_be_exported(kept: Kept, tmp_path: Path) -> 
         content.go_on(client)
 
 
-@pytest.mark.parametrize("how", keep.FOLDERS)
-def test_an_unfinished_array_keeps_its_results_and_a_job_keeps_its_large_value(how: str, tmp_path: Path) -> None:
-    kept = unpack(NEXT, how, tmp_path / "data")
-    daemon = PrivateDaemon(kept.settings, tmp_path)
-    daemon.program = dated_program(kept.at_ms)
-    with daemon, client_of(kept, daemon) as client:
+@pytest.mark.long_except("0.5.0-stopped", "0.5.0-logged", "0.6.0-killed")
+@pytest.mark.parametrize(
+    "kept", [(version, how) for version in (FIFTH, NEXT) for how in keep.FOLDERS], ids="-".join, indirect=True
+)
+def test_an_unfinished_array_keeps_its_results_and_a_job_keeps_its_large_value(
+    kept: Kept, daemon: PrivateDaemon
+) -> None:
+    with client_of(kept, daemon) as client:
         arrays.check(client)
         large_values.check(client)
 

@@ -21,11 +21,11 @@ from penstock.broker.storage.recovery import recover
 from penstock.broker.storage.store import Store
 from penstock.cli.local.processes import PENSTOCK
 from penstock.peers import values
-from penstock.peers.commands import CODES, KINDS, WITH_LATE_FIELD, NotePool, Restore
+from penstock.peers.commands import KINDS
 from penstock.peers.raft.messages import Members
-from penstock.peers.version import PROTOCOL, PROTOCOLS, TASKS_PROTOCOL
+from penstock.peers.version import PROTOCOL, PROTOCOLS
 
-from .old_release import FIRST, FOURTH, LAST, PREVIEW, SECOND, THIRD, OldRelease, unpack_release
+from .old_release import FIFTH, FIRST, FOURTH, LAST, PREVIEW, SECOND, THIRD, OldRelease, unpack_release
 
 pytestmark = pytest.mark.slow
 
@@ -33,12 +33,18 @@ OLD_CLIENTS = (("produce", "p1"), ("complete", "w1"))
 NEW_CLIENTS = (("submit", "s2"), ("consume", "c2"), ("complete", "w2"))
 # Commands of the log that a release does not know. A new one, or a new field, needs a new protocol, and must not be
 # written before the cluster speaks that: see docs/internals/decisions/0039-upgrades.md.
-NEW_COMMANDS: dict[str, set[str]] = {
-    FOURTH: {"Reclaim", "KeepArray", "ForgetArrays", "PutValue", "ReleaseValues", "FreeValue", "RestorePool"}
-}
+NEW_COMMANDS: dict[str, set[str]] = {FIFTH: set()}
+NEW_COMMANDS[FOURTH] = NEW_COMMANDS[FIFTH] | {
+    "Reclaim", "KeepArray", "ForgetArrays", "PutValue", "ReleaseValues", "FreeValue", "RestorePool"
+}  # fmt: skip
 NEW_COMMANDS[THIRD] = NEW_COMMANDS[FOURTH] | {"Replace", "DeclareTasks", "Rerun", "NotePool", "LosePool", "SetWatch"}
 NEW_COMMANDS[SECOND] = NEW_COMMANDS[THIRD] | {"GiveSchedule"}
 NEW_COMMANDS[FIRST] = NEW_COMMANDS[SECOND] | {"SetProtocol", "CreateBound", "Restore", "RestoreAnswers"}
+# The commands that have gained a field since a release, once for each field.
+NEW_FIELDS: dict[str, list[str]] = {FIFTH: []}
+NEW_FIELDS[FOURTH] = [*NEW_FIELDS[FIFTH], "NotePool", "Restore"]
+NEW_FIELDS[THIRD] = [*NEW_FIELDS[FOURTH], "Complete", "Nack", "Reject", "Release", "Progress", "Pull"]
+NEW_FIELDS[FIRST] = NEW_FIELDS[SECOND] = NEW_FIELDS[THIRD]
 
 
 class MixedCluster(Cluster):
@@ -62,7 +68,9 @@ class MixedCluster(Cluster):
         return {info.protocol for node in NODES if (info := self.info(node)) is not None}
 
 
-@pytest.fixture(params=[LAST, THIRD, *(pytest.param(older, marks=pytest.mark.long) for older in (SECOND, FIRST))])
+@pytest.fixture(
+    params=[LAST, THIRD, *(pytest.param(older, marks=pytest.mark.long) for older in (FOURTH, SECOND, FIRST))]
+)
 def old(request: pytest.FixtureRequest, tmp_path: Path) -> OldRelease:
     return unpack_release(tmp_path, request.param)
 
@@ -127,9 +135,10 @@ def test_new_commands_and_fields_are_known_to_need_a_new_protocol(old: OldReleas
     )
     env = {"PYTHONPATH": str(old.path)}
     before = json.loads(subprocess.run([sys.executable, "-c", code], env=env, capture_output=True, check=True).stdout)
-    # The fields `runs` and `only` are written only once all nodes have protocol 4, and the others with protocol 5.
-    late = WITH_LATE_FIELD if protocol_of(old) < TASKS_PROTOCOL else {CODES[NotePool], CODES[Restore]}
-    now = {str(number): [kind.__name__, len(kind._fields) - (number in late)] for number, kind in KINDS.items()}
+    late = NEW_FIELDS[old.version]
+    now = {
+        str(number): [kind.__name__, len(kind._fields) - late.count(kind.__name__)] for number, kind in KINDS.items()
+    }
     assert {**now, **before} == now, "what is in a log keeps its code and its fields"
     assert {now[number][0] for number in now.keys() - before.keys()} == NEW_COMMANDS[old.version]
 

@@ -9,15 +9,17 @@ import pytest
 from kit.dated_daemon import set_date
 
 from . import keep, keep_study
-from .old_release import RELEASES, unpack_release
+from .old_release import FOURTH, RELEASES, unpack_release
 
-pytestmark = [pytest.mark.slow, pytest.mark.parametrize("version", [*filter(keep.has_studies, RELEASES)])]
+pytestmark = pytest.mark.slow
+VERSIONS = [*filter(keep.has_studies, RELEASES)]
 
 # The study has the inputs 0 to 2, and the tests add the input 3.
 HEIGHTS = {"by_code": [0, 0.25, 1, 2.25], "by_version": [0, 0.25, 1, 2.25]}
 NEW_CALLS = ["by_code 3", "by_version 3"]
 
 
+@pytest.mark.parametrize("version", VERSIONS)
 def test_only_new_calls_run_in_a_kept_study(version: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     written = keep_study.unpack(version, tmp_path / "moved")
     set_date(written["at_ms"] + 365 * 86_400_000, tmp_path, monkeypatch)  # Results are reused for at most ten years.
@@ -26,13 +28,26 @@ def test_only_new_calls_run_in_a_kept_study(version: str, tmp_path: Path, monkey
     assert keep_study.run(tmp_path / "moved", 4) == (HEIGHTS, again + NEW_CALLS)
 
 
-def test_old_results_cause_one_warning_until_they_are_computed_again(version, tmp_path, capfd, monkeypatch):
+@pytest.mark.parametrize("version", [version for version in VERSIONS if version != FOURTH])
+def test_an_interrupted_study_is_reused_whole_and_continues(version, tmp_path, capfd, monkeypatch):
+    written = keep_study.unpack(version, project := tmp_path / "moved")
+    if written["python"] == sys.implementation.cache_tag:
+        set_date(written["at_ms"] + 86_400_000, tmp_path, monkeypatch)
+    else:
+        keep_study.write(unpack_release(tmp_path / "old", version), project := tmp_path / "project")
+    results, calls = keep_study.run(project, 3, "landings.py")
+    assert calls == ["train from halfway"]
+    assert results == {"land": [0, 2, 4], "look_up": [f"no record of {n}" for n in range(3)], "train": "halfway"}
+    assert "reuse=False" not in capfd.readouterr().err
+
+
+def test_old_results_cause_one_warning_until_they_are_computed_again(tmp_path, capfd, monkeypatch):
     def edit(old, new):
         text = (project / "throws.py").read_text()
         assert old in text
         (project / "throws.py").write_text(text.replace(old, new))
 
-    written = keep_study.unpack(version, project := tmp_path / "moved")
+    written = keep_study.unpack(FOURTH, project := tmp_path / "moved")
     set_date(written["at_ms"] + 86_400_000, tmp_path, monkeypatch)
     assert "by_version 0" not in keep_study.run(project, 3)[1]
     warning = capfd.readouterr().err
@@ -49,6 +64,7 @@ def test_old_results_cause_one_warning_until_they_are_computed_again(version, tm
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("version", VERSIONS)
 def test_only_new_calls_run_in_a_study_that_a_release_writes_with_this_python(version: str, tmp_path: Path) -> None:
     keep_study.write(unpack_release(tmp_path / "old", version), tmp_path / "project")
     assert keep_study.run(tmp_path / "project", 4) == (HEIGHTS, NEW_CALLS)
