@@ -135,11 +135,18 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
         """
         return self._run(operations.create_topic(name, pack_options(options), exist_ok))
 
-    def configure(self, name: str, **options: Unpack[AnyOptions]) -> QueueInfo | TopicInfo | Any:
+    def configure(
+        self, name: str, *, unset: str | Iterable[str] = (), **options: Unpack[AnyOptions]
+    ) -> QueueInfo | TopicInfo | Any:
         """Change options of a queue, topic or table, and return its new description.
+
+        Existing rows, deduplication ids and waiting retries keep their old times. If a change leaves any of them
+        behind, a warning is logged, and the description has it in `notes`.
 
         Args:
             name: The name of the queue, topic or table.
+            unset: The names of options that return to their defaults, such as `["max_failures"]`. A retry option that
+                is unset no longer overrides the options of tasks.
             **options: Any of the `QueueOptions`, `TopicOptions` or `TableOptions` except `ordered_by`. Options that you
                 omit keep their values, and `None` removes a limit.
 
@@ -147,7 +154,7 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
             NotFound: Nothing has this name.
             InvalidArgument: An option is invalid, or does not apply.
         """
-        return self._run(operations.change("configure", name, options=pack_options(options)))
+        return self._run(operations.configure(name, pack_options(options), unset))
 
     def list_queues(self, *, consistency: Consistency = "primary") -> list[QueueInfo]:
         """Return all queues, sorted by name. With `consistency="local"`, any node answers from its own copy."""

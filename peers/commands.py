@@ -55,6 +55,7 @@ class Create(NamedTuple):
     name: str
     kind: str
     options: dict[str, Any]
+    explicit: bool = False  # Whether a user has chosen `max_failures`, and not a task. From protocol 6 on.
 
 
 class CreateBound(NamedTuple):
@@ -66,11 +67,13 @@ class CreateBound(NamedTuple):
     name: str
     options: dict[str, Any]
     lease: int
+    explicit: bool = False  # As in `Create`.
 
 
 class Configure(NamedTuple):
     name: str
     options: dict[str, Any]
+    unset: tuple[str, ...] = ()  # The `options` that have their default and do not count as set. From protocol 6 on.
 
 
 class Delete(NamedTuple):
@@ -859,5 +862,6 @@ KINDS: dict[int, type[Any]] = {
 CODES: dict[type[Any], int] = {kind: code for code, kind in KINDS.items()}
 # The commands whose last field is not stored if it is empty, so that earlier releases can read them.
 WITH_LATE_FIELD = frozenset(
-    CODES[kind] for kind in (Complete, Nack, Reject, Release, Progress, Pull, NotePool, Restore)
+    CODES[kind]
+    for kind in (Complete, Nack, Reject, Release, Progress, Pull, NotePool, Restore, Create, CreateBound, Configure)
 )

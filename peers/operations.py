@@ -292,9 +292,10 @@ OPERATIONS = {
     "bye": _counted(HOLDER),
     # queues and topics
     "create": _counted(
-        may(MANAGE), name=NAME, kind=OneOf(QUEUE, TOPIC, TABLE), options=Optional(MAP), lease=Optional(LEASE)
+        may(MANAGE), name=NAME, kind=OneOf(QUEUE, TOPIC, TABLE), options=Optional(MAP), lease=Optional(LEASE),
+        explicit=Optional(FLAG),
     ),
-    "configure": _counted(may(MANAGE), name=NAME, options=Optional(MAP)),
+    "configure": _counted(may(MANAGE), name=NAME, options=Optional(MAP), unset=Optional(ListOf(Text(100, 1), 100, 0))),
     "delete": _counted(may(MANAGE), SWEEPS, name=NAME),
     "purge": _counted(may(MANAGE), SWEEPS, name=NAME),
     "pause": _counted(may(MANAGE), name=NAME),

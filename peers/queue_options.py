@@ -117,6 +117,7 @@ def _rows() -> dict[str, Option]:
 
 OPTIONS = _rows()
 BY_USER_NAME = {option.user_name: option for option in OPTIONS.values()}
+RETRY_OPTIONS = tuple(name for name, option in OPTIONS.items() if option.on_messages)
 # The options that releases before 0.4.0 do not know.
 NEW_OPTIONS = ("max_kept_arguments", "fair_by", "max_leased_per_tenant")
 _WHY_NOT = {
@@ -130,14 +131,24 @@ def pack_options(options: Mapping[str, Any]) -> dict[str, Any]:
     """Convert options from the user's form to their wire format. Raises InvalidArgument for an invalid option."""
     packed: dict[str, Any] = {}
     for name, given in options.items():
-        option = BY_USER_NAME.get(name)
-        if option is None:
-            raise InvalidArgument(
-                f"there is no option {name!r}",
-                f"{use_instead(name, BY_USER_NAME)}options are {', '.join(BY_USER_NAME)}",
-            )
+        option = option_named(name)
         packed[option.name] = option.kind.pack(given, name)
     return packed
+
+
+def option_named(name: object) -> Option:
+    """Return the option that users know by this name. Raises InvalidArgument."""
+    if not isinstance(name, str) or name not in BY_USER_NAME:
+        raise InvalidArgument(
+            f"there is no option {shown(name)}",
+            f"{use_instead(str(name), BY_USER_NAME)}options are {', '.join(BY_USER_NAME)}",
+        )
+    return BY_USER_NAME[name]
+
+
+def changeable(kind: str) -> dict[str, Option]:
+    """Return the options of a queue, topic or table that `configure` can change, by their wire names."""
+    return {name: option for name, option in OPTIONS.items() if kind in option.of and not option.fixed}
 
 
 def option_text(name: str, value: Any) -> str:

@@ -9,7 +9,8 @@ from ...peers import commands as cmd
 from ...peers.access import DEAD_SUFFIX
 from ...peers.entry import Entry
 from ...peers.errors import AlreadyExists, InvalidArgument, LeaseLost, LimitReached
-from ...peers.queue_options import BY_USER, OPTIONS, QUEUE, TABLE, Options, check_options
+from ...peers.queue_options import BY_USER, OPTIONS, QUEUE, RETRY_OPTIONS, TABLE, Options, check_options
+from ...peers.version import LONG_LIFE_PROTOCOL
 from ..queues.queue import Queue
 from ..state.queue_info import queue_info, table_info
 from ..state.sessions import Body
@@ -22,6 +23,10 @@ from .schedules import pause_without_queue
 HOLDS_MAX = 1_000  # The most holds (leases without messages) that one session can have.
 # The most rows and queues that can be bound to one session's leases. A single command may have to delete them all.
 BOUND_MAX = 1_000
+# What `configure` says about data that keeps an old time. Applying the new time instead could delete data.
+OLD_TTL = "existing rows keep their old expiry, or lack of one; the new ttl applies when a row is put again"
+OLD_DELAY = "messages that already wait for a retry keep their old time; the new delay applies from their next failure"
+OLD_UNIQUE = "existing deduplication ids keep their old time; the new value of unique applies to new messages"
 
 
 def create(state: State, entry: Entry, command: cmd.Create) -> Body:
@@ -39,15 +44,21 @@ def create(state: State, entry: Entry, command: cmd.Create) -> Body:
         return table_info(state.new_table(command.name, options, user), state.clock)
     _check_result_queue(state, command.name, options)
     _check_fairness(state, options, options.fair_by)
-    return queue_info(state, state.new_queue(command.name, command.kind, options, user), state.stamp_ms)
+    queue = state.new_queue(command.name, command.kind, options, user)
+    if state.protocol >= LONG_LIFE_PROTOCOL and queue.kind == QUEUE:
+        given = [name for name in RETRY_OPTIONS if name in command.options]
+        queue.set_options = {name: command.explicit or name != "max_failures" for name in given}
+    return queue_info(state, queue, state.stamp_ms)
 
 
 def configure(state: State, entry: Entry, command: cmd.Configure) -> Body:
     if (table := state.tables.get(command.name)) is not None:
+        ttl_ms = table.options.ttl_ms
         table.options = table.options._replace(**check_options(command.options, TABLE))
         state.touched_tables.add(table.id)
         state.emit("table.configured", table.name, options=command.options)
-        return table_info(table, state.clock)
+        keeps_ttl = table.rows and table.options.ttl_ms != ttl_ms and state.protocol >= LONG_LIFE_PROTOCOL
+        return table_info(table, state.clock) | ({"notes": [OLD_TTL]} if keeps_ttl else {})
     queue = state.queue(command.name)
     changes = check_options(command.options, queue.kind)
     for name, value in changes.items():
@@ -58,11 +69,32 @@ def configure(state: State, entry: Entry, command: cmd.Configure) -> Body:
     _check_fairness(state, options, changes.get("fair_by"))
     if options.fair_by != queue.options.fair_by:
         queue.groups[""].pending.shares = None
-    queue.options = options
+    notes = _switch_options(state, queue, options, command)
     state.wake(queue)  # A limit of the queue may have been raised, so blocked requests may be able to proceed.
     state.touched_queues.add(queue.id)
     state.emit(f"{queue.kind}.configured", queue.name, options=command.options)
-    return queue_info(state, queue, state.stamp_ms)
+    return queue_info(state, queue, state.stamp_ms) | ({"notes": notes} if notes else {})
+
+
+def _switch_options(state: State, queue: Queue, options: Options, command: cmd.Configure) -> list[str]:
+    """Put a queue's checked options into effect, and return notes about the data that keeps an old time."""
+    old, overrides, queue.options = queue.options, queue.overrides(), options
+    if state.protocol < LONG_LIFE_PROTOCOL:
+        return []
+    for name in RETRY_OPTIONS if queue.kind == QUEUE else ():
+        if name in command.unset:
+            queue.set_options.pop(name, None)
+        elif name in command.options:
+            queue.set_options[name] = True
+    if options.rate is not None:
+        queue.rate_limiter.change(old.rate, options.rate, state.stamp_ms)
+    changed = {name for name, _ in overrides.items() ^ queue.overrides().items()}
+    notes = []
+    if changed - {"max_failures"} and any(group.pending.delayed for group in queue.groups.values()):
+        notes.append(OLD_DELAY)
+    if options.unique_ms != old.unique_ms and queue.message_ids.count:
+        notes.append(OLD_UNIQUE)
+    return notes
 
 
 def _check_fairness(state: State, options: Options, new_fair_by: str | None) -> None:
@@ -202,7 +234,7 @@ def create_bound(state: State, entry: Entry, command: cmd.CreateBound) -> Body:
     check_bound(state, entry, 1)
     queue = state.queues.get(command.name)
     if queue is None or queue.id not in state.bound_queues:
-        create(state, entry, cmd.Create(command.name, QUEUE, command.options))
+        create(state, entry, cmd.Create(command.name, QUEUE, command.options, command.explicit))
         queue = state.queues[command.name]
     state.bind_queue(queue, command.lease)
     return queue_info(state, queue, state.stamp_ms)

@@ -13,7 +13,7 @@ from ...peers.entry import Entry
 from ...peers.errors import AlreadyExists, InvalidArgument, NotFound, QueueFull
 from ...peers.headers import DUE, SCHEDULE
 from ...peers.queue_options import QUEUE
-from ...peers.version import RIGHTS_PROTOCOL
+from ...peers.version import LONG_LIFE_PROTOCOL, RIGHTS_PROTOCOL
 from ..queues.submitters import submitter_of
 from ..state.access import AccessTable
 from ..state.schedules import STOPPED_LISTED_MAX, Run, Schedule, Timing
@@ -51,6 +51,13 @@ def add(state: State, entry: Entry, command: cmd.AddSchedule) -> Body:
     schedule = Schedule(command.name, job, timing, command.missed, command.overlap, entry.index)
     schedule.created_ms = entry.stamp_ms
     schedule.user = state.user_in(entry.session)
+    if former is not None and state.protocol >= LONG_LIFE_PROTOCOL:
+        schedule.paused = former.paused and not former.reason  # The change may have fixed what the broker paused for.
+        last = former.last or former.former
+        if last is not None and last.queue_id == state.queue(job.queue).id:
+            schedule.last = last
+        else:
+            schedule.former = last
     schedules.put(schedule)
     state.references.add(entry.index, entry.index)
     state.emit("schedule.added", schedule.queue, schedule=schedule.name)
@@ -127,7 +134,8 @@ def pause(state: State, entry: Entry, command: cmd.PauseSchedule) -> Body:
 
 
 def _pause(state: State, schedule: Schedule, reason: str) -> None:
-    if not schedule.paused:
+    # A user's pause replaces the broker's pause, which may be lifted without the user.
+    if not schedule.paused or (schedule.reason and not reason and state.protocol >= LONG_LIFE_PROTOCOL):
         state.schedules.pause(schedule, reason)
         state.emit("schedule.paused", schedule.queue, schedule=schedule.name, reason=reason)
 
@@ -175,10 +183,10 @@ def run(state: State, entry: Entry, command: cmd.RunSchedule) -> Body:
 
 
 def _overlaps(state: State, schedule: Schedule) -> bool:
-    last, queue = schedule.last, state.queues.get(schedule.queue)
-    if schedule.overlap or last is None or queue is None or last.queue_id != queue.id:
+    last = schedule.last or schedule.former
+    if schedule.overlap or last is None or (queue := state.queues.with_id(last.queue_id)) is None:
         return False
-    return not queue.groups[""].has_ended(last.offset)
+    return not queue.deleted and not queue.groups[""].has_ended(last.offset)
 
 
 def _make_job(state: State, entry: Entry, schedule: Schedule, due_ms: int) -> Body:

@@ -27,7 +27,7 @@ def declare(state: State, entry: Entry, command: cmd.DeclareTasks) -> Body:
     declared = {task: options for task, options in (queue.task_options | dict(command.tasks)).items() if options}
     if len(declared) > DECLARED_MAX:
         raise LimitReached(f"more than {DECLARED_MAX} tasks of {queue.name} have options", "use several queues")
-    if _has_inherited_limit(queue):
+    if queue.has_inherited_limit():
         declared[INHERITED] = {"max_failures": queue.options.max_failures}
     queue.task_options = declared
     state.work += len(declared)
@@ -36,22 +36,9 @@ def declare(state: State, entry: Entry, command: cmd.DeclareTasks) -> Body:
 
 
 def retry_options_of(queue: Queue, task: str | None) -> dict[str, Any]:
-    """Return the task's retry options, omitting any option that was explicitly set on the queue.
-
-    A queue that a task creates inherits that task's `max_failures`. The inherited value does not count as explicitly
-    set, so it does not override the options of other tasks.
-    """
-
-    def is_default(name: str) -> bool:
-        is_inherited = name == "max_failures" and _has_inherited_limit(queue)
-        return is_inherited or bool(getattr(queue.options, name) == OPTIONS[name].default)
-
+    """Return the task's retry options, omitting any option that was set on the queue."""
     declared = queue.task_options.get(task or "", {})
-    return {name: value for name, value in declared.items() if name in OPTIONS and is_default(name)}
-
-
-def _has_inherited_limit(queue: Queue) -> bool:
-    return any(each.get("max_failures", 0) == queue.options.max_failures for each in queue.task_options.values())
+    return {name: value for name, value in declared.items() if name in OPTIONS and not queue.is_set(name)}
 
 
 def with_priority(queue: Queue, kinds: cmd.JobKinds, asked: dict[str, Any] | None) -> dict[str, Any] | None:

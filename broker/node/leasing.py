@@ -289,13 +289,13 @@ class Leasing:
             room = min(room, options.max_leased - group.leased)
         if options.rate is not None and room > 0:
             room = min(room, queue.rate_limiter.allowance(options.rate, context.now_ms))
-            if room <= 0 and self._rate_timers.get(queue.id, 0) <= context.now_ms:
+            if room <= 0:
                 # Set a timer for when the rate limit allows the next message, because nothing else may wake the waiting
-                # pulls.
-                next_ms = self._rate_timers[queue.id] = max(
-                    context.now_ms + 1, queue.rate_limiter.next_ms(options.rate)
-                )
-                self._wake_at(queue, group, next_ms)
+                # pulls. An existing timer is too late if the rate has been raised.
+                next_ms = max(context.now_ms + 1, queue.rate_limiter.next_ms(options.rate))
+                if not context.now_ms < self._rate_timers.get(queue.id, 0) <= next_ms:
+                    self._rate_timers[queue.id] = next_ms
+                    self._wake_at(queue, group, next_ms)
         return room
 
     def _is_isolated(self, queue: Queue, lease: Lease) -> bool:

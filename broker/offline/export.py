@@ -123,11 +123,14 @@ class Reader:
         yield from self._users()
         queues = [queue for _, queue in sorted(self.state.queues.items()) if queue.id not in self.state.bound_queues]
         for queue in queues:
+            recorded = {name: getattr(queue.options, name) for name in sorted(queue.set_options)}
             yield {
                 "create": queue.kind,
                 "name": queue.name,
-                "options": _non_default_options(queue.options, queue.kind),
-            } | _non_empty(paused=queue.paused, arrays=self._arrays(queue))
+                "options": _non_default_options(queue.options, queue.kind) | recorded,
+            } | _non_empty(
+                paused=queue.paused, arrays=self._arrays(queue), explicit=queue.set_options.get("max_failures")
+            )
         for name, table in self._tables():
             yield {"create": TABLE, "name": name, "options": _non_default_options(table.options, TABLE)}
         for name in sorted(self.state.schedules.by_name):

@@ -14,7 +14,7 @@ from __future__ import annotations
 from typing import Any
 
 from ...peers.errors import QueueFull
-from ...peers.queue_options import QUEUE, Options
+from ...peers.queue_options import OPTIONS, QUEUE, RETRY_OPTIONS, Options
 from ..rows.cells import AWAITED, JOB_KINDS, PENDING, WAITING_BATCH, PersistentMap
 from ..rows.row_store import END, RowStore
 from .consumer_group import Group
@@ -64,6 +64,12 @@ class RateLimiter:
         """Record that `count` messages were delivered."""
         messages, period_us = rate[0], rate[1] * US
         self.next_us = max(self.next_us, now_ms * US) + -(-count * period_us // messages)
+
+    def change(self, old: tuple[int, int] | None, new: tuple[int, int], now_ms: int) -> None:
+        """Switch to another rate. The same fraction of the allowance stays used, so a change gives nothing away."""
+        old_us, new_us = (max(BURST_US, -(-period_ms * US // messages)) for messages, period_ms in (old or new, new))
+        if (used_us := min(old_us, self.next_us - now_ms * US)) > 0:
+            self.next_us = now_ms * US + -(-used_us * new_us // old_us)
 
     def next_ms(self, rate: tuple[int, int]) -> int:
         """Return the time at which one more message may be delivered."""
@@ -117,6 +123,9 @@ class Queue:
         # The attributes from `task_options` to `waiting_batches` are used only by queues, since topics have no jobs.
         # The options that pools have declared for their tasks, keyed by task name.
         self.task_options: dict[str, dict[str, Any]] = {}
+        # The retry options that were set, from protocol 6 on. The value is false if a task may have set the option when
+        # it created the queue. Other options need no record, because they do the same whether set or not.
+        self.set_options: dict[str, bool] = {}
         self.outcomes = Outcomes(id, store)
         self.arrays = JobArrays(id, store)
         self.job_records = JobRecords(id, store)
@@ -143,6 +152,27 @@ class Queue:
 
     def remove_group(self, name: str) -> None:
         self.groups.pop(name).pending.clear()
+
+    # -- options -----------------------------------------------------------------------------------------------------
+
+    def is_set(self, name: str) -> bool:
+        """Return whether a retry option was set on the queue, so that it overrides the options of tasks.
+
+        A queue that a task creates inherits that task's `max_failures`. The inherited value does not count as set.
+        """
+        if self.set_options.get(name):
+            return True
+        if name == "max_failures" and self.has_inherited_limit():
+            return False
+        return name in self.set_options or getattr(self.options, name) != OPTIONS[name].default
+
+    def has_inherited_limit(self) -> bool:
+        """Return whether a task has declared the same `max_failures` that the queue has."""
+        return any(each.get("max_failures", 0) == self.options.max_failures for each in self.task_options.values())
+
+    def overrides(self) -> dict[str, Any]:
+        """Return the retry options that were set, with their values."""
+        return {name: getattr(self.options, name) for name in RETRY_OPTIONS if self.is_set(name)}
 
     # -- limits ------------------------------------------------------------------------------------------------------
 

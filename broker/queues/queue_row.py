@@ -71,6 +71,7 @@ class QueueRow(NamedTuple):
     # any.
     task_options: Sequence[tuple[str, dict[str, Any]]] = ()
     arrays: Sequence[Any] = ()  # The counts of job arrays. They are stored from disk format 10 on, if there are any.
+    set_options: Sequence[tuple[str, bool]] = ()  # They are stored from disk format 11 on.
 
     def is_quiet(self) -> bool:
         """Return whether the queue has no leases and no data waiting to be deleted."""
@@ -97,10 +98,13 @@ def row_of(queue: Queue, leases: list[Lease]) -> tuple[Any, ...]:
         queue.job_records.pack(), queue.holes.pack(), queue.next_group_id, queue.has_properties,
         queue.message_ids.count, queue.rate_limiter.next_us,
         [_group_row(group, of_group.get(group.name, [])) for group in queue.groups.values()], queue.user,
-        [*queue.task_options.items()], queue.arrays.pack(),
+        [*queue.task_options.items()], queue.arrays.pack(), sorted(queue.set_options.items()),
     )  # fmt: skip
     # Omit unused trailing fields, so that earlier releases can read the row.
-    return row if row.arrays else row[:-1] if queue.task_options else row[:-2] if queue.user else row[:-3]
+    end = len(row)
+    while row._fields[end - 1] in row._field_defaults and not row[end - 1]:
+        end -= 1
+    return row[:end]
 
 
 def _group_row(group: Group, leases: list[Lease]) -> tuple[Any, ...]:
@@ -149,7 +153,7 @@ def queue_of(row: QueueRow, store: RowStore, clock: WallClock) -> Queue:
     queue.job_records.restore(row.job_records)
     queue.message_ids.count = row.message_ids
     queue.next_group_id, queue.user = row.next_group_id, row.user
-    queue.task_options = dict(row.task_options)
+    queue.task_options, queue.set_options = dict(row.task_options), dict(row.set_options)
     for fields in row.groups:
         group = _group_of(GroupRow(*fields), queue)
         queue.groups[group.name] = group

@@ -30,9 +30,9 @@ from ...peers.limits import (
 from ...peers.message_options import OF_TASKS
 from ...peers.notices import NOTICES
 from ...peers.operations import EARLIEST, LATEST, OPERATIONS
-from ...peers.queue_options import NEW_OPTIONS, QUEUE, check_options
+from ...peers.queue_options import NEW_OPTIONS, OPTIONS, QUEUE, changeable, check_options
 from ...peers.reuse import CONTINUE, SAVED_VALUES
-from ...peers.version import PROTOCOLS, RESULTS_PROTOCOL, RIGHTS_PROTOCOL, TASKS_PROTOCOL
+from ...peers.version import LONG_LIFE_PROTOCOL, PROTOCOLS, RESULTS_PROTOCOL, RIGHTS_PROTOCOL, TASKS_PROTOCOL
 from ...peers.wire import Headers, pack_payload, unpack_payload
 from ..queues.queue import Queue
 from ..state.job_status import job_queue
@@ -100,12 +100,13 @@ class Proposal(NamedTuple):
 def _create(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
     _check_free(args["name"], "name")
     options = _options(args, bounds.state, args["kind"])
+    explicit = args.get("explicit", False) and bounds.state.protocol >= LONG_LIFE_PROTOCOL
     if args.get("lease") is None:
-        return Proposal(cmd.Create(args["name"], args["kind"], options), NO_PAYLOAD)
+        return Proposal(cmd.Create(args["name"], args["kind"], options, explicit), NO_PAYLOAD)
     if args["kind"] != QUEUE:
         raise InvalidArgument(f"lease is given for a {args['kind']}", "only queues can be bound to a lease")
     check_protocol(bounds.state, "has queues that end with a lease")
-    return Proposal(cmd.CreateBound(args["name"], options, args["lease"]), NO_PAYLOAD)
+    return Proposal(cmd.CreateBound(args["name"], options, args["lease"], explicit), NO_PAYLOAD)
 
 
 def _options(args: Args, state: State, kind: str | None = None) -> dict[str, Any]:
@@ -131,7 +132,17 @@ def _check_free(name: str, argument: str) -> None:
 
 
 def _configure(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
-    return Proposal(cmd.Configure(args["name"], _options(args, bounds.state)), NO_PAYLOAD)
+    options, unset = {**args.get("options", {})}, args.get("unset", ())
+    if "unset" not in args and options.keys() >= changeable(QUEUE).keys():
+        # This is how the HTTP API before 0.6.0 resets the options that a PUT omits.
+        unset = tuple([name for name, option in changeable(QUEUE).items() if options[name] == option.default])
+    for name in unset:
+        if name not in OPTIONS:
+            raise InvalidArgument(f"unset has the unknown option {shown(name)}", f"options are {', '.join(OPTIONS)}")
+        if options.setdefault(name, OPTIONS[name].default) != OPTIONS[name].default:
+            raise InvalidArgument(f"{name} is both set and unset", "give it only once")
+    unset = unset if bounds.state.protocol >= LONG_LIFE_PROTOCOL else ()
+    return Proposal(cmd.Configure(args["name"], _options({"options": options}, bounds.state), unset), NO_PAYLOAD)
 
 
 def _group_create(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:

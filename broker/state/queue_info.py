@@ -6,6 +6,7 @@ from typing import Any
 
 from ...peers.access import DEAD_SUFFIX
 from ...peers.queue_options import QUEUE, TABLE, options_of
+from ...peers.version import LONG_LIFE_PROTOCOL
 from ..queues.consumer_group import Group
 from ..queues.extents import Extents
 from ..queues.queue import Queue
@@ -69,6 +70,8 @@ def queue_info(state: State, queue: Queue, now_ms: int, only: str | None = None)
     }
     for count in ("ready", "delayed", "waiting", "leased", "done", "dead"):
         info[count] = sum(group[count] for group in groups)
+    if queue.kind == QUEUE and state.protocol >= LONG_LIFE_PROTOCOL and (overrides := queue.overrides()):
+        info["overrides"] = [*overrides]
     return info
 
 

@@ -47,6 +47,7 @@ class Schedule:
     - `arrears` counts the missed due times that have been caught up in a row.
     - `reason` says why the broker paused the schedule.
     - `left_ms` holds an interval's last due times before each clock change.
+    - `former` is the last job of a replaced schedule that had another queue. It stands in for `last` to avoid overlaps.
     """
 
     __slots__ = (
@@ -54,6 +55,7 @@ class Schedule:
         "created_ms",
         "entry_index",
         "fired",
+        "former",
         "job",
         "last",
         "left_ms",
@@ -85,6 +87,7 @@ class Schedule:
         self.fired = 0
         self.skipped = 0
         self.last: Run | None = None
+        self.former: Run | None = None
         self.left_ms: list[int] = []
         # The id of the user who owns the schedule and its jobs. This user must have the right to push to the queue.
         self.user = 0
@@ -105,6 +108,9 @@ class Schedule:
 
     def pack(self) -> list[Any]:
         """Return all fields, for a checkpoint or a digest."""
+        later = [self.user, self.left_ms, self.former]
+        while later and not later[-1]:  # Omit unused trailing fields, so that earlier releases can read the row.
+            later.pop()
         return [
             self.name,
             self.job,
@@ -120,7 +126,7 @@ class Schedule:
             self.fired,
             self.skipped,
             self.last,
-            *([self.user, self.left_ms] if self.left_ms else [self.user] if self.user else ()),
+            *later,
         ]
 
     @classmethod
@@ -136,6 +142,7 @@ class Schedule:
         schedule.arrears, schedule.fired, schedule.skipped, last, *later = rest
         schedule.user = later[0] if later else 0
         schedule.left_ms = [*later[1]] if later[1:] else []
+        schedule.former = Run(*later[2]) if later[2:] else None
         schedule.last = None if last is None else Run(*last)
         return schedule
 
@@ -175,6 +182,8 @@ class Schedules:
         schedule.paused, schedule.reason = True, reason
         if reason:
             self.stopped[schedule.name] = None
+        else:
+            self.stopped.pop(schedule.name, None)
 
     def resume(self, schedule: Schedule) -> None:
         schedule.paused, schedule.reason = False, ""

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from base64 import b64decode
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from ...client.connection import operations
 from ...client.types.demand import KindDemand
 from ...peers.errors import InvalidArgument
-from ...peers.queue_options import QUEUE, TABLE, TOPIC
+from ...peers.queue_options import QUEUE, TABLE, TOPIC, pack_options
 from ..common import output
 from ..common.flags import given, queue_flags
 from ..common.options import CommandGroup, Options, ReadCommand, complete_names, confirm
@@ -203,7 +205,7 @@ def configure(options: Options, /, name: str, **values: Any) -> None:
     Options that you omit keep their values.
     """
     with options.connect() as client:
-        told(f"changed the queue {name}", _row(client.configure(name, **given(values)), options), options.json)
+        told(f"changed the queue {name}", _row(configured(client, name, values, options), options), options.json)
 
 
 def _row(info: QueueInfo | TopicInfo, options: Options) -> dict[str, Any]:
@@ -230,7 +232,15 @@ def described(client: Client, name: str, kind: str, verb: str = "delete") -> Que
     return info
 
 
+def configured(client: Client, name: str, values: dict[str, Any], options: Options) -> Any:
+    """Change a queue, topic or table as the flags in `values` say, print any warnings, and return its description."""
+    changes = given(values)
+    unset = [each.lstrip("-").replace("-", "_") for each in changes.pop("unset", ())]
+    warn = partial(output.warn, as_json=options.json)
+    return client._run(operations.configure(name, pack_options(changes), unset, warn))
+
+
 def info_row(info: Any) -> dict[str, Any]:
     """Return the properties of a queue, topic or group as a dictionary for JSON output."""
     row: dict[str, Any] = output.jsonable(info)
-    return row
+    return {name: value for name, value in row.items() if value or name not in ("overrides", "notes")}

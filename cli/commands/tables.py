@@ -22,7 +22,7 @@ from ..common.other_words import earlier
 from ..common.told import told
 from ..files.rows import export_rows, import_rows
 from .events import NOT_ALL_CAME, receive
-from .queues import info_row
+from .queues import configured, info_row
 
 if TYPE_CHECKING:
     from ...client import Row
@@ -98,7 +98,7 @@ def configure(options: Options, /, table: str, **values: Any) -> None:
     Options that you omit keep their values.
     """
     with options.connect() as client:
-        told(f"changed the table {table}", info_row(client.configure(table, **given(values))), options.json)
+        told(f"changed the table {table}", info_row(configured(client, table, values, options)), options.json)
 
 
 @table.command()

@@ -15,7 +15,7 @@ from ..common.options import CommandGroup, Options, ReadCommand, complete_names,
 from ..common.positions import position, stop
 from ..common.told import told
 from .messages import message_row
-from .queues import EMPTIED, described, info_row
+from .queues import EMPTIED, configured, described, info_row
 
 if TYPE_CHECKING:
     from ...client.messages.replay import Start, Stop
@@ -86,7 +86,7 @@ def configure(options: Options, /, topic: str, **values: Any) -> None:
     Options that you omit keep their values.
     """
     with options.connect() as client:
-        told(f"changed the topic {topic}", info_row(client.configure(topic, **given(values))), options.json)
+        told(f"changed the topic {topic}", info_row(configured(client, topic, values, options)), options.json)
 
 
 @topic.command(cls=ReadCommand)

@@ -72,13 +72,16 @@ def decorated(function: Decorated, decorators: Iterable[Decorator]) -> Decorated
 def queue_flags(of: str, new: bool) -> Decorator:
     """Return a decorator that adds the options of a queue, topic or table, as selected by `of`.
 
-    With `new`, it also adds the options that can only be set at creation.
+    With `new`, it also adds the options that can only be set at creation. Otherwise it adds `--unset`.
     """
     flags = [
         flag(option.user_name, option.kind, option.help, _default(option) if new else "")
         for option in OPTIONS.values()
         if of in option.of and (new or not option.fixed)
     ]
+    if not new:
+        help = "Return an option to its default. Can be repeated."
+        flags.append(click.option("--unset", metavar="OPTION", multiple=True, help=help))
     return lambda function: decorated(function, flags)
 
 

@@ -23,8 +23,8 @@ from ...peers.kinds import Name
 from ...peers.limits import ARRAY_RANGES_MAX, RESTORED_MAX
 from ...peers.notices import OUTBOX
 from ...peers.operations import OPERATIONS
-from ...peers.queue_options import BY_USER, QUEUE, TABLE, TOPIC, check_options
-from ...peers.version import PROTOCOLS, RESULTS_PROTOCOL
+from ...peers.queue_options import BY_USER, OPTIONS, QUEUE, RETRY_OPTIONS, TABLE, TOPIC, check_options
+from ...peers.version import LONG_LIFE_PROTOCOL, PROTOCOLS, RESULTS_PROTOCOL
 from ..common import output
 from .first_format import from_first_format
 from .rows import parse_row, parts
@@ -196,7 +196,12 @@ class Importer:
                 except AlreadyExists:
                     continue  # Keep an existing user, such as the admin who runs the import.
             else:
-                self._change("create", {"name": name, "kind": kind, "options": record["options"]}, id=id)
+                args = {"name": name, "kind": kind, "options": record["options"]}
+                if self._client._connection.session.revision >= PROTOCOLS[LONG_LIFE_PROTOCOL].revision:
+                    args |= {"explicit": True} if record.get("explicit") else {}
+                elif any(record["options"].get(it, ()) == OPTIONS[it].default for it in RETRY_OPTIONS):
+                    self._warn("a broker before 0.6.0 lets tasks override a queue's option that is set to its default")
+                self._change("create", args, id=id)
                 if kind != TABLE:
                     self._change("pause", {"name": name})
                     self._to_resume += [] if record.get("paused") else [name]

@@ -8,7 +8,7 @@ from __future__ import annotations
 import contextlib
 import logging
 from collections import deque
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import Any
 
@@ -17,7 +17,7 @@ from ...peers.errors import AlreadyExists, Closed, InvalidArgument, NotFound, Pe
 from ...peers.headers import ONLY_TASK
 from ...peers.limits import DEMAND_MAX, ITEMS_MAX, RETRY_MAX, STATUSES_MAX
 from ...peers.operations import NEWEST, OLDEST
-from ...peers.queue_options import option_text
+from ...peers.queue_options import OPTIONS, QUEUE, changeable, option_named, option_text
 from .. import types
 from ..session.request import Request
 from ..types.checks import how_many
@@ -34,8 +34,12 @@ HOSTS_REVISION = 9  # the first protocol revision in which pools report the host
 # -- queues and topics -------------------------------------------------------------------------------------------------
 
 
-def create_queue(name: str, options: Mapping[str, Any], exist_ok: bool, lease: int | None) -> Steps[types.QueueInfo]:
+def create_queue(
+    name: str, options: Mapping[str, Any], exist_ok: bool, lease: int | None, is_explicit: bool = False
+) -> Steps[types.QueueInfo]:
+    """Create a queue. `is_explicit` means that a user has chosen the options, and that they do not come from a task."""
     more = {} if lease is None else {"lease": lease}
+    more |= {"explicit": True} if is_explicit and "max_failures" in options else {}
     info = yield from create(name, "queue", options, exist_ok, **more)
     assert isinstance(info, types.QueueInfo), info
     return info
@@ -52,12 +56,10 @@ def create(
 ) -> Steps[types.QueueInfo | types.TopicInfo | Any]:
     """Create a queue, topic or table, and return its description."""
     try:
-        answer = yield _request("create", name=name, kind=kind, options=options, **more)
+        return (yield from _change_with("explicit", "create", name, kind=kind, options=options, **more))
     except AlreadyExists:
         if not exist_ok:
             raise
-    else:
-        return types.info_from_body(answer.body)
     info = yield from describe(name)
     if info.kind != kind:
         raise AlreadyExists(f"{name!r} is a {info.kind}", "choose another name")
@@ -82,8 +84,38 @@ def _is_same(name: str, one: Any, other: Any) -> bool:
     return bool(one == other)
 
 
+def configure(
+    name: str, options: Mapping[str, Any], unset: str | Iterable[str], warn: Callable[[str], None] = log.warning
+) -> Steps[types.QueueInfo | types.TopicInfo | Any]:
+    """Set the packed `options`, and unset the options named in `unset`. Call `warn` with each note of the broker."""
+    names = unset if isinstance(unset, Iterable) and not isinstance(unset, str) else [unset]
+    defaults = {option.name: option.default for option in map(option_named, names)}
+    if both := defaults.keys() & options.keys():
+        raise InvalidArgument(f"{OPTIONS[min(both)].user_name} is both set and unset", "give it only once")
+    # Without `unset`, a request that has all options means the defaults among them as unset.
+    more = {"unset": [*defaults]} if defaults or options.keys() >= changeable(QUEUE).keys() else {}
+    info = yield from _change_with("unset", "configure", name, options={**options, **defaults}, **more)
+    for note in info.notes:
+        warn(f"{name}: {note}")
+    return info
+
+
+def _change_with(newer: str, op: str, name: str, **args: Any) -> Steps[types.QueueInfo | types.TopicInfo | Any]:
+    """Like `change`, but omit the argument `newer` for a broker before 0.6.0, where a default always means unset.
+
+    The session's revision cannot decide this, because it lags behind for some seconds after an upgrade.
+    """
+    try:
+        return (yield from change(op, name, **args))
+    except InvalidArgument as error:
+        if error.message != f"unknown argument {newer!r}":
+            raise
+    del args[newer]
+    return (yield from change(op, name, **args))
+
+
 def change(op: str, name: str, **args: Any) -> Steps[types.QueueInfo | types.TopicInfo | Any]:
-    """Send `configure`, `pause` or `resume`, and return the new description."""
+    """Send `create`, `configure`, `pause` or `resume`, and return the new description."""
     answer = yield _request(op, name=name, **args)
     return types.info_from_body(answer.body)
 

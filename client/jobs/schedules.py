@@ -112,7 +112,8 @@ class Schedules(SyncMethods, BaseSchedules[Job]):
                 none.
             overlap: If false, no job is created while the previous job is unfinished.
             replace: If true, replace a schedule with the same name. An identical schedule continues undisturbed, so an
-                application can add its schedules at every start.
+                application can add its schedules at every start. A changed schedule keeps its last job and a user's
+                pause.
             **options: The `ScheduleOptions` of the jobs, such as `priority` or `time_limit`.
 
         Raises:

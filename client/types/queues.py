@@ -232,6 +232,8 @@ class Info:
     tenants: tuple[TenantInfo, ...] | None = field(default=None, compare=False)
     tenant_count: int | None = field(default=None, compare=False)
     blocking_key: str | None = field(default=None, compare=False)
+    overrides: tuple[str, ...] = field(default=(), compare=False)
+    notes: tuple[str, ...] = field(default=(), compare=False)
 
     max_message = _Kept[int | None]()
     ordered_by = _Kept[str | None]()
@@ -284,6 +286,8 @@ class QueueInfo(Info):
         tenant_count: The number of users or tenants with unfinished jobs, or `None` if `tenants` is `None`.
         blocking_key: If so many messages wait for their keys that no new messages are delivered, the key that most of
             them wait for. Otherwise `None`.
+        overrides: The retry options that are set on the queue and override the options of tasks, as keys of `options`.
+        notes: In the result of `Client.configure`, sentences that say which existing data keeps an old time.
     """
 
     __slots__ = ()
@@ -337,6 +341,7 @@ class TopicInfo(Info):
             in.
         blocking_key: If so many messages wait for their keys that no new messages are delivered, the key that most of
             them wait for. Otherwise `None`.
+        notes: In the result of `Client.configure`, sentences that say which existing data keeps an old time.
     """
 
     __slots__ = ()
@@ -363,6 +368,7 @@ class TableInfo:
         created_ms: The creation time, in milliseconds since 1970.
         rows: The number of rows.
         bytes: The total size of the keys and values.
+        notes: In the result of `Client.configure`, sentences that say which existing data keeps an old time.
     """
 
     name: str
@@ -371,6 +377,7 @@ class TableInfo:
     created_ms: int
     rows: int
     bytes: int
+    notes: tuple[str, ...] = field(default=(), compare=False)
 
     max_rows = _Kept[int | None]()
     max_bytes = _Kept[int | None]()
@@ -380,8 +387,8 @@ class TableInfo:
     @classmethod
     def from_body(cls, body: Mapping[str, Any]) -> TableInfo:
         """Build an instance from the broker's reply. For internal use."""
-        fields = {name: body[name] for name in cls.__slots__}
-        return cls(**{**fields, "options": dict(body["options"])})
+        fields = {name: body[name] for name in cls.__slots__ if name != "notes"}
+        return cls(**{**fields, "options": dict(body["options"]), "notes": tuple(body.get("notes", ()))})
 
 
 def info_from_body(body: Mapping[str, Any]) -> QueueInfo | TopicInfo | Any:
@@ -394,6 +401,7 @@ def info_from_body(body: Mapping[str, Any]) -> QueueInfo | TopicInfo | Any:
     fields = {name: body[name] for name in Info.__slots__ if name in body and name != "groups"}
     fields["options"] = dict(body["options"])
     fields |= {name: Histogram.from_body(body[name]) for name in ("wait_seconds", "run_seconds") if name in body}
+    fields |= {name: tuple(body.get(name, ())) for name in ("overrides", "notes")}
     if "tenants" in body:
         fields["tenants"] = tuple(TenantInfo(*row) for row in body["tenants"])
     groups = tuple(GroupInfo.from_body(group) for group in body["groups"])

@@ -90,8 +90,8 @@ def move(source: World, target: World) -> Client:
     for record in Reader(source.disk.copy()).records():
         text = json.dumps(as_json(record))
         match json.loads(text):
-            case {"create": kind, "name": name, "options": options}:
-                assert ana.do("create", name=name, kind=kind, options=options).ok
+            case {"create": kind, "name": name, "options": options, **more}:
+                assert ana.do("create", name=name, kind=kind, options=options, explicit=more.get("explicit")).ok
             case line if next(iter(line)) in OF_QUEUES:
                 lines.append(Line(line, len(text)))
     for args, payload, _ in requests(lines):

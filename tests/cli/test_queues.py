@@ -134,3 +134,9 @@ def test_completion_knows_the_names_of_queues(shell: Any, queue: str) -> None:
     # It proposes nothing if the broker takes more than half a second.
     proposed = wait_until(lambda: shell(**typed).stdout.split(), "names are proposed")
     assert queue in {line.split(",")[1] for line in proposed}
+
+
+def test_configure_unsets_an_option(shell: Any, name: str) -> None:
+    shell.ok("queue", "create", name, "--retry-delay", "2s")
+    (info,) = shell.json("queue", "configure", name, "--max-failures", "5", "--unset", "retry-delay")
+    assert (info["overrides"], info["options"]["retry_delay_ms"]) == (["max_failures"], 0)

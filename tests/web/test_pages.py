@@ -417,6 +417,27 @@ def test_options_are_changed_as_they_are_shown(web: TestClient, client: penstock
     assert client.describe("tuned").options == before | {"rate": None, "max_failures": 7}
 
 
+def test_the_form_sets_an_option_to_its_default_and_unsets_it(web: TestClient, client: penstock.Client) -> None:
+    client.create_queue("pinned")
+    for box, overrides in (("set", ("max_failures",)), ("unset", ())):
+        assert f'name="{box}" value="max_failures"' in page(web, "/queues/pinned")
+        web.post("/queues/pinned/configure", data={"max_failures": "5", box: "max_failures"}, headers=SAME_SITE)
+        assert client.describe("pinned").overrides == overrides
+
+
+def test_the_api_unsets_options_and_reports_old_times(web: TestClient, client: penstock.Client) -> None:
+    client.create_queue("patched", retry_jitter=3)
+    client.submit("patched", {}, id="a")
+    path = "/v1/queues/patched"
+    assert web.put(path, json={"retry_delay_ms": 0}).json()["overrides"] == ["retry_delay_ms"]
+    info = web.patch(path, json={"unset": ["retry_delay_ms"], "unique_ms": 5}).json()
+    assert info["overrides"] == []
+    assert "ids keep their old time" in info["notes"][0]
+    assert web.patch(path, json={"unset": ["rate"], "rate": None}).is_client_error
+    done = web.post("/queues/patched/configure", data={"unset": "unique_ms"}, headers=SAME_SITE, follow_redirects=True)
+    assert "ids keep their old time" in done.text
+
+
 EVIL = "<script>alert(1)</script>\x00\x1b[2J\u202e"
 
 

@@ -15,8 +15,8 @@ from ...client.overview import QueueCounts
 from ...client.types.demand import KindDemand
 from ...client.types.queues import QueueInfo, TableInfo, TopicInfo
 from ...peers.errors import AlreadyExists, NotFound
-from ...peers.kinds import OneOf, Text
-from ...peers.queue_options import OPTIONS, QUEUE, TABLE, TOPIC
+from ...peers.kinds import ListOf, OneOf, Text
+from ...peers.queue_options import OPTIONS, QUEUE, TABLE, TOPIC, changeable
 from ..access import Caller, caller_of
 from .answers import Answer, Api, Page, page_of
 from .bodies import Once
@@ -36,6 +36,7 @@ async def described(client: AsyncClient, name: str, kind: str) -> Any:
 
 def _routes(kind: str) -> Api:
     api, path, options_of = Api(f"{kind}s"), f"/{kind}s/{{name}}", {n: o for n, o in OPTIONS.items() if kind in o.of}
+    names = ListOf(OneOf(*changeable(kind)), len(OPTIONS), 0)
 
     @api.get(path, response_model=INFOS[kind])
     async def describe(name: QueueName, client: Caller) -> Any:
@@ -53,19 +54,22 @@ def _routes(kind: str) -> Api:
             await getattr(client, f"create_{kind}")(name, **for_client(options))
         except AlreadyExists:
             await described(client, name, kind)
-            defaults = {each.name: each.default for each in options_of.values() if not each.fixed}
-            return await client.configure(name, **for_client(defaults | options))
+            unset = [each.user_name for each in changeable(kind).values() if each.name not in options]
+            return await client.configure(name, unset=unset, **for_client(options))
         return Answer(await described(client, name, kind), 201)
 
     @api.patch(path, response_model=INFOS[kind])
     async def configure(
         name: QueueName,
         client: Caller,
-        options: Annotated[dict[str, Any], Fields({name: each.kind for name, each in options_of.items()})],
+        options: Annotated[
+            dict[str, Any], Fields({name: each.kind for name, each in options_of.items()} | {"unset": names})
+        ],
     ) -> Any:
-        """Change the given options, and keep all other options."""
+        """Change the given options, return the options in `unset` to their defaults, and keep all other options."""
         await described(client, name, kind)
-        return await client.configure(name, **for_client(options))
+        unset = [OPTIONS[each].user_name for each in options.pop("unset", ())]
+        return await client.configure(name, unset=unset, **for_client(options))
 
     @api.delete(path, status_code=204)
     async def delete(name: QueueName, client: Caller) -> None:

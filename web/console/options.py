@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any, NamedTuple
 
 from starlette.datastructures import FormData
@@ -17,7 +17,8 @@ class Field(NamedTuple):
     """An option as a form field.
 
     `choices` lists the allowed values, if there is a fixed set. `is_fixed` means that the option cannot be changed, and
-    `is_default` that it has its default value.
+    `is_default` that it has its default value. `overrides` says whether a queue's retry option is set, and so
+    overrides the options of tasks. It is None for other options.
     """
 
     name: str
@@ -27,9 +28,10 @@ class Field(NamedTuple):
     choices: tuple[str, ...]
     is_fixed: bool
     is_default: bool
+    overrides: bool | None
 
 
-def fields_of(options: Mapping[str, Any]) -> list[Field]:
+def fields_of(options: Mapping[str, Any], overrides: Collection[str] | None = None) -> list[Field]:
     """Return the form fields for the options that `describe` returned for a queue, topic or table."""
     found = []
     for name, value in options.items():
@@ -39,8 +41,9 @@ def fields_of(options: Mapping[str, Any]) -> list[Field]:
             if choices and option.kind.fits(None):  # Otherwise the browser would select and submit the first choice.
                 choices = ("", *choices)
             label = option.user_name.replace("_", " ")
-            is_default = value == option.default
-            found.append(Field(name, label, _text(kind, value), option.help, choices, option.fixed, is_default))
+            is_set = name in overrides if overrides is not None and option.on_messages else None
+            is_default = value == option.default and not is_set
+            found.append(Field(name, label, _text(kind, value), option.help, choices, option.fixed, is_default, is_set))
     return found
 
 
@@ -52,8 +55,10 @@ def changes_in(form: FormData, options: Mapping[str, Any]) -> dict[str, Any]:
     changes: dict[str, Any] = {}
     for field in fields_of(options):
         text = str(form.get(field.name, field.value)).strip()
-        if text != field.value:
-            option = OPTIONS[field.name]
+        option = OPTIONS[field.name]
+        if field.name in form.getlist("unset"):
+            changes.setdefault("unset", []).append(option.user_name)
+        if text != field.value or field.name in form.getlist("set"):
             changes[option.user_name] = _value(_plain(option.kind), text, field.label) if text else None
     if not changes:
         raise InvalidArgument("no option was changed", "change a value first")

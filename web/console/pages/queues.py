@@ -133,7 +133,7 @@ async def queue(view: View, name: str) -> dict[str, Any]:
         "chart": chart_of(view.sampler.samples, name),
         "day": await day_chart(view, name),
         "studies": await studies_in(view, name, 5),
-        "fields": fields_of(info.options),
+        "fields": fields_of(info.options, info.overrides),
         "pools": [pool for pool in pools if name in pool.queues],
         "messages": await _next_messages(view, name),
         "reasons": await _why(view, info),
@@ -249,5 +249,7 @@ async def delete(view: View, form: FormData, name: str) -> Done:
 @action("/tables/{name}/configure")
 async def configure(view: View, form: FormData, name: str) -> Done:
     changes = changes_in(form, (await view.client.describe(name)).options)
-    await view.client.configure(name, **changes)
-    return Done(f"The options of {name} were changed: {', '.join(changes)}.")
+    unset = changes.pop("unset", [])
+    info = await view.client.configure(name, unset=unset, **changes)
+    notes = "".join(f" {note.capitalize()}." for note in info.notes)
+    return Done(f"The options of {name} were changed: {', '.join([*changes, *unset])}.{notes}")
