@@ -57,6 +57,7 @@ COMMANDS: Final = {
         "metrics": "metrics.metrics",
         "check": "commands.data_folder",
         "backup": "commands.data_folder",
+        "compact": "commands.data_folder",
         "look": "commands.data_folder",
         "export": "commands.transfer",
         "import": "commands.transfer",

@@ -1,25 +1,70 @@
-"""Shrinks the data file of a stopped single broker. LMDB reuses freed pages, but never returns them to the disk."""
+"""Shrinks the data file of a stopped node. LMDB reuses freed pages, but never returns them to the disk."""
 
 from __future__ import annotations
 
-import shutil
+import os
 from pathlib import Path
 
+import lmdb
+import msgpack
+
 from ...peers.durable_file import sync_folder
-from ..storage.data_folder import DATA
-from .backup import back_up
+from ..storage.data_file import SPARE_BYTES, Unreadable, check_readable, run_in_child
+from ..storage.data_folder import DATA, INCOMING, FolderLock, StartError, check_data, list_damage
+from ..storage.rows import put, refuse_unknown, unseal
+from ..storage.snapshot_import import clear
 
 
-def compact(data: Path) -> None:
-    """Replace the data file by a copy without free pages. A crash leaves either the old file or the new one.
+def compact(data: Path) -> tuple[int, int]:
+    """Replace the data file by a copy without free pages, and return the bytes that it occupied before and after.
 
-    The caller must make sure that no broker uses or starts on `data`. Raises StartError.
+    The node keeps its identity, its vote and its journal. A crash leaves either the old file or the new one, and the
+    next start deletes an unfinished copy. Raises StartError, for example if a broker is using the directory.
     """
-    copy = data.with_name(f"{data.name}.compact")
-    shutil.rmtree(copy, ignore_errors=True)  # An earlier call may have been killed.
-    try:
-        back_up(data, copy)
-        (copy / DATA).replace(data / DATA)
-        sync_folder(data)
-    finally:
-        shutil.rmtree(copy, ignore_errors=True)
+    check_data(data)
+    file, copy = data / DATA, data / INCOMING
+    with FolderLock(data):
+        check_readable(data)
+        with lmdb.open(str(data), readonly=True, lock=False, max_dbs=16) as env:
+            state = env.open_db(b"state", create=False)
+            with env.begin() as txn:
+                refuse_unknown(txn, state, data)
+        before = _occupied(file)
+        try:
+            clear(data)
+            copy.mkdir(0o700)
+            run_in_child(lambda: _copy(data, copy))
+            check_readable(copy, everything=True)
+            (copy / DATA).replace(file)
+            sync_folder(data)
+            (data / "lock.mdb").unlink(missing_ok=True)  # It has the transaction id of the old file.
+        except (Unreadable, OSError) as error:
+            raise StartError(
+                f"{file} cannot be compacted: {error}",
+                "nothing is lost. The disk needs room for a copy of the live data: free some space, or move the whole "
+                f"directory to a larger disk. If there is room, {list_damage(data)}",
+            ) from error
+        finally:
+            clear(data)
+        return before, _occupied(file)
+
+
+def _occupied(file: Path) -> int:
+    """Return a file's size, including the space that is preallocated after its end."""
+    stat = file.stat()
+    return max(stat.st_size, stat.st_blocks * 512)
+
+
+def _copy(data: Path, target: Path) -> None:
+    with lmdb.open(str(data), readonly=True, lock=False, max_dbs=16) as env:
+        env.copy(str(target), compact=True)
+        transactions = env.info()["last_txnid"]
+    os.chmod(target / DATA, 0o600)
+    with lmdb.open(str(target), map_size=(target / DATA).stat().st_size + SPARE_BYTES, lock=False, max_dbs=16) as env:
+        state = env.open_db(b"state")
+        # The copy counts its transactions from the start, but `Store.write_number` must stay the same (rule 7). This
+        # commit also flushes the copy to disk.
+        with env.begin(write=True) as txn:
+            row = txn.get(b"writes", db=state)
+            earlier = 0 if row is None else msgpack.unpackb(unseal(b"writes", row, "state"))
+            put(txn, state, b"writes", msgpack.packb(earlier + transactions - txn.id()))

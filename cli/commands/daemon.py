@@ -281,6 +281,7 @@ def _overview(client: Client, found: Mapping[str, Any]) -> dict[str, Any]:
     names = ("version", "node", "role", "primary", "uptime_ms", "data", "queues", "topics", "schedules")
     overview = {name: found[name] for name in names if name in found}
     overview["pools"] = _pools_text(client) if found["role"] == "primary" else "only the primary knows them"
+    overview |= {name: found["storage"][name] for name in ("used_bytes", "file_bytes") if name in found["storage"]}
     overview["room_bytes"] = found["storage"].get("room_bytes")
     problems = ("failed_entry", "skipped_entries", "stopped_schedules")
     return overview | {name: found[name] for name in problems if found.get(name)}

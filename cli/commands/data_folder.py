@@ -1,4 +1,4 @@
-"""The commands that work directly on a data directory: check, backup and look."""
+"""The commands that work directly on a data directory: check, backup, compact and look."""
 
 from __future__ import annotations
 
@@ -123,6 +123,28 @@ def backup(options: Options, folder: Path, with_key: bool, config: str | None, d
     for item in made.damaged:
         output.note(f"damaged: {item.why}")
     return FAILED if made.damaged else OK
+
+
+@click.command(cls=Command)
+@config_option
+@data_option
+@click.pass_obj
+def compact(options: Options, config: str | None, data: str | None) -> None:
+    """Shrink the data file of a stopped node.
+
+    A broker reuses the free space in its data file, but never gives it back to the disk. This command replaces the file
+    by a copy without the free space, so the disk needs room for the live data (used_bytes in `penstock status`). It is
+    safe to interrupt. In a replicated broker, stop and compact one node at a time.
+
+    \b
+    Example:
+      penstock compact --data /var/lib/penstock
+    """
+    from ...broker.offline.compact import compact as compact_file  # Imported late, so that --help does not load lmdb.
+
+    _, settings = of_existing_data(config, data)
+    before, after = compact_file(Path(settings.node.data))
+    output.one({"data": settings.node.data, "file_bytes": after, "freed_bytes": max(0, before - after)}, options.json)
 
 
 @click.command(cls=Command, context_settings={"allow_interspersed_args": False})
