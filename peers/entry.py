@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 import msgpack
 from msgpack import Packer
 
-from .commands import CODES, KINDS, WITH_LATE_FIELD, Command
+from .commands import CODES, KINDS, WITH_LATE_FIELD, Command, Noop
 from .users.audit import Act
 
 _CHECK = struct.Struct(">I")
@@ -91,6 +91,25 @@ def payload_of(index: int, raw: bytes) -> bytes:
     """Return only the payload of an encoded entry. Raises CorruptEntry if the entry is damaged."""
     verify(index, raw)
     return raw[_HEAD + _FRONT.unpack_from(raw, _CHECK.size)[2] :]
+
+
+def payload_start(raw: bytes) -> int:
+    """Return where the payload of an encoded entry starts, without verifying the entry."""
+    return _HEAD + int.from_bytes(raw[_HEAD - 4 : _HEAD], "big")
+
+
+def encode_thinned(index: int, raw: bytes, payload: bytes, applied: int) -> bytes:
+    """Encode the entry `raw` with a payload that has only what the checkpoint at `applied` needs.
+
+    The entry is never applied again. So its command becomes `Noop`, and its sequence number holds `applied`.
+    """
+    term, stamp_ms, _ = _FRONT.unpack_from(raw, _CHECK.size)
+    return encode(Entry(index, term, stamp_ms, 0, applied, Noop(), payload))
+
+
+def thinned_at(entry: Entry) -> int:
+    """Return the log index of the checkpoint for which an entry was thinned, or 0 if the entry is whole."""
+    return entry.sequence if type(entry.command) is Noop and not entry.session else 0
 
 
 def decode(index: int, raw: bytes) -> Entry:

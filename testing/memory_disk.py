@@ -53,6 +53,9 @@ class MemoryDisk:
             self.hard = writes.hard
         if writes.checkpoint is not None:
             self.save(writes.checkpoint)
+        for index, raw in writes.thinned:
+            if index in self.log:
+                self.log[index] = raw
 
     def keep_members(self, consensus: bytes) -> None:
         self.tables["state"][b"consensus"] = consensus
@@ -128,6 +131,9 @@ class MemoryDisk:
         assert index in self.log, index
         self.log[index] = raw
 
+    def can_write(self, size: int) -> bool:
+        return True
+
     def spare_bytes(self) -> int:
         return self.room + self.spare
 
@@ -136,4 +142,5 @@ class MemoryDisk:
 
     def usage(self) -> dict[str, Any]:
         used_bytes = sum(map(len, self.log.values()))
-        return {"used_bytes": used_bytes, "map_bytes": 1 << 40, "room_bytes": self.room, "full": self.room == 0}
+        sizes = {"used_bytes": used_bytes, "file_bytes": used_bytes, "map_bytes": 1 << 40}
+        return {**sizes, "room_bytes": self.room, "full": self.room == 0}

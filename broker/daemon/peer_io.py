@@ -28,6 +28,7 @@ from ...peers.transport.messages import (
     RequestEntry,
     SnapshotChunk,
     SnapshotChunkAck,
+    ThinnedCopy,
     pack_members,
     unpack_members,
 )
@@ -36,7 +37,7 @@ from ...peers.transport.transport import PeerAddress, PeerTransport
 from ..commands.state_machine import StateMachine
 from ..node.node import Node, Turn
 from ..node.turn_context import ROOM_MS
-from ..replication.entry_repair import EntryRepair
+from ..replication.entry_repair import EntryRepair, RepairMessage
 from ..replication.snapshot_service import SnapshotService
 from ..requests.membership import NO_ADDRESS
 from ..storage.damaged_entries import DamagedEntries
@@ -92,10 +93,10 @@ class PeerIo:
         node.around.disks = self.disks.known
         node.around.refusals = transport.refusals.reasons
         self.snapshots = SnapshotService(node.raft, store)
-        self.repair = EntryRepair(node.raft, DamagedEntries(store.folder, store))
+        self.repair = EntryRepair(node.raft, DamagedEntries(store.folder, store), node.admits_copy)
         self._heartbeat_ms = heartbeat_ms
         self._pieces: list[SnapshotChunk | SnapshotChunkAck] = []
-        self._copies: list[RequestEntry | EntryCopy] = []
+        self._copies: list[RepairMessage] = []
         self._listed_keys = {node: address.key for node, address in transport.addresses.items()}
         # The address at which other nodes reach this node. The node itself may listen on all interfaces.
         self._own_listen = node.around.addresses[node.raft.node].listen
@@ -117,7 +118,7 @@ class PeerIo:
             if isinstance(message, MemberList):
                 if message.index > self._reported_index and message.sender in self.transport.addresses:
                     self._reported_members, self._reported_index = unpack_members(message), message.index
-            elif isinstance(message, (SnapshotChunk, SnapshotChunkAck, RequestEntry, EntryCopy)):
+            elif isinstance(message, (SnapshotChunk, SnapshotChunkAck, RequestEntry, EntryCopy, ThinnedCopy)):
                 if not self.node.raft.is_known(message.sender):
                     continue  # An unknown node may neither read nor replace any part of the log.
                 if isinstance(message, (SnapshotChunk, SnapshotChunkAck)):
@@ -130,7 +131,7 @@ class PeerIo:
         self._look_at_disks(now_ms)
         lost = self.transport.lost()
         self._new_bytes += self.transport.received_bytes
-        if now_ms >= self._room_ms or self._new_bytes > LARGE_BYTES:
+        if now_ms >= self._room_ms or self._new_bytes > min(LARGE_BYTES, self.disks.own.room_bytes):
             self._check_disk_space(now_ms)
         if self.awaited:
             if self.founders:

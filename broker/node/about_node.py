@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from itertools import islice
 from typing import Any
 
@@ -28,7 +29,9 @@ class AboutNode:
         connections: ClientConnections,
         blocking: BlockingRequests,
         checkpoint_policy: CheckpointPolicy,
+        is_thinning: Callable[[], bool],
     ) -> None:
+        self._is_thinning = is_thinning
         self.context = context
         self.raft = context.raft
         self.around = context.around
@@ -91,9 +94,10 @@ class AboutNode:
         failed = context.applier.failed
         primary = about["primary"] if self.raft.is_primary else self._client_of(self.raft.primary)
         counters = {**vars(context.counters), "internal_errors": context.errors.count}
+        activity = {"refuses_results": context.refuses_results, "thinning": self._is_thinning()}
         return {
             **about, "primary": primary, "role": self.raft.role.value, "term": self.raft.term,
-            "storage": context.disk.usage() | {"refuses_results": context.refuses_results},
+            "storage": context.disk.usage() | activity,
             "applied": state.applied, "now_ms": context.wall_ms, "uptime_ms": context.clock_ms - about["started_ms"],
             "clock": {"ahead_ms": context.clock_ahead_ms, "offset_ms": state.clock.offset_ms},
             "sessions": len(state.sessions), "queues": len(state.queues) - state.queues.topic_count,

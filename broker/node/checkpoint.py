@@ -7,6 +7,7 @@ are then applied. Fields are stored by position, so their order, here and in `qu
 
 import hashlib
 from collections import deque
+from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 import msgpack
@@ -63,6 +64,8 @@ class Writes(NamedTuple):
     entries: list[Entry]
     hard: HardState | None
     checkpoint: Checkpoint | None
+    # Old entries to overwrite, as (index, encoded entry). An entry that the checkpoint has deleted stays deleted.
+    thinned: Sequence[tuple[int, bytes]] = ()
 
 
 def take(state_machine: StateMachine, consensus: Consensus) -> Checkpoint:

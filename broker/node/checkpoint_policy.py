@@ -81,7 +81,7 @@ class CheckpointPolicy:
             self._applied, self._applied_ms = applied, now_ms
         entries = applied - self.covered
         if not entries:
-            return False
+            return self.is_overdue
         if self.is_overdue or rows + entries // ENTRIES_EACH >= self._rows_max:
             return True
         logged_bytes = self.log.bytes_after(self.covered)

@@ -4,7 +4,7 @@ Publishing stops while a reserve is left on the disk. Acks and deletions need th
 But consumers should be able to work off a backlog, so:
 
 - small results, errors, log lines and retries may use the first quarter of the reserve (`Disk.spare_bytes`);
-- a result that is much smaller than its job is always accepted, because it frees space, as an ack does;
+- a result that is much smaller than its job is accepted if the disk can take it, because it frees space;
 - everything else waits for room, like a publish.
 
 The remaining commands either free space, or create objects whose number is limited, such as sessions and queues.
@@ -40,7 +40,8 @@ def check_growth(context: TurnContext, op: str, command: cmd.Command, size: int)
     except StorageFull as error:
         count, freed_bytes = _settled(context.state, command)
         needed = size + RECORD_BYTES * count
-        if FREEING * needed <= freed_bytes or (size <= SMALL_BYTES * count and _take_spare(context, needed)):
+        is_freeing = FREEING * needed <= freed_bytes and context.disk.can_write(needed + _unwritten_bytes(context))
+        if is_freeing or (size <= SMALL_BYTES * count and _take_spare(context, needed)):
             return
         if op not in OF_OUTCOMES:
             raise
@@ -57,8 +58,12 @@ def check_growth(context: TurnContext, op: str, command: cmd.Command, size: int)
     context.overdrawn_bytes = 0
 
 
+def _unwritten_bytes(context: TurnContext) -> int:
+    return sum([len(entry.payload) for entry in context.raft.log.unwritten])
+
+
 def _take_spare(context: TurnContext, size: int) -> bool:
-    if size + sum([len(entry.payload) for entry in context.raft.log.unwritten]) > context.disk.spare_bytes():
+    if size + _unwritten_bytes(context) > context.disk.spare_bytes():
         return False
     if context.full_node != context.raft.node:
         if context.overdrawn_bytes + size > OVERDRAFT_BYTES:

@@ -55,6 +55,7 @@ from .internal_errors import InternalErrors
 from .log_time import LogTime
 from .outbox import Message, Outbox
 from .request_handler import RequestHandler
+from .thinning import Thinning
 from .turn_context import REPLY_BYTES_MAX, Counters, Disk, Limits, Surroundings, TurnContext
 
 WAIT_MAX_MS = 60_000
@@ -131,6 +132,7 @@ class Node:
         self.errors = InternalErrors(disk.fatal)
         self.job_figures = JobFigures()
         self._make_parts(state_machine, disk, limits, now_ms, AccessTable())
+        self.thinning = Thinning(self.context, now_ms)
 
     def _make_parts(
         self, state_machine: StateMachine, disk: Disk, limits: Limits, now_ms: int, access: AccessTable
@@ -149,7 +151,9 @@ class Node:
         self.blocking = BlockingRequests(
             self.context, _bounds(limits, state_machine), self.event_buffer, around.paused, connections.caller
         )
-        self.about_node = AboutNode(self.context, connections, self.blocking, self.checkpoint_policy)
+        self.about_node = AboutNode(
+            self.context, connections, self.blocking, self.checkpoint_policy, lambda: self.thinning.is_busy
+        )
         self.requests = RequestHandler(
             self.context, connections, self.blocking, schedule_runner, self.about_node, self._readers, access
         )
@@ -177,6 +181,20 @@ class Node:
         self.checkpoint_policy.restart(log.applied, now_ms)
         self.event_buffer.reset(state_machine.state.last_event)
         self._make_parts(state_machine, self.context.disk, self.context.limits, now_ms, self.requests.access)
+        self.thinning = Thinning(self.context, now_ms)
+
+    def admits_copy(self, index: int, thinned_at: int) -> bool:
+        """Return whether a copy from another node may replace a damaged entry now, and if so, prepare for that.
+
+        A copy that was thinned for the checkpoint at `thinned_at` must wait until no restart can bring back an earlier
+        state, or make this node replicate the entry.
+        """
+        if thinned_at and (self.thinning.applied < thinned_at or self.thinning.floor < index):
+            self.checkpoint_policy.is_overdue |= self.context.state.applied >= thinned_at
+            return False
+        self.context.payload.forget(index)
+        self.thinning.scan(self.context.clock_ms)
+        return True
 
     def change_limits(self, limits: Limits) -> None:
         """Apply new limits, starting with the next loop iteration."""
@@ -453,6 +471,9 @@ class Node:
     def wait_ms(self, now_ms: int) -> int:
         """Return how long the node can sleep if nothing is received."""
         raft, log, policy = self.raft, self.raft.log, self.checkpoint_policy
+        most_ms = WAIT_MAX_MS
+        if self.thinning.is_busy:
+            most_ms = min(most_ms, self.thinning.next_ms() - now_ms)
         if policy.finished or (policy.requested and not self._awaits_commit):
             return 0
         if not self._primary_term:
@@ -460,7 +481,7 @@ class Node:
             if failed is None and log.applied < log.commit:
                 return 0  # Committed entries are still waiting to be applied, so do not sleep.
             next_ms = raft.next_ms() if failed is None else min(raft.next_ms(), failed.retry_ms)
-            return max(0, min(next_ms - now_ms, WAIT_MAX_MS))
+            return max(0, min(next_ms - now_ms, most_ms))
         if self.requests.revoked and self.requests.revoked[0][0] <= log.commit:
             return 0  # Connections with revoked keys are ready to be closed, so do not sleep.
         if self._awaits_commit and self.context.state.applied <= log.commit:
@@ -472,7 +493,7 @@ class Node:
         due_ms = self.housekeeping.next_due_ms()
         if (deadline_ms := self.blocking.waiting.next_deadline_ms()) is not None and deadline_ms < due_ms:
             due_ms = deadline_ms
-        return max(0, min(raft.next_ms() - now_ms, due_ms - self._log_time.ahead_ms - now_ms, WAIT_MAX_MS))
+        return max(0, min(raft.next_ms() - now_ms, due_ms - self._log_time.ahead_ms - now_ms, most_ms))
 
     def writes_durable(self) -> list[Message]:
         """Record that the last `turn` call's writes are on disk, and return the replies that can now be sent."""
@@ -508,12 +529,15 @@ class Node:
             # Only a replica gets here. A primary has already reacted to the change of users when it applied the
             # command.
             self.requests.follow_access(is_primary=False)
+        if context.payload.large:
+            context.payload.expire(now_ms)
+        thinned = self.thinning.step(context, ready.entries, now_ms) if self.thinning.is_busy else ()
         taken = None if deposed else self._take_checkpoint(now_ms, last)
         replies = context.replies
         if self._primary_term and (raft.peers or self.outbox.held):
             self.outbox.put(raft.log.last, raft.round, replies, context.reply_bytes - self.outbox.held_bytes)
             replies = self.outbox.release(raft.log.commit, raft.confirmed_round)
-        writes = checkpoint.Writes(ready.truncate_from, ready.entries, ready.hard, taken)
+        writes = checkpoint.Writes(ready.truncate_from, ready.entries, ready.hard, taken, thinned)
         return Turn(
             ready.broadcasts, writes, ready.messages, replies, context.greeted, self._postponed, ready.snapshot_targets,
             self.about_node.crash, deposed, self.requests.take_revoked() if self.requests.revoked else [],
@@ -551,6 +575,7 @@ class Node:
             return None
         raft.log.raise_floor(consensus.floor)
         policy.made(taken, raft.is_alone, self.floor_max, now_ms)
+        self.thinning.note_checkpoint(context, taken, now_ms)
         return taken
 
     def _consensus(self) -> checkpoint.Consensus:

@@ -59,6 +59,12 @@ class Disk(CheckpointReader, SavedCheckpoint, Protocol):
     def payload(self, index: int) -> bytes:
         """Return the payload of a log entry that has already been written. Raises CorruptEntry."""
 
+    def raw_entry(self, index: int) -> bytes | None:
+        """Return an encoded log entry, even if it is damaged, or None if it has been deleted."""
+
+    def can_write(self, size: int) -> bool:
+        """Return whether a write of `size` bytes that frees space would succeed, even if the storage counts as full."""
+
     def room_bytes(self, next_bytes: int = 0) -> int:
         """Return how many bytes can still be published before the storage counts as full.
 
@@ -69,7 +75,7 @@ class Disk(CheckpointReader, SavedCheckpoint, Protocol):
         """Return how many bytes of small results can still be stored. They may use a part of the disk's reserve."""
 
     def usage(self) -> dict[str, Any]:
-        """Return storage statistics for display: `used_bytes`, `map_bytes`, `room_bytes` and `full`."""
+        """Return storage statistics for display: `used_bytes`, `file_bytes`, `map_bytes`, `room_bytes` and `full`."""
 
 
 @dataclass
@@ -260,7 +266,8 @@ class TurnContext:
             raise StorageFull(
                 f"the storage{of_node} is 90 % full: nothing is published until there is room again",
                 "see whether other files fill its disk; otherwise consume, purge or delete messages, or give a larger "
-                "[storage] map_size or disk",
+                "[storage] map_size or disk. Smaller batches may still fit. If `penstock status` shows a file that is "
+                "much larger than its data, stop the node and run `penstock compact`",
             )
         self.room_bytes -= size
         self._aside_bytes -= size

@@ -4,6 +4,9 @@ Committed entries are identical on all nodes, so any node can provide a copy. `D
 entries. The node asks one other node at a time (`RequestEntry`), verifies the checksum of the reply (`EntryCopy`), and
 overwrites its own entry. Uncommitted entries are never sent, because another primary may still replace them.
 
+The other node may have thinned its copy (`ThinnedCopy`). This node then first catches up and writes a checkpoint,
+so that it never needs the missing bodies, and asks again.
+
 Until all entries are repaired, this node must not become the primary (`Raft.may_campaign`), because it would have to
 deliver messages and send log entries that it cannot read. It still votes and acknowledges entries, which needs only
 intact data.
@@ -12,10 +15,11 @@ intact data.
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
+from ...peers.entry import decode, thinned_at
 from ...peers.raft.core import FOREVER_MS, Raft
-from ...peers.transport.messages import EntryCopy, RequestEntry
+from ...peers.transport.messages import EntryCopy, RequestEntry, ThinnedCopy
 from ..storage.damaged_entries import DamagedEntries, is_sound
 
 AGAIN_MS = 500  # If a request for a copy of a damaged entry gets no reply for this long, the next node is asked.
@@ -23,13 +27,15 @@ REQUESTS_MAX = 16  # The most damaged log entries whose copies are requested at 
 
 logger = logging.getLogger("penstock.repair")
 
-RepairMessage = RequestEntry | EntryCopy
+RepairMessage = RequestEntry | EntryCopy | ThinnedCopy
 
 
 class EntryRepair:
     """Requests copies of this node's damaged entries, and sends copies to other nodes that ask."""
 
-    def __init__(self, raft: Raft, log: DamagedEntries) -> None:
+    def __init__(self, raft: Raft, log: DamagedEntries, admits: Callable[[int, int], bool]) -> None:
+        """Start the repair. `admits` is `Node.admits_copy`."""
+        self._admits = admits
         self.raft = raft
         self.log = log
         self._wanted: list[int] = []
@@ -59,16 +65,25 @@ class EntryRepair:
 
     def _give_copy(self, request: RequestEntry) -> None:
         raw = self.log.sound_entry(request.index) if request.index <= self.raft.log.commit else None
-        if raw is not None:
-            copy = EntryCopy(self.raft.term, self.raft.node, request.index, raw)
-            self._copies.append((request.sender, copy))
+        if raw is None:
+            return
+        head, log = (self.raft.term, self.raft.node, request.index), self.raft.log
+        if thinned_at(decode(request.index, raw)):
+            self._copies.append((request.sender, ThinnedCopy(*head, log.commit, log.term_at(log.commit) or 0, raw)))
+        else:
+            self._copies.append((request.sender, EntryCopy(*head, raw)))
 
-    def _repair(self, copy: EntryCopy) -> None:
+    def _repair(self, copy: EntryCopy | ThinnedCopy) -> None:
         if not is_sound(copy.index, copy.raw):
             logger.warning("node %d sent a damaged copy of log entry %d: asking another node", copy.sender, copy.index)
             return
         if copy.index not in self.log.damaged():
             return  # The entry was deleted after the request, and must not be brought back.
+        # There may be no primary to announce the commit, because this node has the longest log and cannot campaign.
+        if isinstance(copy, ThinnedCopy) and self.raft.log.term_at(copy.commit) == copy.commit_term:
+            self.raft.log.commit = max(self.raft.log.commit, copy.commit)
+        if not self._admits(copy.index, thinned_at(decode(copy.index, copy.raw))):
+            return
         self.log.replace_entry(copy.index, copy.raw)
         logger.warning("log entry %d was damaged, and is repaired with the copy of node %d", copy.index, copy.sender)
         self._due_ms = 0

@@ -69,7 +69,7 @@ def describe_job(state: State, queue: Queue, offset: int, now_ms: int, payloads:
     if outcome is not None and outcome.status == JobStatus.DEAD and outcome.start >= 0:
         error = payloads.messages(outcome.entry_index, outcome.start, 1)[0][0]
         info["error"] = error if len(error) <= ERROR_KEPT_MAX else None
-    place = place_of(state, queue, offset, info.get("dead_offset"))
+    place = place_of(payloads, queue, offset, info.get("dead_offset"))
     info["code"] = code_of(outcome, offset, place, payloads)
     if place is not None:
         extent, at = place
@@ -165,12 +165,20 @@ def to_wall_clock(state: State, times: dict[str, Any]) -> None:
     times.update({name: state.clock.at(times[name]) for name in TIMES if times.get(name)})
 
 
-def place_of(state: State, queue: Queue, offset: int, dead_offset: int | None) -> tuple[Extent, int] | None:
+def place_of(payloads: PayloadReader, queue: Queue, offset: int, dead_offset: int | None) -> tuple[Extent, int] | None:
     """Return where in the log a job's message, or else its dead letter, is stored, as (extent, index of the body).
 
-    Returns None if both are gone.
+    Returns None if both are gone. A finished message stays with the rest of its batch until the batch is thinned.
     """
-    return _location(queue, offset) or _location_of_letter(state, queue, offset, dead_offset)
+    place = _location(queue, offset)
+    if place is not None and (
+        not queue.groups[""].has_ended(offset) or payloads.has_body(place[0].entry_index, place[1])
+    ):
+        return place
+    place = _location_of_letter(payloads.state, queue, offset, dead_offset)
+    if place is None or dead_offset is None or is_letter_there(payloads.state, queue, offset, dead_offset):
+        return place
+    return place if payloads.has_body(place[0].entry_index, place[1]) else None
 
 
 def _location(queue: Queue, offset: int) -> tuple[Extent, int] | None:
@@ -204,7 +212,7 @@ def _location_of_letter(state: State, queue: Queue, offset: int, dead_offset: in
 def whole_message(state: State, queue: Queue, info: dict[str, Any], payloads: PayloadReader) -> bytes | None:
     """Return a payload with the body and all headers of the job that `info` describes, or None if they are gone."""
     offset, message, entry_index = info["offset"], None, 0
-    if (place := place_of(state, queue, offset, info.get("dead_offset"))) is not None:
+    if (place := place_of(payloads, queue, offset, info.get("dead_offset"))) is not None:
         entry_index = place[0].entry_index
         message = next(stored_messages(payloads, entry_index, place[1], 1, None))
     elif (outcome := queue.outcomes.at(offset)) is not None:

@@ -295,7 +295,7 @@ class _Search:
             self._state.work += 1
             place = None if outcome else (self._queue.extents.at(offset), 0)
             if outcome is not None and outcome.dead_offset >= 0:
-                place = place_of(self._state, self._queue, offset, outcome.dead_offset + offset - outcome.first)
+                place = place_of(self._payloads, self._queue, offset, outcome.dead_offset + offset - outcome.first)
             return self._kept.tenant(*self._holder(offset, place, outcome)) == self._tenant
 
         return [*filter(is_wanted, offsets)] if outcome else offsets if offsets and is_wanted(offsets[0]) else ()
@@ -338,7 +338,7 @@ class _Search:
         if text.is_in_text(_reason(outcome, self._queue.job_records.at(offset))):
             return True
         dead_offset = outcome.dead_offset + offset - outcome.first if outcome and outcome.dead_offset >= 0 else None
-        place = place_of(self._state, self._queue, offset, dead_offset)
+        place = place_of(self._payloads, self._queue, offset, dead_offset)
         if place is None:  # The job was retried, so its message now belongs to the retry.
             return text.is_in_body(self._body(offset, None, outcome)[0] or b"")
         return bool(self._matching(text, place[0].entry_index, place[1], 1))
@@ -377,7 +377,7 @@ class _Search:
         if reason := _reason(outcome, record):
             info["reason"] = reason[:REASON_LISTED_MAX]
         if self._has_bodies:
-            place = place_of(self._state, self._queue, offset, info.get("dead_offset"))
+            place = place_of(self._payloads, self._queue, offset, info.get("dead_offset"))
             info["body"], is_whole = self._body(offset, place, outcome)
             info["is_cut"] = None if is_whole else True
             self._state.work += len(info["body"] or b"") >> 9
@@ -427,7 +427,7 @@ class _Search:
             offset += record.again[1]  # The dead letter of a retried job has become the message of its retry.
             self._state.work += STRETCH_WORK
             outcome = self._queue.outcomes.at(offset)
-            place = place_of(self._state, self._queue, offset, self._jobs.describe(offset).get("dead_offset"))
+            place = place_of(self._payloads, self._queue, offset, self._jobs.describe(offset).get("dead_offset"))
         return offset, place, outcome
 
 

@@ -17,7 +17,6 @@ messages that they keep.
 
 from __future__ import annotations
 
-from bisect import bisect_right
 from collections.abc import Collection, Iterator
 from itertools import pairwise
 from typing import Any, Final, NamedTuple
@@ -34,7 +33,7 @@ from ..commands.endings import holder_of
 from ..queues.message_ranges import Extent, Outcome, shared_properties
 from ..queues.queue import Queue
 from .job_codes import bundle_versions
-from .payload import NIL, with_headers
+from .payload import NIL, OPTIONS_KEY, last_options, with_headers
 from .payload_reader import PayloadReader
 from .proposals import Proposal
 
@@ -43,7 +42,7 @@ COPIED_BYTES: Final = 64 << 20  # The most bytes of messages that one `Complete`
 VALUE_BYTES: Final = 256  # The largest small value, including its key.
 VALUES_BYTES: Final = 2 << 10  # The most bytes of small values that are kept of one body.
 KEYS_MAX: Final = 256  # The most keys of a body that are examined.
-_ARGUMENTS_KEY, _SOME_KEY, _OPTIONS_KEY = map(packb, (ARGUMENTS, SOME_ARGUMENTS, OPTIONS))
+_ARGUMENTS_KEY, _SOME_KEY = map(packb, (ARGUMENTS, SOME_ARGUMENTS))
 _NO_ARGUMENTS: Final = b"\x81" + _SOME_KEY + NIL  # This header only says that the latest OPTIONS apply to the job.
 
 
@@ -90,9 +89,10 @@ class _Copier:
 
     def headers(self, extent: Extent, start: int, stop: int) -> list[bytes]:
         named = self._payloads.state.values.held_by(extent.entry_index)
-        average = (
-            len(self._payloads(extent.entry_index)) // extent.total if named.has_data else extent.size // extent.count
-        )
+        average, at = extent.size // extent.count, extent.start - extent.first
+        if named.has_data:  # The extent's size includes large values, which are not copied.
+            bounds = self._payloads.bounds(extent.entry_index, self._payloads(extent.entry_index))
+            average = bounds.size(start + at, stop + at) // (stop - start)
         self._left -= average * (stop - start)
         task = self._queue.submitters.run_at(start)[0].task if average > 2 * self._limit else None
         is_pickle = task is not None and task.startswith((CALL, PICKLED))  # Pickles have no values to show.
@@ -102,8 +102,8 @@ class _Copier:
             if not has_tenant:
                 return [NIL] * (stop - start)
             self._options = properties + NIL
-            return [_with_key(_NO_ARGUMENTS, _OPTIONS_KEY + self._options), *[_NO_ARGUMENTS] * (stop - start - 1)]
-        raw, at = self._payloads(extent.entry_index), extent.start - extent.first
+            return [_with_key(_NO_ARGUMENTS, OPTIONS_KEY + self._options), *[_NO_ARGUMENTS] * (stop - start - 1)]
+        raw = self._payloads(extent.entry_index)
         bounds, limit, lead = self._payloads.bounds(extent.entry_index, raw), self._limit, b"\x81" + _ARGUMENTS_KEY
         found = [
             lead + raw[begin:end] if end - begin <= limit else _only_small(raw[begin:end])
@@ -121,7 +121,7 @@ class _Copier:
             own = [raw[begin:end] for begin, end in pairwise(places)]
         for index, header in enumerate(own):
             if (options := properties + header) != self._options:
-                self._options, found[index] = options, _with_key(found[index], _OPTIONS_KEY + options)
+                self._options, found[index] = options, _with_key(found[index], OPTIONS_KEY + options)
         return found
 
     def _weighed(self, extent: Extent, start: int, found: list[bytes], held: Collection[str]) -> list[bytes]:
@@ -217,7 +217,7 @@ class KeptOptions:
         header, raw, places = self._header(key, outcome.entry_index, at := outcome.start + offset - outcome.first)
         # The options of an earlier result apply only if the primary has copied from this job's message, too.
         is_copied = OPTIONS not in header and (ARGUMENTS in header or SOME_ARGUMENTS in header)
-        return header.get(OPTIONS) or (is_copied and _options_before(raw, places, at)) or (None, None)
+        return header.get(OPTIONS) or (is_copied and last_options(raw, places, 0, at).get(OPTIONS)) or (None, None)
 
     def _header(self, key: str, entry_index: int, at: int) -> tuple[dict[str, Any], bytes, Any]:
         if self._entries.get(key, (0,))[0] != entry_index:
@@ -269,20 +269,11 @@ def _with_options(outcome: Outcome, payloads: PayloadReader) -> Iterator[tuple[d
     """Yield the header of each result, and the latest OPTIONS up to it."""
     raw = payloads(outcome.entry_index)
     places = payloads.bounds(outcome.entry_index, raw).headers
-    options = None if places is None else _options_before(raw, places, outcome.start)
+    options = None if places is None else last_options(raw, places, 0, outcome.start).get(OPTIONS)
     for at in range(outcome.start, outcome.start + outcome.count):
         header = {} if places is None else _unpacked(raw[places[at] : places[at + 1]])
         options = header.get(OPTIONS, options)
         yield header, options
-
-
-def _options_before(raw: bytes, places: Any, at: int) -> Any:
-    """Return the value of the last header OPTIONS before the result at index `at`, or None."""
-    while (found := raw.rfind(_OPTIONS_KEY, places[0], places[at])) >= 0:
-        at = bisect_right(places, found) - 1
-        if OPTIONS in (header := _unpacked(raw[places[at] : places[at + 1]])):  # The match may be inside a body.
-            return header[OPTIONS]
-    return None
 
 
 def _unpacked(header: bytes) -> dict[str, Any]:

@@ -7,12 +7,17 @@ callers cache its result. `join_payload` then copies the packed messages into th
 from __future__ import annotations
 
 from array import array
+from bisect import bisect_right
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 import msgpack
 
+from ...peers.headers import OPTIONS
+from ..queues.ranges import RangeSet
+
 NIL = b"\xc0"
+OPTIONS_KEY = msgpack.packb(OPTIONS)
 
 
 class Bounds(NamedTuple):
@@ -89,6 +94,39 @@ def join_payload(parts: Sequence[Part]) -> bytes:
 def with_headers(payload: bytes, headers: Sequence[bytes]) -> bytes:
     """Add packed headers, one per message, to a payload that has no headers."""
     return b"".join((payload[: -len(NIL)], b"\xdd", len(headers).to_bytes(4, "big"), *headers))
+
+
+def body_count(raw: bytes, at: int) -> int:
+    """Return the number of bodies in the payload at byte position `at`, or 0 if something else is there."""
+    try:
+        return int(_reader(raw[at : at + 10]).read_array_header())
+    except (ValueError, msgpack.UnpackException):
+        return 0
+
+
+def thin_payload(payload: bytes, bounds: Bounds, needed: RangeSet) -> bytes:
+    """Return the payload with nil for the body and the header of each message that is not `needed`.
+
+    The header OPTIONS of a result also applies to later results, so the last one before each needed message stays.
+    """
+    count, view, at = len(bounds.bodies) - 1, memoryview(payload), 0
+    gaps, parts = [*needed.gaps(0, count)], list[bytes | memoryview]()
+    for places in filter(None, bounds):
+        for first, end in gaps:
+            kept = last_options(payload, places, first, end) if places is bounds.headers and end < count else None
+            parts += view[at : places[first]], NIL * (end - first - 1), msgpack.packb(kept) if kept else NIL
+            at = places[end]
+    return b"".join([*parts, view[at:]])
+
+
+def last_options(payload: bytes, places: Sequence[int], first: int, end: int) -> dict[str, Any]:
+    """Return a dictionary with only the last header OPTIONS of the results [first, end), or an empty dictionary."""
+    while (found := payload.rfind(OPTIONS_KEY, places[first], places[end])) >= 0:
+        end = bisect_right(places, found) - 1
+        header = msgpack.unpackb(payload[places[end] : places[end + 1]], strict_map_key=False) or {}
+        if OPTIONS in header:  # The match may be inside a body.
+            return {OPTIONS: header[OPTIONS]}
+    return {}
 
 
 def _whole(part: Part) -> tuple[bytes, bytes | None]:

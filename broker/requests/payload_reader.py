@@ -18,7 +18,7 @@ from ...peers.wire import Headers, pack_payload, unpack_payload
 from ..queues.consumer_group import Piece
 from ..state.headers import headers_at
 from ..state.state import State
-from .payload import Bounds, Part, bounds_of, join_payload
+from .payload import NIL, Bounds, Part, bounds_of, join_payload
 
 # The most message positions that are cached for all payloads together. They take about 8 MiB.
 WEIGHT_MAX: Final = 1 << 20
@@ -27,8 +27,11 @@ WEIGHT_MAX: Final = 1 << 20
 DELIVERY_BYTES: Final = 2 * ANSWER_BYTES
 # The most log data read for one delivery. A few messages may be spread over many large batches.
 READ_BYTES: Final = 64 << 20
-# The size of the cache of payloads recently read from disk. Larger payloads are not cached.
+# The size of the cache of payloads recently read from disk.
 KEPT_BYTES: Final = 24 << 20
+# A payload above half of that size is kept apart while it is being delivered, so that other reads do not displace it.
+LARGE_BYTES: Final = 128 << 20  # The most bytes of such payloads, unless there is only one.
+LARGE_MS: Final = 5_000  # Such a payload is dropped when it has not been read for this long.
 BYTES_OF_WORK: Final = 4096  # Reading or copying this many bytes costs one unit of `State.work`.
 # A function that returns up to a number of bytes from a position in the file of a large value, given the value's name.
 FileReader = Callable[[str, int, int], bytes]
@@ -48,6 +51,8 @@ class PayloadReader:
         # Cached payloads by log index, newest last. A batch's messages may be requested one at a time.
         self._kept: dict[int, bytes] = {}
         self._kept_bytes = 0
+        # The large payloads by log index, each with the time at which `expire` first saw it after its last use.
+        self.large: dict[int, tuple[bytes, int | None]] = {}
 
     def __call__(self, index: int) -> bytes:
         entry = self._raft.log.recent(index)
@@ -56,14 +61,29 @@ class PayloadReader:
         kept = self._kept.get(index)
         if kept is not None:
             return kept
-        payload = self._stored(index)
-        self.state.work += 1 + len(payload) // BYTES_OF_WORK
-        if len(payload) <= KEPT_BYTES:
+        if index in self.large:
+            payload, _ = self.large.pop(index)
+        else:
+            payload = self._stored(index)
+            self.state.work += 1 + len(payload) // BYTES_OF_WORK
+        if len(payload) > KEPT_BYTES // 2:
+            while self.large and len(payload) + sum([len(it) for it, _ in self.large.values()]) > LARGE_BYTES:
+                del self.large[next(iter(self.large))]
+            self.large[index] = payload, None
+        else:
             self._kept[index] = payload
             self._kept_bytes += len(payload)
             while self._kept_bytes > KEPT_BYTES:
                 self._kept_bytes -= len(self._kept.pop(next(iter(self._kept))))
         return payload
+
+    def expire(self, now_ms: int) -> None:
+        """Drop the large payloads that are no longer being read."""
+        self.large = {
+            index: (payload, now_ms if used_ms is None else used_ms)
+            for index, (payload, used_ms) in self.large.items()
+            if used_ms is None or now_ms < used_ms + LARGE_MS
+        }
 
     def bounds(self, index: int, payload: bytes) -> Bounds:
         """Return the message boundaries in an entry's payload.
@@ -78,6 +98,24 @@ class PayloadReader:
             self._weight += found.weight
             self.state.work += found.weight // 16
         return found
+
+    def known_bounds(self, index: int) -> Bounds | None:
+        """Return the message boundaries in an entry's payload if they are cached."""
+        return self._bounds.get(index)
+
+    def forget(self, index: int) -> None:
+        """Remove an entry from the caches, because a thinned copy replaces it."""
+        self._kept_bytes -= len(self._kept.pop(index, b""))
+        self.large.pop(index, None)
+        if (bounds := self._bounds.pop(index, None)) is not None:
+            self._weight -= bounds.weight
+
+    def has_body(self, index: int, at: int) -> bool:
+        """Return whether an entry still has the body at position `at`. Thinning drops those of finished messages."""
+        if index > self._raft.log.floor:
+            return True
+        payload = self(index)
+        return payload[self.bounds(index, payload).bodies[at]] != NIL[0]
 
     def messages(self, index: int, start: int, count: int) -> tuple[list[bytes], Headers]:
         """Return `count` bodies and their headers from a log entry, without unpacking its other messages."""
@@ -161,7 +199,8 @@ def delivery(
         cut = end - start < total or extra is not None or len(raw) > left
         bounds = payloads.bounds(entry_index, raw) if cut else None
         count = end - start
-        if extent.size > len(raw):  # The size of the messages includes their large values.
+        # The size of the messages includes their large values. Without any, the payload is smaller if it was thinned.
+        if extent.size > len(raw) and payloads.state.values.held_by(entry_index).ids:
             if ranges and extent.size * count > left * extent.count:
                 break
             left -= extent.size * count // extent.count

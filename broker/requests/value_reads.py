@@ -45,7 +45,7 @@ def _holders(
     if outcome is not None and outcome.start >= 0 and outcome.each:
         yield outcome.entry_index, ids_in(payloads.messages(outcome.entry_index, outcome.start, 1)[0][0])
     dead_offset = outcome.dead_offset if outcome is not None and outcome.dead_offset >= 0 else None
-    if (place := place_of(state, queue, offset, dead_offset)) is not None:
+    if (place := place_of(payloads, queue, offset, dead_offset)) is not None:
         entry_index = place[0].entry_index
         yield entry_index, _in_message(next(stored_messages(payloads, entry_index, place[1], 1, None)))
     elif outcome is not None:

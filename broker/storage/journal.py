@@ -50,9 +50,9 @@ class Journaled(NamedTuple):
 def has_only_entries(writes: Writes) -> bool:
     """Return whether `writes` only appends log entries, so that it can go into the journal.
 
-    Votes, truncations and checkpoints are rare and bypass the journal.
+    Votes, truncations, checkpoints and thinned entries are rare and bypass the journal.
     """
-    return writes.truncate_from is None and writes.hard is None and writes.checkpoint is None
+    return writes.truncate_from is None and writes.hard is None and writes.checkpoint is None and not writes.thinned
 
 
 class Journal:

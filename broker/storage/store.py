@@ -28,7 +28,7 @@ from typing import Any
 import lmdb
 import msgpack
 
-from ...peers.commands import SetProtocol
+from ...peers.commands import SaveValue, SetProtocol, Transact
 from ...peers.durable_file import sync_folder
 from ...peers.entry import CorruptEntry, Entry, decode, encode, payload_of
 from ...peers.raft.log import LOGGED_BYTES
@@ -132,6 +132,7 @@ class Store:
         self._read: Any = None
         self._write: Any = None  # The write transaction, which stays open between LMDB commits.
         self._open_bytes = 0  # The size of the entries in the open write transaction.
+        self._owed_bytes = 0  # The size of the entries whose payloads the next checkpoint writes again, as rows.
         self._reports: dict[int, DiskReport] = {}  # The other nodes' disk reports, to be saved with the next commit.
         try:
             with self._env.begin(write=True) as txn:
@@ -262,6 +263,8 @@ class Store:
                 if type(entry.command) is SetProtocol:
                     rows.raise_protocol(txn, self._state, entry.command.protocol)
                     is_plain = False
+                elif type(entry.command) is SaveValue or (type(entry.command) is Transact and entry.command.puts):
+                    self._owed_bytes += len(raw)
             if writes.hard is not None:
                 put(txn, self._state, b"hard", msgpack.packb(writes.hard))
             if self._reports:
@@ -269,8 +272,14 @@ class Store:
                 self._reports, is_plain = {}, False
             if writes.checkpoint is not None:
                 save(txn, self._dbs, writes.checkpoint)
+                self._open_bytes, self._owed_bytes = self._open_bytes + self._owed_bytes, 0
                 # Clear out dead readers, such as a killed backup, because they stop LMDB from reusing pages.
                 self._env.reader_check()
+            for index, raw in writes.thinned:
+                # Overwriting alone would keep all pages of an entry that was written in the same transaction.
+                if txn.delete(INDEX.pack(index), db=self._log):
+                    txn.put(INDEX.pack(index), raw, db=self._log)
+                    self._open_bytes += len(raw)
             if is_plain and self._journal is not None and self._journal.add(writes.entries[0].index, encoded):
                 self.commits.commit(self._journal)
             elif self.durability != "interval" or self._open_bytes >= HEADROOM_BYTES // 2:
@@ -468,15 +477,32 @@ class Store:
 
         Also preallocate `next_bytes`, if the disk has that much space.
         """
-        self._ahead.keep(self._file_bytes(), self._open_bytes + next_bytes)
-        free, reserve = self._disk_room()
-        return max(0, min(int(self.limit_bytes * FULL) - self.used_bytes(), free - reserve))
+        is_kept = self._keep(next_bytes)
+        free, at_end, reserve = self._disk_room()
+        # A write may take only half of the last space at the end, so that smaller writes can go on in the free pages.
+        in_one_piece = max(at_end - reserve, self._usable(at_end) // 2)
+        room = max(0, min(int(self.limit_bytes * FULL) - self.used_bytes(), free - reserve, in_one_piece))
+        if not is_kept:
+            self._keep(min(room, next_bytes))
+        return room
+
+    def _keep(self, size: int) -> bool:
+        return self._ahead.keep(self._file_bytes(), self._open_bytes + self._owed_bytes + size)
+
+    def _usable(self, at_end: int) -> int:
+        """Return how much of the space at the end of the file entries may take. The rest is for checkpoints."""
+        return at_end - self._ahead.margin_bytes // 4
+
+    def can_write(self, size: int) -> bool:
+        """Return whether `size` more bytes fit on the disk and into LMDB's map, even if no free page can be reused."""
+        in_map = self._env.info()["map_size"] - self._file_bytes() - self._open_bytes - self._owed_bytes
+        return size <= self._usable(in_map) and (self._keep(size) or size <= self._usable(self._disk_room()[1]))
 
     def spare_bytes(self) -> int:
         """Return how many bytes can be stored before a quarter of the reserve of `room_bytes` is used."""
-        free, reserve = self._disk_room()
+        free, at_end, reserve = self._disk_room()
         in_map = int(self.limit_bytes * (FULL + (1 - FULL) / 4)) - self.used_bytes()
-        return max(0, min(in_map, free - reserve * 3 // 4))
+        return max(0, min(in_map, free - reserve * 3 // 4, self._usable(at_end)))
 
     def has_room_for_log(self, size: int, had_room: bool) -> bool:
         """Return whether a replica has disk space for `size` more bytes of log.
@@ -484,25 +510,30 @@ class Store:
         A replica may use up half of the space that is normally left free on the disk. Once it has stopped copying the
         log (`had_room` is false), three quarters of that space must be free before it resumes.
         """
-        free, reserve = self._disk_room()
-        return free - size > (reserve // 2 if had_room else reserve * 3 // 4)
+        free, at_end, reserve = self._disk_room()
+        return free - size > (reserve // 2 if had_room else reserve * 3 // 4) and size <= self._usable(at_end)
 
-    def _disk_room(self) -> tuple[int, int]:
-        """Return the bytes that LMDB can still write, and how many of them should be left free for acks and deletes.
+    def _disk_room(self) -> tuple[int, int, int]:
+        """Return the bytes that LMDB can still write, those at the end of the file, and the reserve for deletes.
 
-        The first value includes the file's free pages, its preallocated space, and the free space on the disk.
+        The end has the preallocated space and the free space on the disk. The first value adds the file's free pages.
+        An entry needs adjacent pages, and LMDB does not tell whether it has any, so only the end is certain to take it.
         """
-        in_file = max(0, self._ahead.end_bytes - self.used_bytes())
+        file_bytes = self._file_bytes()
+        end_bytes = max(self._ahead.end_bytes, file_bytes)
+        in_file = max(0, end_bytes - self.used_bytes())
+        at_end = end_bytes - file_bytes - self._open_bytes - self._owed_bytes
         if self._ahead.is_refused:  # The disk's free space is beyond the user's quota.
-            return in_file, self._ahead.margin_bytes
+            return in_file, at_end, self._ahead.margin_bytes
         disk = os.statvfs(self.folder)
-        free = disk.f_bavail * disk.f_frsize + in_file
-        return free, min(DISK_RESERVE_BYTES, disk.f_blocks * disk.f_frsize // 10)
+        free = disk.f_bavail * disk.f_frsize
+        return free + in_file, free + at_end, min(DISK_RESERVE_BYTES, disk.f_blocks * disk.f_frsize // 10)
 
     def usage(self) -> dict[str, Any]:
         """Return the storage sizes for `penstock info`, and whether publishing is refused."""
         room, used = self.room_bytes(), self.used_bytes()
-        return {"used_bytes": used, "map_bytes": self.limit_bytes, "room_bytes": room, "full": room < FULL_BELOW_BYTES}
+        sizes = {"used_bytes": used, "file_bytes": max(used, self._file_bytes()), "map_bytes": self.limit_bytes}
+        return {**sizes, "room_bytes": room, "full": room < FULL_BELOW_BYTES}
 
     def grow(self) -> None:
         """Enlarge LMDB's memory map if the next write might run out of free pages.
@@ -516,7 +547,7 @@ class Store:
         file_bytes = (info["last_pgno"] + 1) * self._page_bytes
         if file_bytes > self._ahead.enough_bytes:
             self._keep_margin(file_bytes)
-        if file_bytes + HEADROOM_BYTES + self.turn_bytes_max > info["map_size"]:
+        if file_bytes + self._owed_bytes + HEADROOM_BYTES + self.turn_bytes_max > info["map_size"]:
             self._end_read()
             self._end_export()
             self._env.set_mapsize(info["map_size"] + max(self._headroom_bytes, info["map_size"] // 4))

@@ -37,6 +37,7 @@ from .messages import (
     RequestEntry,
     SnapshotChunk,
     SnapshotChunkAck,
+    ThinnedCopy,
     unpack_members,
 )
 
@@ -47,7 +48,7 @@ NUMBER_MAX = 2**63 - 1
 # decode.
 HEADER_MAX = 1 << 20
 
-PeerMessage = RaftMessage | SnapshotChunk | SnapshotChunkAck | RequestEntry | EntryCopy | MemberList
+PeerMessage = RaftMessage | SnapshotChunk | SnapshotChunkAck | RequestEntry | EntryCopy | ThinnedCopy | MemberList
 AnyMessage = PeerMessage | IdentityMessage  # The transport handles identity messages itself.
 Encode = Callable[[Entry], bytes]
 
@@ -66,6 +67,7 @@ KINDS: dict[int, type[Any]] = {
     12: IdentityMessage,
     13: NodeProtocol,
     14: MemberList,
+    15: ThinnedCopy,
 }
 CODES: dict[type[Any], int] = {kind: code for code, kind in KINDS.items()}
 ENTRIES = tuple[Entry, ...]
@@ -177,7 +179,7 @@ def decode_message(header: Header, frames: Sequence[bytes]) -> tuple[AnyMessage,
             unpack_members(message)
         except (PenstockError, TypeError, ValueError) as error:
             raise BadFrames(f"the list of members is invalid: {error}") from error
-    if type(message) is EntryCopy:
+    if type(message) is EntryCopy or type(message) is ThinnedCopy:
         try:
             verify(message.index, message.raw)
         except CorruptEntry as error:

@@ -94,6 +94,17 @@ class EntryCopy(NamedTuple):
     raw: bytes
 
 
+class ThinnedCopy(NamedTuple):
+    """Like `EntryCopy`, for an entry that lacks released bodies. `commit` is the sender's last committed entry."""
+
+    term: int
+    sender: int
+    index: int  # type: ignore[assignment]
+    commit: int
+    commit_term: int
+    raw: bytes
+
+
 class MemberList(NamedTuple):
     """The nodes of the replicated broker as of log entry `index`, according to the sender's log.
 

@@ -8,11 +8,11 @@ import pytest
 from penstock.broker.replication.entry_repair import AGAIN_MS, EntryRepair
 from penstock.broker.storage.damaged_entries import DamagedEntries, record_damage
 from penstock.peers.commands import Noop
-from penstock.peers.entry import CorruptEntry, Entry, HardState, decode, encode
+from penstock.peers.entry import CorruptEntry, Entry, HardState, decode, encode, encode_thinned
 from penstock.peers.raft.core import Raft, Timing
 from penstock.peers.raft.log import RaftLog
 from penstock.peers.raft.messages import Members
-from penstock.peers.transport.messages import EntryCopy, RequestEntry
+from penstock.peers.transport.messages import EntryCopy, RequestEntry, ThinnedCopy
 
 LAST = 9
 
@@ -54,7 +54,7 @@ def repair(disk: MemoryLog, commit: int = LAST) -> EntryRepair:
     log = disk.load(commit)
     log.commit = commit
     raft = Raft(1, HardState(2, 0), log, Members((1, 2, 3)), Timing(), Random(1), 0)
-    return EntryRepair(raft, disk.damage)
+    return EntryRepair(raft, disk.damage, lambda index, thinned_at: not thinned_at)
 
 
 def test_a_sound_log_is_loaded_completely(disk: MemoryLog) -> None:
@@ -123,3 +123,20 @@ def test_rule_24_only_committed_and_sound_entries_are_copied(disk: MemoryLog) ->
     disk.spoil(2)
     made.handle([RequestEntry(2, 3, index) for index in (1, 2, 6, 7, 100)])
     assert made.next_messages(0) == [(3, EntryCopy(2, 1, index, sound(index))) for index in (1, 6)]
+
+
+def test_a_thinned_entry_is_sent_in_a_message_that_earlier_releases_drop(disk: MemoryLog) -> None:
+    made = repair(disk, commit=6)
+    disk.rows[2] = encode_thinned(2, sound(2), b"less", 5)
+    made.handle([RequestEntry(2, 3, 2)])
+    assert made.next_messages(0) == [(3, ThinnedCopy(2, 1, 2, 6, 2, disk.rows[2]))]
+
+
+@pytest.mark.parametrize(("term", "commit"), [(2, 8), (3, 5)])
+def test_a_thinned_copy_lets_a_node_with_the_same_log_catch_up_without_a_primary(
+    disk: MemoryLog, term: int, commit: int
+) -> None:
+    disk.spoil(3)
+    made = repair(disk, commit=5)
+    made.handle([ThinnedCopy(3, 2, 3, 8, term, encode_thinned(3, sound(3), b"less", 7))])
+    assert (made.raft.log.commit, disk.damage.damaged()) == (commit, [3])

@@ -318,3 +318,46 @@ def test_a_full_replica_holds_the_others_up_for_a_limited_time_and_catches_up_on
             wait_until(lambda: "the disk has room again" in daemon.log.read_text(), "it has noticed")
             cluster.settle(lag_max=0)
             assert daemon.running
+
+
+@pytest.mark.parametrize("role", ["single", pytest.param("replica", marks=pytest.mark.long)])
+def test_a_fragmented_file_refuses_a_large_message_until_it_is_compacted(disk: Path, role: str) -> None:
+    with PrivateCluster(3 if role == "replica" else 1) as cluster, penstock.connect(cluster.endpoints) as client:
+        number = follower(cluster) if role == "replica" else 1
+        daemon, large = cluster.nodes[number], bytes(28 << 20)
+        daemon.stop()
+        (daemon.data / "reserve").unlink()
+        shutil.move(daemon.data, disk / "data")
+        daemon.data.symlink_to(disk / "data")
+        daemon._settings += '[storage]\nmap_size = "128MiB"\nmax_message = "30MiB"\n'
+        daemon.start()
+        client.create_queue("q")
+        client.create_queue("kept")
+        with client.producer("q") as producer, client.producer("kept") as kept:
+            for at in range(10):
+                producer.send(bytes(4 << 20)).wait()
+                kept.send(body(at) * 4).wait()
+            client.purge("q")
+            with penstock.connect(daemon.endpoint, read_only=True) as own:
+                wait_until(lambda: own.status()["storage"]["used_bytes"] < 12 << 20, "the purge has freed the pages")
+                assert own.status()["storage"]["file_bytes"] > 40 << 20
+            with pytest.raises(StorageFull, match="penstock compact"):
+                producer.send(large).wait()
+            assert publishes(producer)
+            daemon.stop()
+            subprocess.run([sys.executable, "-P", "-m", "penstock", "compact", "--data", daemon.data], check=True)
+            daemon.start()
+            wait_until(lambda: (room_of(cluster, number) or 0) > len(large), "the node is back, and has room")
+            assert publishes(producer, large)
+        cluster.settle(lag_max=0)
+        assert [it.body for it in client.peek("kept")] == [body(at) * 4 for at in range(10)]
+
+
+def test_the_rows_that_the_next_checkpoint_writes_count_as_used(short: Path, disk: Path) -> None:
+    with daemon_at(short, data=disk / "data") as daemon, penstock.connect(daemon.endpoint, retry_for=2) as client:
+        table = client.create_table("rows") and client.table("rows")
+        with pytest.raises(StorageFull):
+            [table.put(str(key), bytes(900_000)) for key in range(100)]
+        daemon.stop()
+        daemon.start()
+        assert table.get("0") is not None

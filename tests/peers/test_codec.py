@@ -40,6 +40,7 @@ from penstock.peers.transport.messages import (
     RequestEntry,
     SnapshotChunk,
     SnapshotChunkAck,
+    ThinnedCopy,
     make_chunk,
     pack_members,
 )
@@ -91,6 +92,7 @@ messages: st.SearchStrategy[AnyMessage] = st.one_of(
     st.builds(SnapshotChunkAck, numbers, nodes, numbers, numbers, numbers),
     st.builds(RequestEntry, numbers, nodes, numbers),
     st.builds(given_entry, numbers, nodes, numbers, payloads),
+    st.builds(given_entry, numbers, nodes, numbers, payloads).map(lambda it: ThinnedCopy(*it[:3], 9, 2, it.raw)),
     st.builds(IdentityMessage, nodes, numbers, numbers, numbers, st.booleans(), st.integers(0, 2), numbers),
     st.builds(pack_members, nodes, numbers, st.dictionaries(nodes, addresses, max_size=9)),
 )

@@ -20,6 +20,8 @@ from penstock.peers.raft.messages import (
 )
 from penstock.peers.transport.messages import SnapshotChunk
 
+from .bodies import lost_bodies
+
 FETCH_WINDOW_MS, FETCHES_MAX = 300, 8
 SILENCE_MS = 2100  # two election time-outs, and a little
 DIGEST_EVERY = 16  # entries
@@ -49,6 +51,7 @@ class Checks:
         self.digests: dict[tuple[int, int], tuple[str, int]] = {}  # (applied, its term) -> of the model, at which node
         self.acked = 0
         self.answered = 0
+        self.thinned = 0
         self.shown_at: dict[tuple[int, str], tuple[Any, int]] = {}  # (applied, queue) -> what was read locally, where
 
     def started(self, host: Any) -> None:
@@ -208,6 +211,12 @@ class Checks:
             raise Broken("snapshot", f"{what}; committed anywhere: {len(self.canon)} (rule 21)")
         host.applied = host.commit = state.applied
         self.model(host, always=True)
+        self.bodies(host, host.disk.log)
+
+    def bodies(self, host: Any, indexes: Any) -> None:
+        """Check that these entries have all bodies that the node would need after a restart (rule 25)."""
+        for problem in lost_bodies(host.disk, self.canon, indexes):
+            raise Broken("body lost", f"node {host.node}: {problem} (rule 25)")
 
     def model(self, host: Any, always: bool = False) -> None:
         """Equal models where as much was applied, speculation included: the term of the last entry names the log."""
@@ -273,6 +282,9 @@ class Checks:
             raise Broken("promise broken", f"{what} (rule 3)")
         self._committed(host)
         self._addresses(host)
+        if turn.writes.thinned:
+            self.thinned += len(turn.writes.thinned)
+            self.bodies(host, dict(turn.writes.thinned))
 
     def _addresses(self, host: Any) -> None:
         """Since the first change of members, a node knows those that the log names, and not also its configuration."""

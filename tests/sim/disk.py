@@ -41,6 +41,7 @@ class Disk(MemoryDisk):
         self.reports: dict[int, DiskReport] = {}
         self._new_reports: dict[int, DiskReport] = {}  # to be written with the next commit
         self.damaged: set[int] = set()  # entries that were not as they were written, and must never be believed
+        self.repaired: list[int] = []  # The repaired entries that have not been checked yet.
         self.journal = SimulatedJournal()
 
     def term_at(self, index: int) -> int | None:
@@ -85,6 +86,10 @@ class Disk(MemoryDisk):
         super().keep_members(consensus)
         self.write_number += 1
 
+    def replace_entry(self, index: int, raw: bytes) -> None:
+        super().replace_entry(index, raw)
+        self.repaired.append(index)
+
     def keep_disks(self, disks: dict[int, int]) -> None:
         self.disks = dict(disks)
         self.write_number += 1
@@ -126,11 +131,11 @@ class Disk(MemoryDisk):
             self.log[entries[whole].index] = _damaged(raw, random) if random.random() < 0.5 else raw[: len(raw) // 2]
             self.damaged.add(entries[whole].index)
 
-    def rot(self, random: Random) -> int | None:
+    def rot(self, random: Random, index: int = 0) -> int | None:
         """A bit flips somewhere in the log. Returns in which entry."""
         if not self.log:
             return None
-        index = random.choice(list(self.log))
+        index = index or random.choice(list(self.log))
         self.log[index] = _damaged(self.log[index], random)
         self.damaged.add(index)
         return index

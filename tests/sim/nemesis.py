@@ -10,6 +10,7 @@ from typing import Any
 from faults.history import Event
 
 from penstock.broker.node.turn_context import Limits
+from penstock.broker.storage.damaged_entries import record_damage
 from penstock.broker.storage.rows import CorruptRow
 from penstock.peers.entry import CorruptEntry
 from penstock.peers.wire import pack_payload
@@ -189,6 +190,27 @@ class Nemesis:
             if self.random.random() < 0.5:
                 self.world.crash(host, "with a bad disk")
         self._ask_replacement()
+
+    def rot_thinned(self) -> None:
+        """Now and then, damage an old entry that another node has thinned further, and let `penstock check` find it."""
+        if self.stopped:
+            return
+        world = self.world
+        logs = [host.disk.log for host in world.hosts.values()]
+        uneven = [
+            (host, index)
+            for host in world.hosts.values()
+            if not host.is_dead and world.may_lose(host)
+            for index, raw in host.disk.log.items()
+            if index <= host.disk.floor + 2 and any(len(log.get(index, raw)) < len(raw) for log in logs)
+        ]
+        if uneven:
+            host, index = self.random.choice(uneven)
+            world.note(host.node, "disk", f"rots at entry {host.disk.rot(self.random, index)}")
+            record_damage(host.disk.folder, [index])
+            world.crash(host, "to be checked")
+            self._ask_replacement()
+        world.at(world.now_ms + (3000 if uneven else 300), self.rot_thinned)
 
     def _fill_disk(self) -> None:
         """Other programs fill a disk for a while."""

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from faults import history
 
 from penstock.broker.commands import dependencies, endings
-from penstock.broker.node import checkpoint_policy, client_connections, housekeeping
+from penstock.broker.node import checkpoint_policy, client_connections, housekeeping, thinning
 from penstock.broker.node import node as broker_node
 from penstock.broker.queues import queue as queues
 from penstock.broker.state import sessions
@@ -24,6 +24,7 @@ from .consumers import Sender
 from .disk import File
 from .features import FEATURES
 from .features.jobs import STEPS
+from .features.survivors import SURVIVORS
 from .nemesis import Nemesis
 from .workloads import JOBS, TOPIC, WORKLOADS, Producer
 from .world import World
@@ -51,6 +52,7 @@ class Outcome(NamedTuple):
     answered: int
     recovery_ms: int
     turns: int
+    thinned: int
 
 
 def run(seed: int, feature: str = "") -> Outcome:
@@ -65,7 +67,8 @@ def run(seed: int, feature: str = "") -> Outcome:
             check = problem.check if isinstance(problem, Broken) else type(problem).__name__
     checks = world.checks
     terms = max(checks.primaries, default=0)
-    return Outcome(seed, fault, check, story, terms, checks.acked, checks.answered, recovery_ms, world.turns.count)
+    counts = checks.acked, checks.answered, recovery_ms, world.turns.count, checks.thinned
+    return Outcome(seed, fault, check, story, terms, *counts)
 
 
 @contextmanager
@@ -86,6 +89,9 @@ def _tight(world: World) -> Iterator[None]:
         (housekeeping, "EXPIRED_MAX", (1, housekeeping.EXPIRED_MAX)),
         (changes, "KEPT", (3, 50_000)),
         (table, "EXPIRED_MAX", (1, table.EXPIRED_MAX)),
+        (thinning, "GAIN_BYTES", (1,)),
+        (thinning, "STEP_BYTES", (20_000, thinning.STEP_BYTES)),
+        (thinning, "QUIET_MS", (0, 300)),
     )
     values = [(module, name, value) for modules, name, some in drawn for value in [choice(some)] for module in modules]
     values += [(module, name, choice_of_steps(some)) for module, name, some in steps]
@@ -105,6 +111,11 @@ def _play(world: World, feature: str) -> int:
     features = world.random.sample(FEATURES, world.random.choice(PLAYED))
     if feature:
         features = [known for known in FEATURES if known.name == feature]
+    if SURVIVORS in features:  # Only entries below the log's floor are thinned. `_tight` restores the limit.
+        checkpoint_policy.RETAIN_ENTRIES = min(checkpoint_policy.RETAIN_ENTRIES, 60)
+        world.limits.checkpoint_entries = min(world.limits.checkpoint_entries, 40)
+        nemesis.pace_ms = max(nemesis.pace_ms, 400)  # Batches must get far enough to leave survivors.
+        nemesis.rot_thinned()
     world.populate(WORKLOADS, tuple(features))
     nemesis.begin()
     world.run_until(STORM_MS)
@@ -241,3 +252,4 @@ def _stay_calm(world: World) -> None:
     for host in world.hosts.values():
         if host.machine is not None:
             world.checks.model(host, always=True)
+            world.checks.bodies(host, host.disk.log)

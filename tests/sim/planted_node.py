@@ -241,3 +241,18 @@ def _(right, run, its_run):
 @plant("a torn record of the journal is believed", 38, f"{JOURNAL}._is_whole")
 def _(right, body, check):
     return bool(body)
+
+
+# -- thinning ----------------------------------------------------------------------------------------------------------
+
+
+@plant("thinning does not count the references", 25, "penstock.broker.node.thinning.Thinning._examine", "survivors")
+def _(right, thinning, index):
+    thinning._shared.pop(index, None)
+    thinning._holders[index] = dict([*thinning._holders[index].items()][:1])
+    return right(thinning, index)
+
+
+@plant("a lagging node accepts a thinned copy", 25, "penstock.broker.node.node.Node.admits_copy", "survivors")
+def _(right, node, index, thinned_at):
+    return right(node, index, 0)

@@ -34,12 +34,13 @@ def main() -> int:
     seeds = range(first_seed, first_seed + options.seeds)
     began = time.monotonic()
     failed: list[Outcome] = []
-    acked = answered = terms = worst_ms = 0
+    acked = answered = terms = worst_ms = thinned = 0
     # Unlike multiprocessing.Pool it sends so if a worker dies, and does not wait forever.
     with ProcessPoolExecutor(options.jobs, initializer=gc.set_threshold, initargs=(YOUNG_OBJECTS,)) as pool:
         for done, outcome in enumerate(pool.map(run, seeds, chunksize=5), 1):
             acked, answered, terms = acked + outcome.acked, answered + outcome.answered, terms + outcome.terms
             worst_ms = max(worst_ms, outcome.recovery_ms)
+            thinned += outcome.thinned
             if outcome.fault is not None:
                 failed.append(outcome)
                 click.echo(f"seed {outcome.seed}: {outcome.fault}")
@@ -54,7 +55,7 @@ def main() -> int:
         return 1
     click.echo(
         f"{len(seeds)} seeds held in {time.monotonic() - began:.0f} s: {acked} writes acknowledged, "
-        f"{answered} reads answered, {terms} terms; slowest recovery {worst_ms} ms"
+        f"{answered} reads answered, {thinned} entries thinned, {terms} terms; slowest recovery {worst_ms} ms"
     )
     return 0
 

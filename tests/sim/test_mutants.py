@@ -35,6 +35,7 @@ FOUND_SOON = (
     "a record of the journal is not flushed",
     "an old record of the journal is taken for a new one",
     "a torn record of the journal is believed",
+    "thinning does not count the references",
 )
 
 

@@ -16,3 +16,10 @@ def test_every_rule_holds_whatever_the_world_does(seed: int) -> None:
 @pytest.mark.slow
 def test_the_same_seed_is_the_same_world() -> None:
     assert run(7) == run(7)
+
+
+@pytest.mark.slow
+def test_survivors_outlast_thinning() -> None:
+    outcome = run(0, "survivors")
+    assert outcome.fault is None, f"\n{outcome.story}\n{outcome.fault}"
+    assert outcome.thinned > 0

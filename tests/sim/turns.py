@@ -137,6 +137,8 @@ class Turns:
         if machine.node.context.state is not state and not turn.deposed:
             self.world.note(host.node, "installs", f"a snapshot of {machine.node.context.state.applied}")
             self.world.checks.installed(host, before)
+        while host.disk.repaired:
+            self.world.checks.bodies(host, [host.disk.repaired.pop()])
         if turn.deposed:
             self.world.operators.glance(host)
         self.world.checks.model(host, always=turn.deposed or turn.writes.checkpoint is not None)

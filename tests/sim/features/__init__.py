@@ -18,6 +18,7 @@ from .priorities import PRIORITIES
 from .schedules import SCHEDULES
 from .seeks import SEEKS
 from .shared_leases import SHARED_LEASES
+from .survivors import SURVIVORS
 from .tasks import PULLS_FOR_TASKS
 from .tenants import TENANTS
 from .throttles import THROTTLES
@@ -29,5 +30,5 @@ __all__ = ["FEATURES", "Feature"]
 FEATURES = (
     CALLS, DEAD_LETTERS, FULL_QUEUES, GATHERS, GROUP_LETTERS, JOBS, LOCAL_READS, ORDER_BY_KEY, PRIORITIES, SCHEDULES,
     MOMENTS, PULLS_FOR_TASKS, SEEKS, THROTTLES, TIMES_TO_LIVE, UNIQUES, ACCOUNTING, SHARED_LEASES, TENANTS,
-    LATE_RESULTS, ARRAYS, LARGE_VALUES,
+    LATE_RESULTS, ARRAYS, LARGE_VALUES, SURVIVORS,
 )  # fmt: skip

@@ -1,0 +1,136 @@
+"""Reads from the last checkpoint which bodies of a log entry are still needed.
+
+Only rows on disk are read, so a command that a crash or a failover could undo releases nothing, and no idle queue is
+loaded. A released body is never needed again: commands pass on only unfinished messages of queues, retained messages of
+topics, and what an outcome keeps.
+"""
+
+from __future__ import annotations
+
+from array import array
+from bisect import bisect_left
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from ...peers.queue_options import QUEUE
+from ..queues.extents import EXTENTS
+from ..queues.message_ranges import Extent, Outcome
+from ..queues.outcomes import STEPS
+from ..queues.queue_row import GroupRow, key_of, unpack_row
+from ..queues.ranges import RangeSet
+from ..rows.row_store import CheckpointReader, RowStore, number
+
+Holder = tuple[str, bytes]  # The table and the key of an extent or of a step of outcomes.
+COMPARED: Final = 64  # The number of finished ranges that are compared at once.
+QUEUES_MAX: Final = 256  # The most queues whose rows are cached.
+
+
+class Released(NamedTuple):
+    """What a queue no longer needs: the messages below `floor` and in `ended`, and the `forgotten` outcomes."""
+
+    floor: int
+    ended: RangeSet
+    forgotten: dict[int, tuple[tuple[int, int], ...]]  # Ranges of offsets, by the log index of their step.
+
+
+def _released(raw: bytes | None) -> Released:
+    if raw is None or (row := unpack_row(raw)).deleted:  # The rows of a deleted queue are about to be swept.
+        return Released(0, RangeSet(), {})
+    if row.kind != QUEUE:  # A group can go back to any retained message.
+        return Released(row.trimmed, RangeSet(), {})
+    group = GroupRow(*row.groups[0])
+    return Released(group.floor, RangeSet.unpack(group.ended), dict(row.outcomes[1]))
+
+
+class NeededBodies:
+    """A view of the checkpoint on `disk`. Call `clear` whenever a new checkpoint replaces it."""
+
+    def __init__(self, disk: CheckpointReader) -> None:
+        self._disk = disk
+        self.read = RowStore(disk).read
+        self.clear()
+
+    def clear(self) -> None:
+        self._queues: dict[bytes, Released] = {}
+        self._step: tuple[bytes, dict[int, list[Outcome]]] = b"", {}
+
+    def _of_queue(self, key: bytes) -> Released:
+        """Return what the queue has released whose id is at the start of `key`."""
+        if (owner := key[:4]) not in self._queues:
+            if len(self._queues) >= QUEUES_MAX:
+                self._queues.clear()
+            self._queues[owner] = _released(self._disk.row("state", key_of(int.from_bytes(owner, "big"))))
+        return self._queues[owner]
+
+    def outcomes(self, key: bytes) -> dict[int, list[Outcome]]:
+        """Return the outcomes of a step by the log entries to which they refer. A deleted step has none."""
+        if self._step[0] != key:
+            found: dict[int, list[Outcome]] = {}
+            if (raw := self._disk.row(STEPS.table, key)) is not None:
+                for outcome in STEPS.unpack(raw).values():
+                    found.setdefault(outcome.entry_index, []).append(outcome)
+                    if outcome.message is not None and outcome.message[0] != outcome.entry_index:
+                        found.setdefault(outcome.message[0], []).append(outcome)
+            self._step = key, found
+        return self._step[1]
+
+    def held_by(self, holder: Holder, index: int) -> tuple[int, list[tuple[int, int]]]:
+        """Return the number of references that a row has to a log entry, and the ranges of bodies that it needs."""
+        table, key = holder
+        if table == STEPS.table:
+            return self._held_by_step(key, index)
+        if (raw := self._disk.row(table, key)) is None or (extent := EXTENTS.unpack(raw)).entry_index != index:
+            return 0, []
+        (floor, ended, _), by = self._of_queue(key), extent.start - extent.first
+        return 1, [(first + by, end + by) for first, end in ended.gaps(max(floor, extent.first), extent.end)]
+
+    def _held_by_step(self, key: bytes, index: int) -> tuple[int, list[tuple[int, int]]]:
+        outcomes, own = self.outcomes(key).get(index, []), int.from_bytes(key[4:], "big")
+        forgotten = RangeSet(self._of_queue(key).forgotten.get(own, ()))
+        references, needed = int(own == index and bool(outcomes)), []
+        for outcome in outcomes:
+            at = outcome.first
+            kept = [(first - at, end - at) for first, end in forgotten.gaps(at, at + outcome.count)]
+            if outcome.message is not None and outcome.message[0] == index:
+                references += 1
+                needed += [(outcome.message[1] + first, outcome.message[1] + end) for first, end in kept]
+            if own == index and outcome.start >= 0 and kept:
+                results = kept if outcome.each else [(0, 1)]
+                needed += [(outcome.start + first, outcome.start + end) for first, end in results]
+        return references, needed
+
+    def releasing(self, queue_key: bytes, row_before: bytes | None) -> Iterator[tuple[bytes, Extent | None] | None]:
+        """Yield the key of each row that has released bodies since a queue's row was `row_before`.
+
+        The key comes with its extent, or with None for a step. None alone marks a point where the caller can pause.
+        """
+        owner = queue_key[-4:]
+        before, now = _released(row_before), self._of_queue(owner)
+        for index, ranges in now.forgotten.items():
+            if before.forgotten.get(index) != ranges:
+                yield owner + number(index), None
+        seen = 0  # The extents below this offset have been yielded.
+        for first, end in _newly_ended(before, now):
+            yield None
+            if (first := max(first, seen)) >= end:
+                continue
+            for key, raw in self.read(EXTENTS.table, owner, owner + number(end), is_reverse=True, limit=1):
+                if (extent := EXTENTS.unpack(raw)).end > first:
+                    seen = max(seen, extent.end)
+                    yield key, extent
+                if extent.first <= first:
+                    break
+
+
+def _newly_ended(before: Released, now: Released) -> Iterator[tuple[int, int]]:
+    """Yield the ranges of messages that have finished in between. Below the floor, only the last extent can be left."""
+    if now.floor > before.floor:
+        yield now.floor - 1, now.floor
+    old_starts, old_ends, starts, ends = (array("q", raw) for raw in (*before.ended.pack(), *now.ended.pack()))
+    for at in range(0, len(starts), COMPARED):
+        new, old = slice(at, at + COMPARED), slice(place := bisect_left(old_starts, starts[at]), place + COMPARED)
+        if starts[new] != old_starts[old] or ends[new] != old_ends[old]:
+            known = {*zip(old_starts[old], old_ends[old], strict=True)}
+            for ended in zip(starts[new], ends[new], strict=True):
+                if ended not in known:
+                    yield from before.ended.gaps(*ended)

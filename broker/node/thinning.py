@@ -1,0 +1,259 @@
+"""Thinning, which frees the released bodies of old log entries that a few messages or results keep on disk.
+
+An entry at or below the log's floor is written again under its own index, with nil in place of each released body.
+Positions stay the same, so the replicated state does not change, and each node thins on its own.
+
+The rows that a checkpoint changes show which entries may have released bodies. All rows are scanned only once after a
+start. These findings are just hints: before an entry is thinned, its rows are read again, and they must account for
+every reference that the checkpoint counts. So a reference that was missed, or is of another kind, protects the entry.
+
+The work is done by generators that yield its cost in bytes, so that a turn can stop after any row.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict, deque
+from collections.abc import Iterable, Iterator
+from heapq import heappop, heappush
+from typing import Final
+
+from ...peers.entry import CorruptEntry, Entry, encode_thinned, payload_of, payload_start
+from ...peers.version import LONG_LIFE_PROTOCOL
+from ..queues.extents import EXTENTS
+from ..queues.outcomes import STEPS
+from ..queues.ranges import RangeSet
+from ..requests.payload import Bounds, body_count, bounds_of, thin_payload
+from ..rows.row_store import END, NEVER_MS
+from .checkpoint import Checkpoint, unpack_consensus
+from .needed_bodies import Holder, NeededBodies
+from .turn_context import TurnContext
+
+GAIN_BYTES = 2 << 10  # An entry is thinned if that frees this many bytes, and a third of its payload.
+STEP_BYTES = 1 << 20  # The work of one turn, which takes about 2 ms. A larger entry is thinned in one piece.
+ROW_BYTES: Final = 4 << 10  # Looking up a row takes as long as thinning this many bytes.
+ITEM_BYTES: Final = 1 << 10  # The same for a range of offsets, or for a row that has been read already.
+QUIET_MS = 2_000  # An entry must be unchanged for this long, because consumers usually finish the rest of it soon.
+SCAN_PAUSE_MS: Final = 20  # The pause between two steps of the scan.
+SHORT_BYTES: Final = 256 << 20  # With less room than this, thinning neither waits nor pauses.
+
+Work = Iterator[int]
+
+
+class Thinning:
+    """Thins the log of one node. It must be created while the state is as the last checkpoint has stored it.
+
+    `applied` and `floor` are the last entry in that checkpoint, and the log's floor on disk.
+    """
+
+    def __init__(self, context: TurnContext, now_ms: int) -> None:
+        self._context, self._disk, self._now_ms = context, context.disk, now_ms
+        self._bodies = NeededBodies(self._disk)
+        consensus = self._disk.row("state", b"consensus")
+        self.applied, self.floor = context.state.applied, unpack_consensus(consensus).floor if consensus else 0
+        self._shared = dict(context.state.references.shared)
+        self._is_on = context.state.protocol >= LONG_LIFE_PROTOCOL
+        # The known rows of the entries that are to be examined, and of large entries that have several references.
+        self._holders: dict[int, dict[Holder, None]] = {}
+        self._due: OrderedDict[int, int] = OrderedDict()  # The entries to examine, with the time of their last change.
+        self._young: list[int] = []  # A heap of the entries that wait for the floor to pass them.
+        self._cramped: set[int] = set()  # The entries whose thinned copies did not fit on the disk.
+        self._changed: dict[bytes, bytes | None] = {}  # The earlier rows of the queues that are to be compared.
+        self._scanning, self._noting, self._examining = deque[Work](), deque[Work](), deque[Work]()
+        self._examined = 0  # The entry that is being examined, as long as it gains no reference.
+        self._thinned: list[tuple[int, bytes]] = []
+        self._new_rows = self._turn_bytes = self._scan_ms = 0
+        self.is_busy = False  # Whether work is left that needs no further checkpoint.
+        self.scan(now_ms)
+
+    def scan(self, now_ms: int) -> None:
+        """Start to look through all rows of the checkpoint."""
+        if self._is_on:
+            self._scanning, self._scan_ms, self.is_busy = deque([self._scan()]), now_ms + QUIET_MS, True
+
+    def note_checkpoint(self, context: TurnContext, taken: Checkpoint, now_ms: int) -> None:
+        """Note what a checkpoint changes. It must not be on disk yet, but must be there before the next `step`."""
+        self.applied, self.floor, self._now_ms = taken.applied, taken.floor, now_ms
+        if context.state.protocol < LONG_LIFE_PROTOCOL:
+            return
+        before, self._shared = self._shared, dict(context.state.references.shared)
+        self._bodies.clear()
+        if not self._is_on:
+            self._is_on = True
+            self.scan(now_ms)
+            return
+        watched = self._holders if before != self._shared else ()
+        changed = [index for index in watched if before.get(index) != self._shared.get(index)]
+        if self._examined in taken.used:  # A message may have moved from a row that is still to be read.
+            changed.append(self._examined)
+            self._examined = 0
+        while self._young and self._young[0] <= self.floor:
+            changed.append(heappop(self._young))
+        for index in (*changed, *self._cramped):
+            self._examine_later(index)
+        self._cramped.clear()
+        for key in taken.rows["state"]:
+            if key[:1] == b"q" and key not in self._changed:
+                self._changed[key] = self._disk.row("state", key)
+                self._noting.append(self._note_changed(key))
+        for table in (EXTENTS.table, STEPS.table):
+            if rows := taken.rows.get(table):
+                self._noting.append(self._note_rows(table, rows.items()))
+                self._new_rows += len(rows)
+        self.is_busy = self.is_busy or bool(self._noting or self._due)
+
+    def next_ms(self) -> int:
+        """Return the time at which `step` has work to do. Call this only while `is_busy` is true."""
+        if self._noting or self._examining or self._context.room_bytes < SHORT_BYTES:
+            return 0
+        return min(self._scan_ms if self._scanning else NEVER_MS, next(iter(self._due.values()), NEVER_MS) + QUIET_MS)
+
+    def step(self, context: TurnContext, written: list[Entry], now_ms: int) -> list[tuple[int, bytes]]:
+        """Do one turn's work, and return the entries to overwrite, as (index, encoded entry).
+
+        The work grows with the entries that the turn has `written`, so that thinning keeps up with any traffic.
+        """
+        self._context, self._now_ms, self._thinned = context, now_ms, []
+        self.is_busy = not context.around.only_reads
+        if not self.is_busy or now_ms < self.next_ms():
+            return []
+        self._turn_bytes = sum([len(entry.payload) for entry in written])
+        budget = STEP_BYTES + 2 * self._turn_bytes + ROW_BYTES * len(written)
+        left = self._run(self._noting, budget + ITEM_BYTES * self._new_rows)
+        self._new_rows = 0
+        if not self._examining:
+            self._examining.append(self._examine_due())
+        left = self._run(self._examining, max(min(left, budget), budget // 2))
+        if now_ms >= self._scan_ms or context.room_bytes < SHORT_BYTES:
+            self._scan_ms = now_ms + SCAN_PAUSE_MS
+            self._run(self._scanning, min(left, STEP_BYTES))
+        self.is_busy = bool(self._noting or self._examining or self._scanning or self._due)
+        return self._thinned
+
+    def _run(self, works: deque[Work], budget: int) -> int:
+        """Continue `works` until the budget is spent, and return what is left of it."""
+        while works and budget > 0:
+            try:
+                for cost in works[0]:
+                    if (budget := budget - cost) <= 0:
+                        return 0
+            # Even a damaged row is only reported. No client has asked for it, and it would stop every later start, too.
+            except Exception as error:
+                reported = RuntimeError(error) if isinstance(error, self._disk.fatal) else error
+                self._context.errors.error_of(reported, "thinning the log")
+            works.popleft()
+        return budget
+
+    # -- finding entries ----------------------------------------------------------------------------------------------
+
+    def _scan(self) -> Work:
+        for key, _ in self._bodies.read("state", b"q", b"r"):
+            yield from self._note_queue(key, None)
+            for table in (EXTENTS.table, STEPS.table):
+                yield from self._note_rows(table, self._bodies.read(table, key[-4:], key[-4:] + END))
+
+    def _note_changed(self, key: bytes) -> Work:
+        yield from self._note_queue(key, self._changed.pop(key))
+
+    def _note_queue(self, queue_key: bytes, before: bytes | None) -> Work:
+        for found in self._bodies.releasing(queue_key, before):
+            yield ROW_BYTES
+            if found is not None:
+                key, extent = found
+                yield from (
+                    self._note_step(key) if extent is None else [self._note(EXTENTS.table, key, extent.entry_index)]
+                )
+        yield 4 * ROW_BYTES + len(before or b"")
+
+    def _note_rows(self, table: str, rows: Iterable[tuple[bytes, bytes | None]]) -> Work:
+        for key, raw in rows:
+            if raw is None:
+                continue
+            if table == STEPS.table:
+                yield from self._note_step(key)
+            # An extent with all bodies of its entry is noted only when some of its messages have finished.
+            elif (extent := EXTENTS.unpack(raw)).count < extent.total:
+                yield self._note(table, key, extent.entry_index)
+            yield ITEM_BYTES
+
+    def _note_step(self, key: bytes) -> Work:
+        for index, outcomes in self._bodies.outcomes(key).items():
+            yield self._note(STEPS.table, key, index) + ITEM_BYTES * len(outcomes)
+
+    def _note(self, table: str, key: bytes, index: int) -> int:
+        """Remember that a row refers to an entry, unless the entry is too small to thin. Return the cost."""
+        size = 0
+        if index not in self._holders:
+            bounds = self._context.payload.known_bounds(index)
+            is_large = bounds is not None and bounds.bodies[-1] >= GAIN_BYTES
+            if not is_large and (size := len(self._disk.raw_entry(index) or b"")) < GAIN_BYTES:
+                return ITEM_BYTES
+            self._holders[index] = {}
+            if index > self.floor:
+                heappush(self._young, index)
+        self._holders[index][table, key] = None
+        self._examine_later(index)
+        return ITEM_BYTES + size // 4
+
+    def _examine_later(self, index: int) -> None:
+        if index <= self.floor and index in self._holders:
+            self._due[index] = self._now_ms
+            self._due.move_to_end(index)
+
+    # -- thinning entries ---------------------------------------------------------------------------------------------
+
+    def _examine_due(self) -> Work:
+        while self._due:
+            index, changed_ms = next(iter(self._due.items()))
+            if self._now_ms < changed_ms + QUIET_MS and self._context.room_bytes >= SHORT_BYTES:
+                return
+            del self._due[index]
+            yield from self._examine(index)
+            if not (index in self._shared or index in self._due or index in self._cramped):
+                del self._holders[index]
+
+    def _examine(self, index: int) -> Work:
+        self._examined, holders = index, self._holders[index]
+        missing, needed = 1 + self._shared.get(index, 0), RangeSet()
+        for holder in [*holders]:
+            references, ranges = self._bodies.held_by(holder, index)
+            missing -= references
+            if not references:
+                del holders[holder]
+            for first, end in ranges:
+                needed.include(first, end)
+                yield ITEM_BYTES
+            yield ROW_BYTES
+            if self._examined != index:
+                return
+        self._examined = 0
+        if not missing:
+            yield self._thin(index, needed)
+
+    def _thin(self, index: int, needed: RangeSet) -> int:
+        """Thin an entry if that is worthwhile, and return the cost."""
+        bounds = self._context.payload.known_bounds(index)
+        if (bounds is not None and not _is_sparse(bounds, needed)) or (raw := self._disk.raw_entry(index)) is None:
+            return ROW_BYTES
+        if needed.total >= body_count(raw, payload_start(raw)):
+            return len(raw) // 4
+        try:
+            payload = payload_of(index, raw)
+        except CorruptEntry:  # A new checksum would hide the damage from the reader that has to report it (rule 24).
+            return len(raw)
+        if _is_sparse(bounds := bounds or bounds_of(payload), needed):
+            thinned = encode_thinned(index, raw, thin_payload(payload, bounds, needed), self.applied)
+            if len(raw) - len(thinned) < GAIN_BYTES:  # The size was in headers that later results depend on.
+                return len(raw)
+            if self._disk.can_write(self._turn_bytes + len(thinned)):
+                self._turn_bytes += len(thinned) + ROW_BYTES
+                self._thinned.append((index, thinned))
+                self._context.payload.forget(index)
+            else:
+                self._cramped.add(index)
+        return len(raw) + 64 * len(bounds.bodies) + 4 * ROW_BYTES
+
+
+def _is_sparse(bounds: Bounds, needed: RangeSet) -> bool:
+    count = len(bounds.bodies) - 1
+    size, nils = bounds.size(0, count), (count - needed.total) * (1 if bounds.headers is None else 2)
+    return size - nils - sum([bounds.size(*some) for some in needed]) >= max(GAIN_BYTES, size // 3)
