@@ -317,7 +317,7 @@ class Broker:
         client = self._worker_client()
         end_ms, ran = self._now_ms + UNTIL_EMPTY_MS, Ran()
         for queue, some in tasks.items():
-            declare_tasks(client, queue, some)
+            client._run(declare_tasks(client, queue, some))
         origin = origin_of(client, self.endpoints, ending)
         with Worker(client, origin, tasks, self._now_s, comm, self._putting_back, namespace) as worker:
             while True:

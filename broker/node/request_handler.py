@@ -59,6 +59,7 @@ ACCESS_WORK = SHARE_MAX // 2
 NO_READS = ("pull", "pool_report", "cluster_transfer", "crash", "snapshot")
 NO_VALUES: tuple[str, ...] = ()
 NOTIFYING = ("job_notify", "queue_notify")
+STORING = ("value_put", "job_save")  # A worker repeats these operations until the storage has room.
 # After this long without a primary, a replica stops answering users, because their rights may have been revoked.
 STALE_MS = 300_000
 ChangeMembers = Callable[[Raft, State, membership.Disks, Args, int], Proposal]
@@ -272,8 +273,8 @@ class RequestHandler:
         answer = context.propose(session.id, request.sequence, command, payload, request_crc, act, once, values)
         if answer.status != "ok":
             context.counters.refused += 1
-            if answer.status in ("StorageFull", "QueueFull") and request.op in ("complete", "nack", "reject"):
-                context.refused_results.note(context.state, session.id, args["lease"], args["ranges"], answer.status)
+            if answer.status in ("StorageFull", "QueueFull"):
+                self._note_room(session, request.op, args, answer.status)
             return answer
         if type(command) is cmd.AppendMessages:
             context.counters.appended += command.count
@@ -286,14 +287,25 @@ class RequestHandler:
             context.counters.appended += command.append[1]
         elif type(command) is cmd.Ack or type(command) is cmd.Complete:
             context.counters.acked += sum([count for _, count in command.ranges])
+        elif request.op in STORING:
+            self._note_room(session, request.op, args, answer.status)
         elif operation.effect.access:
             if type(command) is cmd.EndSession:
                 kicked = self.connections.routes_of(command.session)
                 self.revoked += [(context.state.applied, route) for route in kicked]
-            # React to the changed rights immediately, because a waiting pull that has lost its right could otherwise
-            # still get messages.
+            # React immediately, or a waiting pull that has lost its right could still get messages.
             self.follow_access(is_primary=True)
         return answer
+
+    def _note_room(self, session: Session, op: str, args: Args, status: str) -> None:
+        """Remember whether a job waits for room to store its outcome or a value, for `job_explain` and `status`."""
+        context = self.context
+        if op in ("complete", "nack", "reject"):
+            context.refused_results.note(context.state, session.id, args["lease"], args["ranges"], status)
+        elif op in STORING:
+            offset, lease = args.get("job") or (args.get("offset", 0), args.get("lease", 0))
+            if context.refused_results.note_value(context.state, session.id, offset, lease, status != "ok"):
+                context.result_refused_ms = context.now_ms
 
     def _completed(
         self, op: str, args: Args, proposal: Proposal, session: Session, caller: Caller | None

@@ -22,7 +22,7 @@ from ..queues.queue import Queue
 from ..state.job_status import Jobs, job_queue
 from ..state.state import State
 from ..state.tenants import name_of, shares_of
-from .refused_results import RefusedResults
+from .refused_results import VALUE_WAITS, RefusedResults
 
 UNTAKEN_WORK = 8_000  # The most work for `first_untaken`, in the units of `State.work`.
 STORAGE_FULL = (
@@ -59,11 +59,13 @@ def explain(state: State, name: str, offset: int, now_ms: int, consumers: Consum
         return [_reason("unknown", f"there is no job {name}/{offset}: the next one will be {name}/{queue.next}")]
     refused = [*consumers.refused.of_queue(state, queue.id)] if consumers.refused else []
     own = next((code for offsets, code in refused if offset in offsets), None)
-    full = [_reason("storage_full", STORAGE_FULL)] if consumers.are_held_up or own == "StorageFull" else []
+    full = (
+        [_reason("storage_full", STORAGE_FULL)] if consumers.are_held_up or own in ("StorageFull", VALUE_WAITS) else []
+    )
     if queue.options.result_queue and any(code == "QueueFull" for _, code in refused):
         full.append(_reason("result_queue_full", RESULT_QUEUE_FULL))
     if status in IN_HAND:
-        return [*full, _leased_reason(jobs, offset, status, own is not None)]
+        return [*full, _leased_reason(jobs, offset, status, own)]
     if status not in UNFINISHED:
         why = f": {info['reason']}" if info.get("reason") else ""
         again = f"; it was retried as {info['retried_as']}" if "retried_as" in info else ""
@@ -99,12 +101,14 @@ def _reason(code: str, text: str) -> dict[str, Any]:
     return {"code": code, "text": text}
 
 
-def _leased_reason(jobs: Jobs, offset: int, status: JobStatus, is_held: bool) -> dict[str, Any]:
+def _leased_reason(jobs: Jobs, offset: int, status: JobStatus, refusal: str | None) -> dict[str, Any]:
     lease = jobs.lease_at(offset)
     assert lease is not None, (jobs.queue.name, offset)
     owner = holder_of(jobs.state, lease).owner or "a client"
     since, ends = (moment_text(jobs.clock.at(stamp_ms)) for stamp_ms in (lease.since_ms, lease.ends_ms))
-    if is_held:
+    if refusal == VALUE_WAITS:
+        return _reason("result_held", f"{owner} holds its large result or saved value until the broker has room for it")
+    if refusal is not None:
         return _reason("result_held", f"it has run, and {owner} holds its result until the broker has room for it")
     begun = "it runs" if status == JobStatus.RUNNING else "it is leased, and no start was reported"
     return _reason(status, f"{begun}: {owner} has it since {since}, and lease {lease.id} ends {ends}")

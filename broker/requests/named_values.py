@@ -81,6 +81,8 @@ def _job_of(state: State, args: Args) -> tuple[int, int, int] | None:
     queue, (offset, lease) = job_queue(state, args["queue"]), args["job"]
     if offset >= queue.next or queue.groups[""].has_ended(offset):
         raise LeaseLost(f"job {queue.name}/{offset} has finished", "it was cancelled, or another consumer has run it")
+    if queue.extents.at(offset).entry_index > lease:
+        raise LeaseLost(f"the queue of job {queue.name}/{offset} was deleted", "submit the job to the new queue")
     return queue.id, offset, lease
 
 

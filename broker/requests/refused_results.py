@@ -13,6 +13,7 @@ from ...peers.commands import Ranges
 from ..state.state import State
 
 RANGES_KEPT: Final = 5_000
+VALUE_WAITS: Final = "value"  # Takes the place of the error code if a running job waits to store a value.
 
 
 class RefusedResults:
@@ -31,6 +32,18 @@ class RefusedResults:
             self._codes.move_to_end(key)
             if len(self._codes) > RANGES_KEPT:
                 self._codes.popitem(last=False)
+
+    def note_value(self, state: State, session: int, offset: int, lease_id: int, is_refused: bool) -> bool:
+        """Record whether a job's large result or saved value was refused. Return whether the job now waits for room."""
+        lease, ranges = state.leases.get(lease_id), ((offset, 1),)
+        # A worker has another session than its pool, but the same user.
+        if lease is None or state.user_in(lease.session) != state.user_in(session):
+            return False
+        if is_refused and lease.split(ranges) is not None:
+            self.note(state, lease.session, lease_id, ranges, VALUE_WAITS)
+            return True
+        self._codes.pop((lease_id, offset, offset + 1), None)
+        return False
 
     def of_queue(self, state: State, queue_id: int) -> Iterator[tuple[range, str]]:
         """Yield the offsets and the error code of each refusal that still applies, newest first."""

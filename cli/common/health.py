@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from ...client.types.info import PoolInfo
     from ...client.types.queues import QueueInfo, TopicInfo
 
-ASKED_MAX: Final = 50  # The most queues for which one health check requests details.
+ASKED_MAX: Final = 50  # The most queues or jobs for which one health check requests details.
 # A queue or topic with this many unfinished messages is checked for a key that holds up the others. That takes at
 # least 20,000 messages.
 LONG_BACKLOG: Final = 10_000
@@ -76,11 +76,22 @@ def _alerts(client: Client) -> Iterator[alerts.Alert]:
     status, pools = client.status(), client.pools()
     if status["storage"].get("refuses_results"):
         yield alerts.Alert(alerts.CLUSTER, "Storage", REFUSES_RESULTS, True, "penstock job forget --help")
+        yield from _of_held_results(client, pools)
     yield from alerts.of_cluster(client.cluster())
     yield from alerts.of_schedules(status["stopped_schedules"])
     with suppress(PermissionDenied):  # Only admins may list the connected clients.
         yield from alerts.of_clients(client.users.clients())
     yield from _of_queues(client, pools, status["now_ms"])
+
+
+def _of_held_results(client: Client, pools: Sequence[PoolInfo]) -> Iterator[alerts.Alert]:
+    """Name the jobs whose workers wait for room in the storage."""
+    workers = sorted((it for pool in pools for it in pool.workers if it.queue), key=lambda it: it.since_ms or 0)
+    for id in [*dict.fromkeys(f"{it.queue}/{it.offset}" for it in workers)][:ASKED_MAX]:
+        with suppress(NotFound, PermissionDenied):  # The queue has just been deleted, or the job is another user's.
+            for reason in client.job(id).explain():
+                if reason.code == "result_held":
+                    yield alerts.Alert(alerts.CLUSTER, f"Job {id}", reason.text, True, f"penstock job explain {id}")
 
 
 def _of_queues(client: Client, pools: Sequence[PoolInfo], now_ms: int) -> Iterator[alerts.Alert]:

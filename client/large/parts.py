@@ -90,9 +90,10 @@ def read_some(queue: str, offset: int, id: str, start: int, size: int | None) ->
     return requests[0].body["size"], [wire.unpack_payload(request.data or b"")[0][0] for request in requests]
 
 
-def read(queue: str, offset: int, id: str, size: int | None, write: Callable[[bytes], object]) -> Steps[None]:
+def read(
+    queue: str, offset: int, id: str, size: int | None, write: Callable[[bytes], object], start: int = 0
+) -> Steps[None]:
     """Pass a value that a job names to `write`, part by part. Raises NotFound or PermissionDenied."""
-    start = 0
     while size is None or start < size:
         size, parts = yield from read_some(queue, offset, id, start, size)
         for part in parts:

@@ -36,7 +36,7 @@ class PuttingBack:
     """
 
     def __init__(self) -> None:
-        self._refused_s: dict[tuple[str, int], float] = {}
+        self._refused_s: dict[tuple[str, int, float], float] = {}
         self._warned: set[str] = set()
 
     def decide(self, job: JobMetadata, task: str, fault: Fault, now_s: float) -> PutBack | Fault:
@@ -50,7 +50,7 @@ class PuttingBack:
             return Fault(fault.place, pack_error(error["type"], message, error["rank"]), final=True)
         if fault.delay_s is not None:
             return PutBack(fault.delay_s, error["message"])
-        key = job.queue, job.offset
+        key = job.queue, job.offset, job.timestamp  # A queue that is created again repeats the offsets.
         is_new = key not in self._refused_s
         if is_new and len(self._refused_s) >= REMEMBERED_MAX:
             self._refused_s = {each: at_s for each, at_s in self._refused_s.items() if now_s - at_s < 2 * DEPLOY_S}

@@ -9,7 +9,7 @@
 | `mpi_ranks.py`, `mpi_world.py`, `world_start.py` | starting, watching and replacing one world |
 | `local_ranks.py` | MPI processes on this host |
 | `watched_ranks.py`, `hosts.py` | MPI processes on several hosts |
-| `queue_source.py`, `prefetch.py`, `progress_sender.py`, `cancel_watch.py` | communication with the broker |
+| `queue_source.py`, `prefetch.py`, `progress_sender.py`, `queue_watch.py` | communication with the broker |
 | `kept_results.py` | keeping outcomes until the broker has them |
 | `launcher.py`, `output.py` | starting processes and forwarding their output |
 | `registry.py` | the state files that `penstock pool status` reads |

@@ -329,6 +329,13 @@ class PoolConsumer(Consumer):
         with self._lock:
             return any(each.op != "release" for each in self._ack_sender.unconfirmed)
 
+    def cancel_before(self, index: int, queue: str, first: int, count: int) -> None:
+        """Cancel jobs that were leased before the log entry `index`. A later lease may be from a new queue."""
+        with self._lock:
+            for delivery in [*self._prefetcher.open.values()]:
+                if delivery.queue == queue and delivery.lease < index:
+                    self.cancel(delivery, first, count)
+
     def without_room(self, queues: Sequence[str]) -> set[str]:
         """Return the queues for whose results the broker has no room at present."""
         with self._lock:

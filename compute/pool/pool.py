@@ -45,6 +45,7 @@ from ..tasks.task_module import search_here, skipped
 from .config import PoolConfig, PoolPlan, ending_of, plan_of, plan_of_tasks
 from .launcher import MPI_IS_OPTIONAL, NoMpi
 from .queue_source import QueueSource
+from .queue_watch import QueueWatch
 from .registry import PoolState, StateFile, pool_status, read_state, state_path, wait_until
 from .reloading import Reloader
 from .reporter import PoolReporter
@@ -166,23 +167,23 @@ class _Run:
 
     def _serve(self, client: Client, is_mpi_optional: bool) -> str:
         plan = self._plan
-        prepare_queues(client, plan.tasks, plan.code)
+        watch = prepare_queues(client, plan.tasks, plan.code)
         reporter = PoolReporter(client, first_state(plan), plan.code.version, plan.runs, plan.defaults)
         try:
-            supervisor = self._supervise(plan, client, reporter)
+            supervisor = self._supervise(plan, client, reporter, watch)
             # Write the token file only after the signal handlers are installed, so that it is always removed.
             self._state_file.hide_token()
             try:
                 return supervisor.run()
             except NoMpi as missing:
-                return self._supervise(_rest_of(plan, missing, is_mpi_optional), client, reporter).run()
+                return self._supervise(_rest_of(plan, missing, is_mpi_optional), client, reporter, watch).run()
         finally:
             signal.set_wakeup_fd(-1)
             if self.reloader is not None:
                 self.reloader.stop()
             reporter.stop()
 
-    def _supervise(self, plan: PoolPlan, client: Client, reporter: PoolReporter) -> Supervisor:
+    def _supervise(self, plan: PoolPlan, client: Client, reporter: PoolReporter, watch: QueueWatch) -> Supervisor:
         def write(state: PoolState) -> None:
             if state.phase != "starting":
                 self._started(supervisor)
@@ -198,7 +199,7 @@ class _Run:
                 supervisor.handle_signal(number, frame)
 
         reporter.runs, reporter.defaults = plan.runs, plan.defaults
-        source = QueueSource(client, plan.accepted, plan.config.lease, plan.only_tasks, full_names(plan.tasks))
+        source = QueueSource(client, plan.accepted, plan.config.lease, plan.only_tasks, full_names(plan.tasks), watch)
         source.is_spread = bool(plan.config.hosts)
         keeps_prints = self._output is not None and source.is_study
         supervisor = Supervisor(

@@ -20,7 +20,7 @@ from ...client.connection.background import Background
 from ...client.large.files import FILE_BYTES, STUDY_BYTES, files_of
 from ...client.large.parts import PAYLOAD_BYTES
 from ...client.messages.message import places_of, runs_of
-from ...peers.errors import Timeout, TooLarge
+from ...peers.errors import InvalidArgument, NotFound, Timeout, TooLarge
 from ...peers.headers import CHECKED, FOR_POOLS, ONLY_TASK, OWN_TENANT, TARGET, TASK, TENANT, TIME_LIMIT, client_header
 from ...peers.job_needs import Room
 from ...peers.large_values import INLINE_BYTES, MARK, MARK_AT
@@ -31,9 +31,9 @@ from ..protocol.frames import unpack
 from ..tasks.functions import bundle_to_enter
 from ..tasks.job_metadata import BatchMetadata, needs_of
 from ..tasks.progress import JobReport
-from .cancel_watch import watch_cancels
 from .kept_results import PoolConsumer, unstorable
 from .progress_sender import ProgressSender
+from .queue_watch import RETRY_S, QueueWatch
 from .stand_ins import StandIns
 
 _ALIKE = FOR_POOLS | {TASK, TENANT}
@@ -56,7 +56,10 @@ class QueueSource:
         lease: Duration,
         only_tasks: Mapping[str, str] = MappingProxyType({}),
         full_names: Mapping[tuple[str, str], str] = MappingProxyType({}),
+        watch: QueueWatch | None = None,
     ) -> None:
+        self._known = watch or QueueWatch(dict.fromkeys(tasks))
+        self._check_s = 0.0
         self.reclaims = True  # If this is false before the first `take`, an ended lease loses its jobs.
         # Set this before the first `take` if ranks on other hosts may be unable to reach the broker.
         self.is_spread = False
@@ -100,7 +103,11 @@ class QueueSource:
         return "" if connection.stands else connection.session.missing
 
     def take(self, count: int, timeout_s: float) -> Sequence[Message]:
-        tasks = self._stand_ins.add_to(self._tasks)  # Read `_tasks` only once, because another thread may replace it.
+        if (missing := self._known.missing) and time.monotonic() >= self._check_s and not self.outage:
+            self._check_s = time.monotonic() + RETRY_S
+            self._client._run(self._known.check([*missing]))
+        # Read `_tasks` only once, because another thread may replace it.
+        tasks = self._stand_ins.add_to(self._tasks, missing)
         queues = [queue for queue in self._queues if queue in tasks]
         # Create the consumer lazily, because a pool whose ranks never start must not lease any job.
         if self._opened is None:
@@ -113,9 +120,9 @@ class QueueSource:
             consumer._ack_sender.reclaims = self.reclaims
             self._opened = consumer
             if self._wake is not None:
-                self._watch = watch_cancels(self._client, consumer)
+                self._watch = Background(self._client._connection, self._known.run(self._client, consumer))
         self._without_room = self._opened.without_room(queues)
-        if not (queues := [queue for queue in queues if queue not in self._without_room]):
+        if not (queues := [queue for queue in queues if queue not in self._without_room and queue not in missing]):
             time.sleep(timeout_s)
             return []
         left_ms = None if self._until_s == inf else max(0, int(1000 * (self._until_s - time.monotonic())))
@@ -123,7 +130,13 @@ class QueueSource:
             self._wanted = wanted
             self._opened.take_from(queues, tasks)
             self._opened.room = self._room._replace(time_ms=left_ms)
-        found = self._opened.receive_many(ceil(count / len(queues)), timeout=timeout_s)
+        try:
+            found = self._opened.receive_many(ceil(count / len(queues)), timeout=timeout_s)
+        except (NotFound, InvalidArgument) as error:  # A topic or table may have taken the name of a deleted queue.
+            self._client._run(self._known.check(queues))
+            if isinstance(error, InvalidArgument) and not any(queue in missing for queue in queues):
+                raise
+            return []
         # Move the queue that delivered these jobs to the end of the preference order, until the dispatcher sets a new
         # order.
         if found and len(queues) > 1:

@@ -14,13 +14,13 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from typing import Final
 
 from ...client import Client, Message
 from ...client.connection import operations
 from ...client.types.info import PoolOffer
-from ...peers.errors import NotFound, ProtocolError
+from ...peers.errors import InvalidArgument, NotFound, ProtocolError
 from ...peers.headers import ONLY_TASK, TASK, client_header, pool_option
 from ...peers.job_status import JobStatus
 from ...peers.log_lines import NOTE
@@ -63,16 +63,20 @@ class StandIns:
         self._has_taken = False
         self._look_s = 0.0
 
-    def add_to(self, tasks: Mapping[str, Sequence[str | None] | None]) -> Mapping[str, Sequence[str | None] | None]:
+    def add_to(
+        self, tasks: Mapping[str, Sequence[str | None] | None], missing: Container[str]
+    ) -> Mapping[str, Sequence[str | None] | None]:
         """Return the task names to request from each queue.
 
-        These are the names in `tasks`, plus the unknown task names whose jobs this pool runs with its own task.
+        These are the names in `tasks`, plus the unknown task names whose jobs this pool runs with its own task. The
+        queues in `missing` have been deleted.
         """
         if self._queues and time.monotonic() >= self._look_s and self._client._connection.stands:
             self._look_s = time.monotonic() + LOOK_S
             try:
-                self._look()
-            except NotFound:  # A queue or job was deleted in the meantime.
+                if queues := [queue for queue in self._queues if queue not in missing]:
+                    self._look(queues)
+            except (NotFound, InvalidArgument):  # A queue or job was deleted, or a queue's name now belongs to a topic.
                 pass
             except ProtocolError:  # The broker is older than 0.2.0.
                 self._queues = []
@@ -109,8 +113,8 @@ class StandIns:
             self._warned.add(key)
             log.warning("%s: %s", key[0], warning)
 
-    def _look(self) -> None:
-        kinds = self._client._run(operations.demand(self._queues))
+    def _look(self, queues: Sequence[str]) -> None:
+        kinds = self._client._run(operations.demand(queues))
         self._in_use |= self.full_names.keys() & {(kind.queue, kind.task) for kind in kinds}
         waiting = {(kind.queue, kind.task) for kind in kinds if kind.ready and kind.task and not pool_option(kind.task)}
         others = sorted(key for key in waiting - {*self._taken, *self._in_use} if key[1] != self.own.get(*key))

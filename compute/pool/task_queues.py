@@ -9,9 +9,11 @@ from typing import Any
 from ...client import Client
 from ...client.code.comparing import digests_of
 from ...client.connection import operations
+from ...client.connection.steps import Steps
 from ...client.jobs.spec import properties_of
 from ...client.jobs.submit import check_revision
 from ...client.reuse.options import keeping
+from ...client.types.queues import QueueInfo
 from ...peers.errors import AlreadyExists, InvalidArgument
 from ...peers.headers import pool_option
 from ...peers.limits import DIGESTS_MAX, WANTED_MAX
@@ -20,28 +22,40 @@ from ...peers.version import PROTOCOLS, RESULTS_PROTOCOL
 from ..tasks.pool_code import PoolCode
 from ..tasks.task import Task
 from ..tasks.task_module import default_task
+from .queue_watch import QueueWatch
 
 log = logging.getLogger("penstock")
 
 Tasks = Mapping[str, Task[..., Any]]
 
 
-def prepare_queues(client: Client, tasks_of: Mapping[str, Tasks], code: PoolCode | None = None) -> None:
-    """Create missing queues, and declare the tasks' options. Warn if an existing queue has a different rate limit."""
+def prepare_queues(client: Client, tasks_of: Mapping[str, Tasks], code: PoolCode | None = None) -> QueueWatch:
+    """Create missing queues, and declare the tasks' options. Warn if an existing queue has a different rate limit.
+
+    Return a watch that also declares the options whenever one of the queues is created again.
+    """
     has_own = any(not pool_option(name) for tasks in tasks_of.values() for name in tasks)
     digests = (code.version, digests_of(code.modules)[:DIGESTS_MAX]) if code and has_own else None
+
+    def prepare(info: QueueInfo) -> Steps[None]:
+        tasks = tasks_of[info.name]
+        for rate in dict.fromkeys(task.rate for task in tasks.values() if task.rate is not None):
+            operations.warn_of_other_options(info, pack_options({"rate": rate}))
+        yield from declare_tasks(client, info.name, tasks, digests)
+
+    created_ms = {}
     for queue, tasks in tasks_of.items():
         try:
             info = client.create_queue(queue, **_queue_options(tasks))
         except AlreadyExists:
             # The name is taken. This call accepts an existing queue, but raises if the name belongs to a topic.
             info = client.create_queue(queue, exist_ok=True)
-        for rate in dict.fromkeys(task.rate for task in tasks.values() if task.rate is not None):
-            operations.warn_of_other_options(info, pack_options({"rate": rate}))
-        declare_tasks(client, queue, tasks, digests)
+        client._run(prepare(info))
+        created_ms[queue] = info.created_ms
+    return QueueWatch(created_ms, prepare)
 
 
-def declare_tasks(client: Client, queue: str, tasks: Tasks, code: tuple[str, str] | None = None) -> None:
+def declare_tasks(client: Client, queue: str, tasks: Tasks, code: tuple[str, str] | None = None) -> Steps[None]:
     """Store the options of these tasks in their queue, so that they also apply to jobs submitted by name.
 
     `code` has the version of the pool's code and the digests of its modules, which readers of results compare.
@@ -59,7 +73,7 @@ def declare_tasks(client: Client, queue: str, tasks: Tasks, code: tuple[str, str
     is_known = client._connection.session.revision >= PROTOCOLS[RESULTS_PROTOCOL].revision
     more = {"code": (code[0], default_task(tasks) or "", code[1])} if code and is_known else {}
     for first in range(0, len(rows), WANTED_MAX):
-        client._run(operations.command("tasks_declare", queue=queue, tasks=rows[first : first + WANTED_MAX], **more))
+        yield from operations.command("tasks_declare", queue=queue, tasks=rows[first : first + WANTED_MAX], **more)
 
 
 def _queue_options(tasks: Tasks) -> dict[str, Any]:

@@ -188,9 +188,9 @@ class Workers:
 
     def remove(self, rank: int) -> None:
         """Stop this rank's worker process, which must be idle."""
-        kind = self._workers[rank].kind
+        worker = self._workers[rank]
         self._end(rank)
-        self._remove_files(kind)
+        self._remove_files(worker)
 
     def send(self, frame: Frame) -> None:
         worker = self._workers[frame.rank]
@@ -311,7 +311,7 @@ class Workers:
 
     def _renew(self, rank: int, gpus: tuple[str, ...], kind: ProcessKind) -> None:
         """Replace the worker process of an idle rank."""
-        old = self._workers[rank].kind
+        old = self._workers[rank]
         self._end(rank)
         self._slots.clear(rank)
         self._add(rank, gpus, kind)
@@ -332,10 +332,12 @@ class Workers:
         self._parked.remove(parked)
         self._reap(parked, True)
         self._hand_over(parked)
-        self._remove_files(parked.kind)
+        self._remove_files(parked)
 
-    def _remove_files(self, kind: ProcessKind) -> None:
-        """Delete a bundle's directory if no process uses the bundle any more."""
+    def _remove_files(self, stopped: _Worker) -> None:
+        """Delete the stack file of a process, and its bundle's directory if no other process uses the bundle."""
+        self._stack_file(stopped.process.pid).unlink(missing_ok=True)
+        kind = stopped.kind
         is_used = any(each.kind.bundle == kind.bundle for each in (*self._workers.values(), *self._parked))
         if kind.bundle and not is_used and self._parking.cache_of is not None:
             shutil.rmtree(self._parking.cache_of(kind.bundle), ignore_errors=True)

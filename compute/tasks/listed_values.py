@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import errno
 import os
+import sys
 from collections.abc import Callable
-from contextlib import suppress
+from functools import cache, partial
 from hashlib import sha256
 from pathlib import Path
 from typing import Any, Final
@@ -14,43 +16,61 @@ from ...client.large import parts
 from ...client.large.files import files_of, private_buffer
 from ...peers.bundles import Reference
 from ...peers.errors import InvalidArgument, NotFound
-from ...peers.large_values import FILES, listed_in
+from ...peers.large_values import FILES, listed_in, name_of
 from .job_metadata import JobMetadata
 from .saved_values import JobOrigin
+from .value_cache import ValueCache
 
-CACHE_BYTES: Final = 4 << 30  # The most bytes of large arguments that are cached on disk for one bundle.
 SEEN_MAX: Final = 10_000
 
-_seen: Final[set[str]] = set()  # the files of a private executor that this process has read
+_seen: Final[set[str]] = set()  # the names of the values that this process has read
 
 
-def buffer_of(origin: JobOrigin, reference: Reference, job: JobMetadata | None, name: str, cache: Path | None) -> Any:
-    """Return a stored argument as a private buffer that the call may change. `cache` is a directory, or None."""
+def buffer_of(
+    origin: JobOrigin, reference: Reference, job: JobMetadata | None, name: str, directory: Path | None
+) -> Any:
+    """Return a stored argument as a private buffer that the call may change. It is cached in `directory`, if any."""
+    is_shared = name in _seen
+    if len(_seen) >= SEEN_MAX:
+        _seen.clear()
+    _seen.add(name)
     if (path := _path_of(origin, reference, name)) is not None:
-        is_shared = name in _seen
-        if len(_seen) >= SEEN_MAX:
-            _seen.clear()
-        _seen.add(name)
         return private_buffer(path, is_shared)
-    if cache is None:
-        download(origin, reference, job, name, (data := bytearray()).extend)
-        return data
-    while True:
-        with suppress(FileNotFoundError):
-            os.utime(cache / name)
-            return private_buffer(cache / name, is_shared=True)
-        _add_to_cache(cache, name, lambda write: download(origin, reference, job, name, write))
+    fetch = partial(download, origin, reference, job, name)
+    if directory is not None:
+        needed = () if job is None else {*map(name_of, listed_in(job.headers))}
+        try:
+            return ValueCache(directory, origin.pool_directory, needed).buffer_of(name, is_shared, fetch)
+        except OSError as error:
+            if error.errno not in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG):
+                raise
+            _warn_once(origin.pool_directory or str(directory))
+    fetch((data := bytearray()).extend)
+    return data
+
+
+@cache
+def _warn_once(directory: str) -> None:
+    sys.stderr.write(
+        f"penstock: {directory} has no room for a large argument, so each call downloads its own copy: "
+        "set the pool's TMPDIR to a directory on a larger disk\n"
+    )
 
 
 def download(
-    origin: JobOrigin, reference: Reference, job: JobMetadata | None, name: str, write: Callable[[bytes], object]
-) -> None:
-    """Pass a stored value to `write` in parts. Raises InvalidArgument if it is gone, or does not match its hash."""
+    origin: JobOrigin, reference: Reference, job: JobMetadata | None, name: str, write: Callable[[bytes], object],
+    announce: Callable[[int], object] = lambda size: None,
+) -> None:  # fmt: skip
+    """Pass a stored value to `write` in parts. Raises InvalidArgument if it is gone, or does not match its hash.
+
+    A download from the broker first calls `announce` with the size of the value, or with 0 if that is unknown.
+    """
     connection, id, found = origin.client._connection, f"{reference.user}/{name}", sha256()
     if (path := _path_of(origin, reference, name)) is not None:
         write(Path(path).read_bytes())
         return
     if job is None or id not in listed_in(job.headers):  # An earlier release has stored the value in a table.
+        announce(0)
         connection.run(rows.fetch(connection, reference, name, write))
         return
 
@@ -59,7 +79,10 @@ def download(
         write(part)
 
     try:
-        connection.run(parts.read(job.queue, job.offset, id, None, take))
+        size, (first,) = connection.run(parts.read_some(job.queue, job.offset, id, 0, None))
+        announce(size)
+        take(first)
+        connection.run(parts.read(job.queue, job.offset, id, size, take, len(first)))
     except NotFound as error:
         raise InvalidArgument(f"the code or data of this job is gone: {error.message}", "submit it again") from error
     if reference.user != FILES and not found.hexdigest().startswith(name):  # The name of a file is not its hash.
@@ -73,22 +96,3 @@ def _path_of(origin: JobOrigin, reference: Reference, name: str) -> str | None:
     if not os.path.exists(path := files.path_of(name)):
         raise InvalidArgument(f"the code or data of this job is no longer in {files.directory}", "submit it again")
     return path
-
-
-def _add_to_cache(directory: Path, name: str, fetch: Callable[[Callable[[bytes], object]], None]) -> None:
-    import fcntl  # Windows lacks this module, and `penstock.testing` does not call this function.
-
-    directory.mkdir(parents=True, exist_ok=True)
-    with (directory.parent / "lock").open("wb") as lock:  # One process downloads for all ranks.
-        with suppress(OSError):  # Some network file systems have no locks.
-            fcntl.flock(lock, fcntl.LOCK_EX)
-        if (directory / name).exists():
-            return
-        size = 0
-        for entry in sorted(os.scandir(directory), key=lambda entry: -entry.stat().st_mtime):
-            if (size := size + entry.stat().st_size) > CACHE_BYTES:
-                os.unlink(entry.path)  # Existing mappings stay valid.
-        draft = directory.parent / f"draft-{os.getpid()}"
-        with draft.open("wb") as file:
-            fetch(file.write)
-        draft.rename(directory / name)

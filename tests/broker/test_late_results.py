@@ -3,6 +3,7 @@
 import pytest
 from kit.world import Client, World
 
+from penstock.peers.bundles import NO_USER
 from penstock.peers.wire import pack_payload
 
 
@@ -153,3 +154,32 @@ def test_a_full_result_queue_is_the_reason_until_the_result_is_stored(world):
     assert codes(pool, 1) == ["result_queue_full", "result_held"]
     assert pool.do("purge", name="out").ok
     assert (complete(pool, lease, 1), codes(pool, 2)) == ("ok", ["leased"])
+
+
+def put_value(worker, lease, offset=0):
+    return worker.do("value_put", queue="q", id=f"{NO_USER}/{offset:032}", size=200_000, job=[offset, lease]).status
+
+
+def save(worker, lease):
+    return worker.do("job_save", pack_payload([bytes(20_000)]), queue="q", offset=0, lease=lease).status
+
+
+@pytest.mark.parametrize("store", [put_value, save])
+def test_a_value_that_waits_for_room_is_the_reason_until_it_is_stored(world, store):
+    (pool, lease), worker = leased(world), Client(world, "worker")
+    fill(world, 0)
+    assert store(worker, lease + 100) == "StorageFull"
+    assert not pool.do("status").ok["storage"]["refuses_results"]
+    assert store(worker, lease) == "StorageFull"
+    assert (codes(pool, 0), codes(pool, 1)) == (["storage_full", "result_held"], ["storage_full", "leased"])
+    assert pool.do("status").ok["storage"]["refuses_results"]
+    world.disk.room = 1 << 30
+    assert store(worker, lease) == "ok"
+    assert "result_held" not in codes(pool, 0)
+
+
+def test_a_job_of_a_deleted_queue_stores_nothing_for_the_job_of_a_new_queue(world):
+    pool, old = leased(world)
+    assert pool.do("delete", name="q").status == "ok"
+    pool, new = leased(world)
+    assert [store(pool, lease) for lease in (old, new) for store in (put_value, save)] == ["LeaseLost"] * 2 + ["ok"] * 2

@@ -1,0 +1,97 @@
+"""Caches the large arguments of calls on disk, so that the calls and ranks of a pool share one download.
+
+Each bundle has its own directory, but the limits apply to the whole pool. Most values belong to a single call, so only
+the latest few are kept. A value that one process has needed twice counts as shared, and is kept for longer. Any file
+may be deleted at any time, because existing mappings stay valid, and a missing value is downloaded again.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import shutil
+import time
+from collections.abc import Callable, Collection
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from ...client.large.files import private_buffer
+
+CACHE_BYTES: Final = 4 << 30  # The limit for all values that the current job does not need.
+SINGLE_BYTES: Final = 32 << 20  # The limit for the values among them that are not shared.
+DISK_SHARE: Final = 4  # They also get at most 1/DISK_SHARE of the space that other files leave.
+UNUSED_S: Final = 600.0
+SPARE_BYTES: Final = 4 << 20  # A download leaves this much space for the pool's other files.
+SHARED: Final = ".shared"
+
+# Downloads a value. It calls its second argument with the size, and then its first argument with each part.
+Fetch = Callable[[Callable[[bytes], object], Callable[[int], object]], None]
+
+
+class ValueCache(NamedTuple):
+    """One job's view of the cache. `needed` has the names of its values, and `pool_directory` is "" outside a pool."""
+
+    directory: Path
+    pool_directory: str
+    needed: Collection[str]
+
+    def buffer_of(self, name: str, is_shared: bool, fetch: Fetch) -> Any:
+        """Return a value as a private buffer, and download it if necessary. Raises OSError if the disk is full."""
+        import fcntl  # Windows lacks this module, and `penstock.testing` does not call this method.
+
+        with suppress(FileNotFoundError):
+            return self._open(name, is_shared)
+        self.directory.mkdir(parents=True, exist_ok=True)
+        with (self.directory.parent / "lock").open("wb") as lock:  # One process downloads for all ranks.
+            with suppress(OSError):  # Some network file systems have no locks.
+                fcntl.flock(lock, fcntl.LOCK_EX)
+                for draft in self.directory.parent.glob("draft-*"):  # Its process was killed.
+                    draft.unlink()
+            with suppress(FileNotFoundError):
+                return self._open(name, is_shared)
+            draft = self.directory.parent / f"draft-{os.urandom(8).hex()}"
+            try:
+                with draft.open("wb") as file:
+                    fetch(file.write, self._make_room)
+                buffer = private_buffer(draft, is_shared=True)
+                draft.rename(self.directory / (name + SHARED * is_shared))
+            finally:
+                draft.unlink(missing_ok=True)
+            return buffer
+
+    def _open(self, name: str, is_shared: bool) -> Any:
+        single, shared = self.directory / name, self.directory / (name + SHARED)
+        with suppress(FileNotFoundError):
+            if not is_shared:
+                return private_buffer(single, is_shared=True)
+            single.rename(shared)
+        os.utime(shared)
+        return private_buffer(shared, is_shared=True)
+
+    def _make_room(self, size: int) -> None:
+        """Delete the least recently used values that exceed the limits. Raises OSError if `size` bytes do not fit."""
+        others = self._others()
+        room = shutil.disk_usage(self.directory).free + sum(each[1] for each in others) - SPARE_BYTES - size
+        if room < 0:
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), str(self.directory))
+        left, oldest_s = min(CACHE_BYTES, room // DISK_SHARE), time.time() - UNUSED_S
+        for used_s, length, path in sorted(others, key=lambda each: (each[2].suffix != SHARED, -each[0])):
+            left = left if path.suffix == SHARED else min(left, SINGLE_BYTES)
+            if length <= left and used_s >= oldest_s:
+                left -= length
+            else:
+                path.unlink(missing_ok=True)
+
+    def _others(self) -> list[tuple[float, int, Path]]:
+        """Return the time of the last use, the size and the path of each value that this job does not need."""
+        found, directories = [], {self.directory}
+        with suppress(FileNotFoundError):  # Other processes delete files and directories at the same time.
+            directories.update(Path(self.pool_directory).glob("bundles*/*/values") if self.pool_directory else ())
+        for directory in directories:
+            with suppress(FileNotFoundError):
+                for path in directory.iterdir():
+                    if directory != self.directory or path.stem not in self.needed:
+                        with suppress(FileNotFoundError):
+                            found.append(((status := path.stat()).st_mtime, status.st_size, path))
+        return found
