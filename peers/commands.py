@@ -267,6 +267,14 @@ class Sweep(NamedTuple):
     queue_id: int
 
 
+class Measure(NamedTuple):
+    """Record the size of each message in the extents that start at `offsets`. A finished message has the size 0."""
+
+    queue_id: int
+    offsets: tuple[int, ...]
+    sizes: tuple[tuple[int, ...], ...] = ()
+
+
 class ResolveDependencies(NamedTuple):
     """Release or cancel the next few batches of waiting jobs whose parent jobs have finished."""
 
@@ -810,6 +818,7 @@ KINDS: dict[int, type[Any]] = {
     24: TrimTopic,
     25: ForgetOutcomes,
     26: Sweep,
+    108: Measure,
     27: SetMembers,
     28: ExpireMessages,
     29: ForgetIds,

@@ -59,7 +59,7 @@ class Options(NamedTuple):
     """The options of a queue, topic or table, as the broker stores them. Sizes are in bytes, and times in ms."""
 
     max_messages: Annotated[int | None, _queue(Integer(1), "Maximum number of messages.")] = None
-    max_bytes: Annotated[int | None, _bounded(Bytes(1), "Maximum total size of all messages or rows.")] = None
+    max_bytes: Annotated[int | None, _bounded(Bytes(1), "Maximum size of all unfinished messages or rows.")] = None
     overflow: Annotated[str, _queue(OneOf(REJECT, DROP_OLDEST), "What happens when the queue is full.")] = REJECT
     max_message: Annotated[int | None, _both(Bytes(1), "Maximum size of a message body.")] = None
     rate: Annotated[tuple[int, int] | None, _queue(Rate(), "Maximum delivery rate, such as 100/s.")] = None

@@ -86,6 +86,7 @@ def _switch_options(state: State, queue: Queue, options: Options, command: cmd.C
             queue.set_options.pop(name, None)
         elif name in command.options:
             queue.set_options[name] = True
+    state.note_unmeasured(queue)
     if options.rate is not None:
         queue.rate_limiter.change(old.rate, options.rate, state.stamp_ms)
     changed = {name for name, _ in overrides.items() ^ queue.overrides().items()}
@@ -165,6 +166,8 @@ def purge(state: State, entry: Entry, command: cmd.Purge) -> Body:
         queue.arrays.purged.add(first, end)
     queue.arrays.finish_purged(state.stamp_ms)
     queue.waiting_batches.clear()
+    if queue.sizes.bytes:
+        queue.release_bytes(queue.sizes.bytes - sum([queue.sizes.between(span.first, span.end) for span in leased]))
     count = queue.groups[""].take_all_waiting(queue.next, leased)
     state.queues_with_ended_jobs[queue.name] = None
     state.drop_unneeded(queue)

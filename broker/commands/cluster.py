@@ -35,6 +35,7 @@ def set_protocol(state: State, entry: Entry, command: cmd.SetProtocol) -> Body:
     if command.protocol not in PROTOCOLS:
         raise RuntimeError(f"the cluster speaks protocol {command.protocol}: install a newer version on this node")
     state.protocol = max(state.protocol, command.protocol)
+    state.note_unmeasured(*state.queues.loaded.values())
     return {}
 
 

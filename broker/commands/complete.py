@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from itertools import islice
 from typing import Any, TypeAlias
 
 from ...peers import commands as cmd
@@ -21,6 +22,7 @@ from ..state.state import SAVED, State
 from .continued_calls import drop_saved
 from .delivery import finish, take_from_lease
 from .endings import check_room, holder_of, record_outcome
+from .measure import sizes_in
 from .publish import Bodies, add, add_all
 
 Taken: TypeAlias = tuple[Queue, Group, list[Span]]
@@ -108,10 +110,12 @@ def _append_results(
     name = queue.options.result_queue
     assert name is not None
     target = state.queues.get(name) or state.new_queue(name, QUEUE, Options(), queue.user)
-    each = size // max(1, sum([span.end - span.first for span in taken]))
+    total = sum([span.end - span.first for span in taken])
+    sizes = iter(sizes_in(state, entry, results.start, total, size)) if state.counts_sizes(target) else None
     for span in taken:
         headers: dict[str, Any] = {JOB: f"{queue.name}/{span.first}", STATUS: JobStatus.DONE}
         count = span.end - span.first
-        batch = cmd.AppendMessages(name, count, each * count, plain, kinds=None)
+        own = size // total * count if sizes is None else sum(islice(sizes, count))
+        batch = cmd.AppendMessages(name, count, own, plain, kinds=None)
         add(state, entry, target, batch, results, headers, may_exceed=False)
         results = results._replace(start=results.start + count)

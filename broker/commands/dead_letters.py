@@ -84,7 +84,7 @@ def append_shared(
     first = queue.next
     by = start - extent.first
     count = stop - start
-    size = extent.size * count // extent.count
+    size = source.sizes.size(extent, start, stop)
     keys = extent.keys[by : by + count] if queue.options.ordered_by and extent.keys is not None else None
     state.append(
         queue,
@@ -96,4 +96,7 @@ def append_shared(
         source.submitters.run_at(start)[0].submitter,
         source.groups[""].kinds.between(start, stop) if source.kind == QUEUE else UNKNOWN,
     )  # fmt: skip
+    if source.sizes.knows(start):
+        queue.measure(queue.extents.at(first), source.sizes.each(extent, start, stop))
+    state.note_unmeasured(queue)
     return first

@@ -7,6 +7,8 @@ neither outcomes nor job records.
 
 from __future__ import annotations
 
+from bisect import bisect_left
+from functools import partial
 from typing import Any, NamedTuple
 
 from ...peers import commands as cmd
@@ -15,7 +17,7 @@ from ...peers.job_status import JobStatus
 from ...peers.limits import OWNER_MAX, REASON_KEPT_MAX, REASON_LISTED_MAX
 from ...peers.queue_options import DROP_OLDEST, QUEUE
 from ...peers.runs import within
-from ...peers.version import RESULTS_PROTOCOL, TASKS_PROTOCOL
+from ...peers.version import LONG_LIFE_PROTOCOL, RESULTS_PROTOCOL, TASKS_PROTOCOL
 from ..queues import job_records
 from ..queues.consumer_group import Group
 from ..queues.leases import Lease
@@ -209,14 +211,18 @@ def drop_oldest(state: State, queue: Queue, count: int, size: int | None) -> Non
         excess = 0
         if options.max_messages is not None:
             excess = group.unfinished_count(queue.next) - group.leased + count - options.max_messages
-        fits_bytes = size is None or options.max_bytes is None or queue.bytes + size <= options.max_bytes
-        if excess <= 0 and fits_bytes:
+        # Batches that have yet to be measured do not count, because most of their messages may have finished.
+        held = queue.sizes.bytes if state.protocol >= LONG_LIFE_PROTOCOL else queue.bytes
+        excess_bytes = 0 if size is None or options.max_bytes is None else held + size - options.max_bytes
+        if excess <= 0 and excess_bytes <= 0:
             return
         first = group.lowest_waiting(queue.next)
         if first is None:
             return
         extent = queue.extents.at(first)
         end = min(extent.end, first + excess) if excess > 0 else extent.end
+        if excess <= 0 and queue.sizes.knows(first):
+            end = bisect_left(range(end), excess_bytes, first + 1, key=partial(queue.sizes.size, extent, first))
         item = group.pending.at(first)
         if item is not None:
             span = Span(first, min(end, item.end), item.attempt, item.failures)

@@ -11,7 +11,7 @@ from ...peers.entry import Entry
 from ...peers.errors import InvalidArgument
 from ...peers.headers import ORIGIN_OFFSET, ORIGIN_QUEUE
 from ...peers.job_status import JobStatus
-from ...peers.queue_options import QUEUE
+from ...peers.queue_options import DROP_OLDEST, QUEUE
 from ..queues.job_records import with_retry, with_saved
 from ..queues.message_ranges import NEVER, READY, Extent, PendingRange, SavedValues
 from ..queues.queue import Queue
@@ -33,18 +33,9 @@ def move(state: State, entry: Entry, command: cmd.Move) -> Body:
         raise InvalidArgument(
             f"target is {target.name}, the queue that the messages are already in", "name another queue"
         )
-    group = queue.groups[""]
-    pending = group.pending.ready_ranges(state.stamp_ms, blocked=True)
-    parts: list[QueuePart] = []
-    left = command.limit
-    for start, stop in merge(((item.first, item.end) for item in pending), group.fresh(queue.next)):
-        stop = min(stop, start + left)
-        left -= stop - start
-        parts.append((queue, start, stop))
-        if not left:
-            break
+    parts = oldest_ready(state, queue, command.limit)
     make_room_for(state, target, parts, may_drop=True)
-    first, count = target.next, command.limit - left
+    first, count = target.next, sum([stop - start for _, start, stop in parts])
     for _, start, stop in parts:
         hand_over(state, queue, target, start, stop)
     if parts:
@@ -54,6 +45,21 @@ def move(state: State, entry: Entry, command: cmd.Move) -> Body:
     return {"moved": count}
 
 
+def oldest_ready(state: State, queue: Queue, limit: int) -> list[QueuePart]:
+    """Return the oldest `limit` messages that can be moved."""
+    group = queue.groups[""]
+    pending = group.pending.ready_ranges(state.stamp_ms, blocked=True)
+    parts: list[QueuePart] = []
+    left = limit
+    for start, stop in merge(((item.first, item.end) for item in pending), group.fresh(queue.next)):
+        stop = min(stop, start + left)
+        left -= stop - start
+        parts.append((queue, start, stop))
+        if not left:
+            break
+    return parts
+
+
 def make_room_for(state: State, target: Queue, parts: list[QueuePart], may_drop: bool) -> None:
     """Check that the messages in `parts` fit into `target`, dropping its oldest messages if it is configured to do so.
 
@@ -61,10 +67,13 @@ def make_room_for(state: State, target: Queue, parts: list[QueuePart], may_drop:
     of the messages to be moved are in `target` themselves.
     """
     count = size = 0
+    # No message is dropped because of an estimate.
+    takes_estimates = target.options.overflow != DROP_OLDEST or not state.counts_sizes(target)
     for queue, start, stop in parts:
         for extent, first, end in queue.extents.between(start, stop):
             count += end - first
-            size += extent.size * (end - first) // extent.count
+            if takes_estimates or queue.sizes.is_exact(extent, first, end):
+                size += queue.sizes.size(extent, first, end)
     if count and may_drop:
         make_room(state, target, count, size)
     elif count:

@@ -22,6 +22,7 @@ from .continued_calls import take_over
 from .dependencies import CANCEL, check_parents, wait_for_parents
 from .endings import drop_oldest, make_room
 from .job_arrays import keep_sent
+from .measure import sizes_in
 from .task_options import with_priority
 
 RECHECK_MS = 60_000  # How long to wait before checking a deduplication id again if its job has not finished.
@@ -102,6 +103,8 @@ def add(
     first, (index, start, total) = queue.next, bodies
     extent = Extent(first, count, index, start, total, size, entry.stamp_ms, batch.plain, headers, kept, keys)
     state.append(queue, extent, submitter or state.submitter_of(entry.session), batch.kinds)
+    if is_limited and state.counts_sizes(queue):
+        queue.measure(extent, sizes_in(state, entry, start, count, size))
     if queue.kind == QUEUE:
         state.emit("job.queued", queue.name, first, count)
         if asked is not None:

@@ -44,12 +44,19 @@ class DeadLetters(NamedTuple):
 def retry(state: State, entry: Entry, command: cmd.Retry) -> Body:
     """Resubmit the dead jobs in a range. If the range is a single job, that job must be dead."""
     queue = job_queue(state, command.queue)
+    return _submit_again(state, queue, letters_of(state, queue, command), command.fresh)
+
+
+def letters_of(state: State, queue: Queue, command: cmd.Retry | cmd.RetryDead) -> list[DeadLetters]:
+    """Return the dead letters that a command resubmits. Raises NotFound or InvalidArgument."""
+    if isinstance(command, cmd.RetryDead):
+        return _first_letters(state, queue, command.limit)
     first, end = command.offset, command.offset + command.count
     if command.count == 1:
-        return _submit_again(state, queue, [letter_of(state, queue, first)], command.fresh)
+        return [letter_of(state, queue, first)]
     if not 0 <= first < end <= queue.next:
         raise NotFound(f"there are no jobs {queue.name}/{first} to {end - 1}", f"the last one is {queue.next - 1}")
-    return _submit_again(state, queue, list(_letters_between(state, queue, first, end)), command.fresh)
+    return list(_letters_between(state, queue, first, end))
 
 
 def letter_of(state: State, queue: Queue, offset: int) -> DeadLetters:
@@ -119,15 +126,18 @@ def retry_dead(state: State, entry: Entry, command: cmd.RetryDead) -> Body:
             f"{command.queue} is a topic and has no jobs",
             "a topic's dead letters belong to its groups: retry a group instead",
         )
+    return _submit_again(state, queue, letters_of(state, queue, command), command.fresh)
+
+
+def _first_letters(state: State, queue: Queue, limit: int) -> list[DeadLetters]:
     letters: list[DeadLetters] = []
-    limit = command.limit
     for dead_queue, extent, first, end in _oldest(state, queue):
         end = min(end, first + limit)
         letters.append(DeadLetters(dead_queue, first, end, _origin(extent, first)))
         limit -= end - first
         if not limit:
             break
-    return _submit_again(state, queue, letters, command.fresh)
+    return letters
 
 
 def _oldest(state: State, source: Queue) -> Iterator[tuple[Queue, Extent, int, int]]:

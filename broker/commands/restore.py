@@ -101,6 +101,7 @@ def restore(state: State, entry: Entry, command: cmd.Restore) -> Body:
         queue.message_ids.put(id, KnownId(offset, until_ms, until_ms))
     for group in groups:
         _add_group(queue, group, past)
+    state.note_unmeasured(queue)
     state.wake(queue)
     state.drop_unneeded(queue)
     return {"next": queue.next}

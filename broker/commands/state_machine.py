@@ -32,6 +32,7 @@ from . import (
     endings,
     job_arrays,
     job_updates,
+    measure,
     move,
     pools,
     publish,
@@ -142,6 +143,7 @@ HANDLERS: dict[type[Any], Handler] = {
     cmd.ForgetArrays: job_arrays.forget_arrays,
     cmd.ForgetIds: publish.forget_ids,
     cmd.TrimTopic: topics.trim,
+    cmd.Measure: measure.measure,
     cmd.Sweep: admin.sweep,
     cmd.DiscardEntries: cluster.discard_entries,
 }

@@ -30,6 +30,7 @@ from ..state.schedules import NEVER_MS
 from ..state.state import GROUP_TIMER, RATE_TIMER, State, Timer
 from ..tables.table import EXPIRED_MAX as EXPIRED_ROWS_MAX
 from .rate_history import RateHistory
+from .size_scan import SizeScan
 from .value_scan import ValueScan
 
 SESSIONS_MS = 1_000  # The interval between checks for silent sessions and expired rows.
@@ -92,6 +93,7 @@ class Housekeeping:
         self._sessions_ms = now_ms + SESSIONS_MS  # The time of the next check of the sessions.
         self.rates = RateHistory(state)
         self._scan = RetentionScan(state, now_ms + SCAN_MS, self.rates)
+        self._sizes = SizeScan(state, now_ms)
         self._values = ValueScan(state)
         self._took_over = now_ms, state.stamp_ms  # When this object was created, and the log's last time before that.
         self._earlier_pools = [*state.pools.open]
@@ -123,8 +125,8 @@ class Housekeeping:
         """Return the time at which `due` will next have something to propose."""
         if self.state.unswept or self.state.unswept_tables or self.state.parent_ends or self.state.values.to_check:
             return self.resume_ms
-        due_ms = self.next_timer_ms()
-        for other_ms in (self._sessions_ms, self._scan.due_ms):
+        due_ms = 0 if self.state.unmeasured else self.next_timer_ms()
+        for other_ms in (self._sessions_ms, self._scan.due_ms, self._sizes.due_ms):
             if other_ms < due_ms:
                 due_ms = other_ms
         if self.away:
@@ -200,6 +202,8 @@ class Housekeeping:
             yield cmd.Sweep(table_id)
         if self.state.parent_ends:
             yield cmd.ResolveDependencies()
+        if self.state.unmeasured:
+            yield from self._sizes.of_limited(bool(spare_bytes()))
         if self.state.values.unheld:
             yield from self._values.due(now_ms)
         if self.state.schedules.by_name and now_ms >= self._schedules_ms:
@@ -219,6 +223,8 @@ class Housekeeping:
             is_behind = yield from self._end_silent(now_ms - session_timeout_ms)
             is_behind = (yield from self._expire_rows(now_ms)) or is_behind
             self._sessions_ms = now_ms if is_behind else now_ms + SESSIONS_MS
+        if now_ms >= self._sizes.due_ms:
+            yield from self._sizes.of_others(now_ms, bool(spare_bytes()))
         if now_ms >= self._scan.due_ms:
             yield from self._scan.due(now_ms)
 

@@ -29,6 +29,7 @@ from ..state.sessions import Answer, refusal
 from .applier import Applier, SavedCheckpoint
 from .cluster_room import ClusterRoom
 from .internal_errors import InternalErrors
+from .size_scan import NEED_SIZES, before_moving, with_sizes
 
 Frames = list[bytes]
 Delivery = tuple[bytes, int, int]  # A lease that was sent to a consumer, as (connection name, session id, lease id).
@@ -229,11 +230,21 @@ class TurnContext:
         Raises InternalError if the command fails because of a bug. In that case nothing has changed, and the command is
         not in the log.
         """
+        if command.__class__ in NEED_SIZES:
+            command = self._measured(command)
         entry = self.raft.propose(self.now_ms, session, sequence, command, payload, request_crc, act, once, values)
         try:
             return self.state_machine.apply(entry)
         except Exception as error:
             raise self._take_back(entry, error) from None
+
+    def _measured(self, command: cmd.Command) -> cmd.Command:
+        """Read the sizes of stored messages that a command needs, because the state machine cannot read them."""
+        if isinstance(command, cmd.Measure):
+            return command if command.sizes else with_sizes(command, self.payload)
+        for measure in before_moving(command, self.payload):
+            self.propose(0, 0, measure)
+        return command
 
     def _take_back(self, entry: Entry, exception: Exception) -> PenstockError:
         """Withdraw a log entry that could not be applied, and return the error for the client.

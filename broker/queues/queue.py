@@ -11,6 +11,7 @@ Extents below `dropped` are gone. So are the extents in `holes`, whose messages 
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 from ...peers.errors import QueueFull
@@ -25,6 +26,7 @@ from .job_records import JobRecords
 from .key_order import KeyOrder
 from .message_ids import MessageIds
 from .message_ranges import Extent
+from .message_sizes import MessageSizes
 from .outcomes import Outcomes
 from .ranges import RangeSet
 from .submitters import Submitters
@@ -106,8 +108,9 @@ class Queue:
         self.clock = clock
 
         self.next = 0
-        self.bytes = 0
+        self.bytes = 0  # The size of the extents, without the finished messages of those that `sizes` has measured.
         self.extents = Extents(id, store)
+        self.sizes = MessageSizes(self.extents, store)
         self.dropped = 0
         self.holes = RangeSet()
         self.trimmed = 0  # In a topic, messages below this offset are past the retention.
@@ -192,6 +195,16 @@ class Queue:
                 "try again when some are done, or raise max_bytes",
             )
 
+    def measure(self, extent: Extent, sizes: Sequence[int]) -> None:
+        """Count each message of an extent with its own size from now on. The size of a finished message must be 0."""
+        self.sizes.add(extent, sizes)
+        self.bytes += sum(sizes) - extent.size
+
+    def release_bytes(self, size: int) -> None:
+        """Stop counting `size` bytes of measured messages, which have finished."""
+        self.sizes.bytes -= size
+        self.bytes -= size
+
     # -- freeing finished messages -----------------------------------------------------------------------------------
 
     @property
@@ -227,7 +240,7 @@ class Queue:
                 spent += names // NAMES
             gone.append(extent)
             self.extents.drop(extent)
-            self.bytes -= extent.size
+            self.bytes -= self.sizes.drop(extent) if extent.first < self.sizes.end else extent.size
             self.dropped = end
         return gone, False
 
@@ -243,7 +256,7 @@ class Queue:
             if (stop := ended.end_at(extent.first)) is not None and extent.end <= stop:
                 gone.append(extent)
                 self.extents.drop(extent)
-                self.bytes -= extent.size
+                self.bytes -= self.sizes.drop(extent) if extent.first < self.sizes.end else extent.size
                 self.holes.add(extent.first, extent.end)
         return gone
 

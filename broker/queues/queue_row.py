@@ -72,11 +72,14 @@ class QueueRow(NamedTuple):
     task_options: Sequence[tuple[str, dict[str, Any]]] = ()
     arrays: Sequence[Any] = ()  # The counts of job arrays. They are stored from disk format 10 on, if there are any.
     set_options: Sequence[tuple[str, bool]] = ()  # They are stored from disk format 11 on.
+    sizes: Sequence[Any] = ()  # The fields of `MessageSizes`, from disk format 11 on.
 
     def is_quiet(self) -> bool:
-        """Return whether the queue has no leases and no data waiting to be deleted."""
+        """Return whether the queue has no leases and no data waiting to be deleted or measured."""
         if not self.next:  # The queue has never had a message.
             return not self.deleted
+        if self.options.get("max_bytes") and self.size > (self.sizes[0] if self.sizes else 0):
+            return False
         groups = [GroupRow(*fields) for fields in self.groups]
         first_needed = groups[0].floor if self.kind == QUEUE else self.trimmed
         has_rests = self.deleted or self.dropped < first_needed or self.job_records[1]
@@ -98,7 +101,7 @@ def row_of(queue: Queue, leases: list[Lease]) -> tuple[Any, ...]:
         queue.job_records.pack(), queue.holes.pack(), queue.next_group_id, queue.has_properties,
         queue.message_ids.count, queue.rate_limiter.next_us,
         [_group_row(group, of_group.get(group.name, [])) for group in queue.groups.values()], queue.user,
-        [*queue.task_options.items()], queue.arrays.pack(), sorted(queue.set_options.items()),
+        [*queue.task_options.items()], queue.arrays.pack(), sorted(queue.set_options.items()), queue.sizes.pack(),
     )  # fmt: skip
     # Omit unused trailing fields, so that earlier releases can read the row.
     end = len(row)
@@ -149,6 +152,7 @@ def queue_of(row: QueueRow, store: RowStore, clock: WallClock) -> Queue:
     queue.holes = RangeSet.unpack(row.holes)
     queue.rate_limiter.next_us = row.rate_us
     queue.outcomes.restore(row.outcomes)
+    queue.sizes.restore(row.sizes)
     queue.arrays.restore(row.arrays)
     queue.job_records.restore(row.job_records)
     queue.message_ids.count = row.message_ids

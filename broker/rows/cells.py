@@ -33,6 +33,7 @@ JOB_KINDS = b"t"
 AWAITED = b"a"
 # The submitters of a range of messages. The key continues with the queue id and the range's first offset.
 SUBMITTERS = b"s"
+SIZES = b"z"  # The sizes of an extent's messages. The key continues with the queue id and the first offset.
 ARRAY = b"A"  # A job array. The key continues with the queue id and the array's id.
 ARRAY_END = b"E"  # When a job array finished. The key continues with the queue id, that time and the array's id.
 ARRAY_MEMBERS = b"M"  # The arrays of a range of jobs. The key continues with the queue id and the first offset.

@@ -15,6 +15,7 @@ pulls may find messages, and timers. These are not replicated.
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Sequence
 from itertools import islice, takewhile
 from operator import attrgetter
 from typing import Any, NamedTuple
@@ -25,7 +26,7 @@ from ...peers.job_status import JobStatus
 from ...peers.large_values import is_stub
 from ...peers.node_address import Address
 from ...peers.queue_options import QUEUE, Options
-from ...peers.version import RESULTS_PROTOCOL, STEPS_PROTOCOL, TASKS_PROTOCOL
+from ...peers.version import LONG_LIFE_PROTOCOL, RESULTS_PROTOCOL, STEPS_PROTOCOL, TASKS_PROTOCOL
 from ..queues.consumer_group import Group
 from ..queues.dependents import ParentEnd
 from ..queues.fair_shares import FairShares
@@ -130,6 +131,7 @@ class State(Meter):
         self.last_event = (0, -1)  # The position of the last event, as (log index, number within that entry).
         # Statistics of job wait and run times. They are local to this node and not replicated.
         self.job_figures = JobFigures()
+        self.weighed: tuple[int, Sequence[tuple[int, int, int]]] = (0, ())  # The cache of `measure.sizes_in`.
 
         # The attributes from `changes` to `unseen_queues` track what has changed, mainly for the next checkpoint.
         self.changes = 0  # A count of appended messages, finished ranges and changed rows since the last checkpoint.
@@ -150,6 +152,7 @@ class State(Meter):
         self.queues_with_ended_jobs: dict[str, None] = {}
         # The (table name, key) of each changed row, so that the requests that wait for it can be woken.
         self.rows_to_tell: dict[tuple[str, str], None] = {}
+        self.unmeasured: dict[int, None] = {}  # The ids of the queues with `max_bytes` that have messages to measure.
         self.timers: list[Timer] = []
 
     # -- queues and groups -------------------------------------------------------------------------------------------
@@ -382,6 +385,14 @@ class State(Meter):
         self.touched_queues.add(queue.id)
         self.groups_to_wake[queue.name, "" if queue.kind == QUEUE else None] = None
 
+    def counts_sizes(self, queue: Queue) -> bool:
+        """Return whether the queue needs the size of each message (see `queues/message_sizes.py`)."""
+        return queue.options.max_bytes is not None and self.protocol >= LONG_LIFE_PROTOCOL
+
+    def note_unmeasured(self, *queues: Queue) -> None:
+        """Make the primary measure the messages of these queues, if they have `max_bytes` and lack some sizes."""
+        self.unmeasured |= {it.id: None for it in queues if self.counts_sizes(it) and it.bytes > it.sizes.bytes}
+
     def submitter_of(self, session: int) -> Submitter:
         """Return the client name and user to record as the submitter of a session's messages.
 
@@ -477,6 +488,8 @@ class State(Meter):
         if queue.kind != QUEUE:
             return
         self.queues_with_ended_jobs[queue.name] = None
+        if first < queue.sizes.end:
+            queue.release_bytes(queue.sizes.between(first, end))
         if queue.arrays.unfinished:
             queue.arrays.finish(first, end, self.stamp_ms)
         if (figures := self.job_figures.counting(queue, self.applied)) is not None:
@@ -506,6 +519,7 @@ class State(Meter):
                 queue.submitters.clear()
                 self.rows.write("state", key_of(queue.id), None)
                 del self.queues.loaded[queue.id]
+                self.unmeasured.pop(queue.id, None)
                 self.job_figures.forget(queue.id)
         if more:
             self.unswept[queue.id] = queue

@@ -73,7 +73,7 @@ class QueueOptions(ChangeableQueueOptions, total=False):
         rate: The rate limit for deliveries, such as `"100/s"` or `"10/m"`. Deliveries are spread evenly.
         max_leased: The maximum number of messages that all consumers together may hold at once.
         max_messages: The maximum number of unfinished messages.
-        max_bytes: The maximum total size of the messages, in bytes or as a string such as `"1GiB"`.
+        max_bytes: The maximum total size of the unfinished messages, in bytes or as a string such as `"1GiB"`.
         overflow: What happens at those two limits. `"reject"` (the default) refuses the whole batch with `QueueFull`.
             `"drop_oldest"` expires the messages that have waited longest.
         max_message: The maximum size of one message body.
@@ -271,7 +271,7 @@ class QueueInfo(Info):
         leased: The number of messages that consumers hold.
         done: The number of messages that were ever done.
         dead: The number of messages that ever became dead letters.
-        bytes: The total size of the stored messages.
+        bytes: The total size of the unfinished messages. It is an estimate unless the queue has `max_bytes`.
         oldest_ms: The age in milliseconds of the oldest unfinished message, or `None` if there is none.
         next: The offset that the next message will get.
         first: The offset of the oldest stored message.

@@ -826,7 +826,7 @@ def kept_extents(queue: queues.Queue) -> list[Any]:
 # do.
 ELSEWHERE = {
     "Noop", "RecordRefusal", "UseSequence", "SetMembers", "DiscardEntries", "SkipEntries", "SetProtocol",
-    "ResolveDependencies",
+    "ResolveDependencies", "Measure",
     "Secure", "SetUser", "RemoveUser", "SetRole", "RemoveRole", "AddKey", "RemoveKey", "AllowPasswords",
     "AddRecord", "SaveValue", "Restore", "RestoreAnswers", "RestorePool", "Replace", "DeclareTasks", "Rerun",
     "NotePool", "LosePool", "SetWatch", "Reclaim", "KeepArray", "ForgetArrays",

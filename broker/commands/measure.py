@@ -1,0 +1,67 @@
+"""Measuring, which finds out how much each message of a batch counts towards `max_bytes`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import accumulate, pairwise
+
+from msgpack import packb
+
+from ...peers import commands as cmd
+from ...peers.entry import Entry
+from ...peers.large_values import inline_size, listed_in
+from ...peers.wire import Headers, unpack_payload
+from ..state.sessions import Body
+from ..state.state import State
+
+# For each message, the size of its body, of its headers, and of the large values that it is the first to list.
+Weights = Sequence[tuple[int, int, int]]
+
+
+def weights_of(state: State, bodies: Sequence[bytes], headers: Headers) -> Weights:
+    """Return the sizes of the parts of each message."""
+    state.work += len(bodies)
+    weights, seen = [], set[str]()
+    for body, header in zip(bodies, headers or [None] * len(bodies), strict=True):
+        listed = 0
+        for id in listed_in(header) if header else ():
+            if id not in seen and (value := state.values.get(id)) is not None and not value.is_code:
+                listed += value.size
+            seen.add(id)
+        weights.append((inline_size(body), len(packb(header)) if header else 0, listed))
+    return weights
+
+
+def shares_of(total: int, weights: Weights) -> list[int]:
+    """Divide the size of a batch among its messages.
+
+    Not all commands count headers and listed values, so the bodies get their share first. What is left at the end is
+    the payload's framing, which all messages share equally.
+    """
+    totals = [0] * (len(weights) + 1)
+    for column in (*zip(*weights, strict=True), [total] * len(weights)):
+        if part := min(total - totals[-1], whole := sum(column)):
+            totals = [old + part * new // whole for old, new in zip(totals, accumulate(column, initial=0), strict=True)]
+    return [high - low for low, high in pairwise(totals)]
+
+
+def sizes_in(state: State, entry: Entry, start: int, count: int, total: int) -> list[int]:
+    """Divide `total` bytes among `count` messages of the entry that is being applied, from index `start` on."""
+    if count == 1:
+        return [total]
+    if state.weighed[0] != entry.index:  # A transaction may have many batches in one payload.
+        state.weighed = entry.index, weights_of(state, *unpack_payload(entry.payload))
+    return shares_of(total, state.weighed[1][start : start + count])
+
+
+def measure(state: State, entry: Entry, command: cmd.Measure) -> Body:
+    """Count stored messages with the sizes that the primary has read."""
+    queue = state.queues.with_id(command.queue_id)
+    if queue is None or queue.deleted:
+        return {}
+    for first, sizes in zip(command.offsets, command.sizes, strict=True):
+        if first >= queue.dropped and queue.holes.end_at(first) is None and not queue.sizes.knows(first):
+            queue.measure(queue.extents.at(first), sizes)
+            state.changes += len(sizes)
+    state.touched_queues.add(queue.id)
+    return {}

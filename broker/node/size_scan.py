@@ -1,0 +1,164 @@
+"""Measures stored messages on the primary, for `broker/queues/message_sizes.py`.
+
+The state machine cannot read old payloads, and a node's copy may lack the bodies of finished messages. So the primary
+reads the sizes of the unfinished messages, and puts them into a `Measure` command. This happens for
+
+- all unmeasured messages of a queue with `max_bytes`, which it has after an upgrade, an import or a new limit;
+- messages that are about to move into such a queue;
+- messages that stay behind in a large batch of any other queue, so that its reported size is right.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from ...peers import commands as cmd
+from ...peers.errors import PenstockError
+from ...peers.queue_options import QUEUE
+from ...peers.version import LONG_LIFE_PROTOCOL
+from ...peers.wire import unpack_payload
+from ..commands.measure import shares_of, weights_of
+from ..commands.move import oldest_ready
+from ..commands.redrive import letters_of
+from ..queues.message_ranges import Extent
+from ..queues.queue import Queue
+from ..requests.payload import Part, join_payload
+from ..requests.payload_reader import PayloadReader
+from ..state.job_status import job_queue
+from ..state.state import State
+
+NEED_SIZES: Final = frozenset({cmd.Measure, cmd.Move, cmd.Retry, cmd.RetryDead})
+SCAN_MS: Final = 5_000  # The pause between two searches for messages that stay behind.
+STEP_MS: Final = 10  # The pause between two steps of a search.
+RANGES_MAX: Final = 100  # The most extents or ranges of messages that one step examines.
+STEP_WORK: Final = 2_000  # One command measures no further extent after this much work, which takes about 4 ms.
+MOVE_WORK: Final = 25_000  # The same limit for messages that move. The sizes of the rest are estimated.
+BATCH_MIN: Final = 16 << 10  # A smaller batch is not worth a command in a queue without `max_bytes`.
+
+
+class SizeScan:
+    """Finds the extents to measure. Its commands get their sizes from `with_sizes` when they are proposed."""
+
+    def __init__(self, state: State, now_ms: int) -> None:
+        self._state = state
+        state.note_unmeasured(*state.queues.loaded.values())
+        self.due_ms = now_ms + SCAN_MS
+        self._search = self._left_behind(set())
+        self._seen: set[tuple[int, int]] = set()  # The partly finished extents so far, as (queue id, first offset).
+
+    def of_limited(self, has_room: bool) -> Iterator[cmd.Measure]:
+        """Yield at most one command, for the next unmeasured extents of one of the queues in `State.unmeasured`."""
+        unmeasured = self._state.unmeasured
+        del unmeasured[queue_id := next(iter(unmeasured))]
+        queue = self._state.queues.with_id(queue_id)
+        if not has_room or queue is None or not self._state.counts_sizes(queue):
+            return
+        sizes, found = queue.sizes, []
+        at = max(sizes.searched, queue.first_needed)
+        for _ in range(RANGES_MAX):
+            if at < queue.next and (end := sizes.measured.end_at(at) or queue.holes.end_at(at)):
+                at = end
+            elif at < queue.next:
+                found.append((extent := queue.extents.at(at)).first)
+                at = extent.end
+        sizes.searched = found[0] if found else at
+        if sizes.searched < queue.next:
+            unmeasured[queue_id] = None
+        if found:
+            yield cmd.Measure(queue_id, tuple(found))
+
+    def of_others(self, now_ms: int, has_room: bool) -> Iterator[cmd.Measure]:
+        """Continue the search for messages that stay behind, and yield at most one command."""
+        self.due_ms = now_ms + STEP_MS
+        if has_room and self._state.protocol >= LONG_LIFE_PROTOCOL:
+            for count, command in enumerate(self._search):
+                if command is not None:
+                    yield command
+                if command is not None or count == RANGES_MAX:
+                    return
+        self.due_ms, self._search, self._seen = now_ms + SCAN_MS, self._left_behind(self._seen), set()
+
+    def _left_behind(self, before: set[tuple[int, int]]) -> Iterator[cmd.Measure | None]:
+        """Yield a command for each partly finished extent that the search `before` has seen too, and None in between.
+
+        The state may change at each yield.
+        """
+        for id in [*self._state.queues.loaded]:
+            at = 0
+            while (queue := self._state.queues.loaded.get(id)) is not None:
+                if queue.kind != QUEUE or queue.deleted or queue.bytes == queue.sizes.bytes:
+                    break
+                if self._state.counts_sizes(queue):  # It was skipped, for example because the storage was full.
+                    self._state.note_unmeasured(queue)
+                    break
+                group = queue.groups[""]
+                if (run := next(group.ended.gaps(max(at, group.floor), queue.next), None)) is None:
+                    break
+                at, found = run[1], {(id, first) for first in _partly_finished(queue, *run)}
+                self._seen |= found
+                offsets = tuple(sorted(first for _, first in found & before))
+                yield cmd.Measure(id, offsets) if offsets else None
+
+
+def _partly_finished(queue: Queue, first: int, end: int) -> Iterator[int]:
+    """Yield the first offsets of the large unmeasured extents that stick out of a run of unfinished messages."""
+    for inside, outside in ((first, first - 1), (end - 1, end)):
+        is_stored = queue.dropped <= outside < queue.next and queue.holes.end_at(outside) is None
+        if is_stored and not queue.sizes.knows(inside):
+            extent = queue.extents.at(inside)
+            if extent.first <= outside < extent.end and extent.size >= BATCH_MIN:
+                yield extent.first
+
+
+def before_moving(command: cmd.Command, payloads: PayloadReader) -> list[cmd.Measure]:
+    """Return the commands that measure the messages which `command` would move into a queue with `max_bytes`."""
+    assert isinstance(command, cmd.Move | cmd.Retry | cmd.RetryDead)
+    state = payloads.state
+    target = state.queues.get(command.target if isinstance(command, cmd.Move) else command.queue)
+    if target is None or not state.counts_sizes(target):
+        return []
+    try:
+        if isinstance(command, cmd.Move):
+            parts = oldest_ready(state, job_queue(state, command.queue), command.limit)
+        else:
+            parts = [it[:3] for it in letters_of(state, target, command)]
+    except PenstockError:
+        return []  # The command will be refused for the same reason.
+    found: dict[int, dict[int, None]] = {}
+    for queue, start, stop in parts:
+        for extent, first, end in queue.extents.between(start, stop):
+            if not queue.sizes.is_exact(extent, first, end):
+                found.setdefault(queue.id, {})[extent.first] = None
+    return [with_sizes(cmd.Measure(id, tuple(offsets)), payloads, MOVE_WORK) for id, offsets in found.items()]
+
+
+def with_sizes(command: cmd.Measure, payloads: PayloadReader, work: int = STEP_WORK) -> cmd.Measure:
+    """Add the sizes to a command, and leave out the extents that would take too long. Raises CorruptEntry."""
+    state, sizes = payloads.state, []
+    queue, work_max = state.queues.loaded[command.queue_id], state.work + work
+    for first in command.offsets:
+        sizes.append(_sizes_of(queue, queue.extents.at(first), payloads))
+        if state.work > work_max:
+            break
+    return cmd.Measure(queue.id, command.offsets[: len(sizes)], tuple(sizes))
+
+
+def _sizes_of(queue: Queue, extent: Extent, payloads: PayloadReader) -> tuple[int, ...]:
+    group = queue.groups[""]
+    runs = [*group.ended.gaps(max(extent.first, group.floor), extent.end)]
+    payloads.state.work += extent.count >> 3
+    if not runs or extent.total == 1:
+        return (extent.size if runs else 0,) * extent.count
+    raw, by = payloads(extent.entry_index), extent.start - extent.first
+    bounds = payloads.bounds(extent.entry_index, raw)
+    unfinished = join_payload([Part(raw, first + by, end + by, False, bounds) for first, end in runs])
+    payloads.state.work += len(unfinished) >> 11
+    weights = weights_of(payloads.state, *unpack_payload(unfinished))
+    total = extent.size
+    if len(weights) < extent.total:
+        # A listed value counts only as far as the extent has counted it, because other batches may share it.
+        bodies, headers, listed = map(sum, zip(*weights, strict=True))
+        total = max(bodies + headers, min(total, bodies + headers + listed))
+    sizes = dict(zip((offset for run in runs for offset in range(*run)), shares_of(total, weights), strict=True))
+    return tuple([sizes.get(offset, 0) for offset in range(extent.first, extent.end)])
