@@ -240,7 +240,7 @@ class AsyncClient(
         reading = jobs._in_order(timeout)
         try:
             while not reading.over:
-                for outcome in await self._run(reading.more()):
+                for outcome in await jobs._run(reading.more()):
                     yield outcome.result()
         finally:
             if not reading.all_ended:

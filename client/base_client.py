@@ -19,6 +19,7 @@ from ..peers.units import Duration
 from .code.program import Program, Wishes, delay_of
 from .connection import operations
 from .connection.base_connection import BaseConnection, Consistency
+from .connection.queue_ref import QueueRef
 from .connection.steps import Steps
 from .jobs.call import call
 from .jobs.commands import COMMANDS_QUEUE, command_job
@@ -218,23 +219,25 @@ class BaseClient(Generic[P, C, M, J, A, S, W, U]):
 
     # -- jobs ------------------------------------------------------------------------------------------------------
 
-    def _one_job(self, queue: str, offset: int) -> J:
+    def _one_job(self, queue: str | QueueRef, offset: int) -> J:
         return self.JOB(self._connection, queue, offset)
 
-    def _array(self, queue: str, spans: Iterable[Span], cursor: int = 0) -> A:
+    def _array(self, queue: str | QueueRef, spans: Iterable[Span], cursor: int = 0) -> A:
         return self.ARRAY(self._connection, queue, spans, cursor)
 
     def _jobs(self, queue: str, limit: int | None, after: int | None, wanted: JobFilter) -> Steps[A]:
         if limit is None and after is None:
-            spans, infos = yield from operations.find_all_jobs(queue, wanted)
+            steps = operations.find_all_jobs(queue, wanted)
         else:
-            spans, infos = yield from operations.find_next_jobs(queue, 100 if limit is None else limit, after, wanted)
-        jobs = self._array(queue, spans)
+            steps = operations.find_next_jobs(queue, 100 if limit is None else limit, after, wanted)
+        spans, infos = yield from (ref := QueueRef(queue)).tie(steps)
+        jobs = self._array(ref, spans)
         jobs._infos = {info.offset: info for info in infos}
         return jobs
 
     def _retry_dead(self, queue: str, limit: int | None, fresh: bool) -> Steps[A]:
-        return self._array(queue, (yield from operations.retry_dead(queue, limit, fresh)))
+        ref = QueueRef(queue)
+        return self._array(ref, (yield from ref.tie(operations.retry_dead(queue, limit, fresh))))
 
     # -- submitting ---------------------------------------------------------------------------------------------------
 
@@ -249,7 +252,7 @@ class BaseClient(Generic[P, C, M, J, A, S, W, U]):
             job: J = (yield from self._submit_packed(spec, [body], is_single=True))[0]
             return job
         steps = partial(submit_one, self._submitter(spec.queue), spec, body)
-        job = self.JOB(self._connection, spec.queue, *(yield from self._into_queue(spec, steps)))
+        job = self.JOB(self._connection, *(yield from self._into_queue(spec, steps)))
         job._unpack = spec.unpack
         return job
 
@@ -263,7 +266,7 @@ class BaseClient(Generic[P, C, M, J, A, S, W, U]):
             from .reuse.tasks import submit_reusing  # imported here because few programs need it
 
             steps = partial(submit_reusing, self._stored_results(spec.queue), *jobs, reused.append)
-        array = self._array(spec.queue, *(yield from self._into_queue(spec, steps)))
+        array = self._array(*(yield from self._into_queue(spec, steps)))
         array._unpack, array._reused = spec.unpack, sum(reused)
         return array
 

@@ -1047,7 +1047,7 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
         reading = jobs._in_order(timeout)
         try:
             while not reading.over:
-                for outcome in self._run(reading.more()):
+                for outcome in jobs._run(reading.more()):
                     yield outcome.result()
         finally:
             if not reading.all_ended:

@@ -389,6 +389,19 @@ class ForgetJobs(NamedTuple):
     queue: str
     offset: int
     count: int = 1  # type: ignore[assignment]
+    held: Ranges = ()  # The jobs that unfinished children need, which are only marked. From protocol 6 on.
+
+
+class EndOrphans(NamedTuple):
+    """Cancel these waiting jobs of the batch at `first`, whose arguments are results from the deleted queue `parent`.
+
+    The other jobs of the batch stop waiting for that queue.
+    """
+
+    queue: str
+    first: int
+    jobs: Ranges
+    parent: str
 
 
 class KeepArray(NamedTuple):
@@ -732,6 +745,7 @@ class Restore(NamedTuple):
     total: int  # The number of bodies in the payload.
     plain: bool  # Whether the payload has no headers.
     # The arguments `runs`, `attempts`, `kept` and `acked` of the operation. This is empty before protocol 5.
+    # From protocol 6 on, the queue's incarnation may follow.
     details: tuple[Any, ...] = ()
 
 
@@ -867,10 +881,13 @@ KINDS: dict[int, type[Any]] = {
     106: FreeValue,
     107: RestorePool,
     80: AddRecord,
+    120: EndOrphans,
 }
 CODES: dict[type[Any], int] = {kind: code for code, kind in KINDS.items()}
 # The commands whose last field is not stored if it is empty, so that earlier releases can read them.
 WITH_LATE_FIELD = frozenset(
     CODES[kind]
-    for kind in (Complete, Nack, Reject, Release, Progress, Pull, NotePool, Restore, Create, CreateBound, Configure)
-)
+    for kind in (
+        Complete, Nack, Reject, Release, Progress, Pull, NotePool, Restore, Create, CreateBound, Configure, ForgetJobs,
+    )
+)  # fmt: skip

@@ -84,6 +84,7 @@ SCHEDULE = "penstock-schedule"
 DUE = "penstock-due"
 
 TENANT = "penstock-tenant"  # The broker adds the job's tenant when it delivers the job under a lease.
+PARENT_QUEUES = "penstock-parent-queues"  # Likewise, it adds the property `incarnations`. See `incarnations.py`.
 
 # The broker sets this header on dead jobs that are retried.
 FIRST_JOB = "penstock-first-job"  # The job's original id.

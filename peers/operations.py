@@ -469,7 +469,7 @@ OPERATIONS = {
     # imports from another broker
     "restore": _counted(
         ADMINS,
-        queue=NAME, first=PLACE, end=PLACE,
+        queue=NAME, first=PLACE, end=PLACE, incarnation=Optional(Text(100)),
         messages=_stored(
             first_offset=PLACE, count=SOME, at_ms=MOMENT, submitter=Text(100), user=USER, attempt=NUMBER,
             failures=NUMBER, expires_ms=MOMENT, headers=MAP, properties=MAP,
@@ -603,6 +603,8 @@ OPERATIONS = {
     "passwords_allow": _counted(ADMINS, ACCESS, allowed=FLAG),
 }  # fmt: skip
 ONCE = Text(limits.ONCE_MAX, 1)
+# Every operation accepts the argument `incarnations`. See `incarnations.py`.
+INCARNATIONS_KIND = ListOf(Row(queue=OTHER_NAME, incarnation=Nullable(Text(100))), limits.PARENTS_MAX)
 
 
 def take_once(request: Request) -> str:

@@ -12,6 +12,7 @@ serves as a *mark* that other readers do not notice. It marks converted results,
 from __future__ import annotations
 
 import os
+import re
 import sys
 from collections.abc import Callable
 from datetime import date, datetime, time, timedelta
@@ -58,6 +59,15 @@ class ParentValue(str):
         made = cls(f"<the result{'' if number is None else 's'} of {id or 'no jobs'}>")
         made.id, made.place, made.number, made.is_pickled = str(id), int(place), number and int(number), is_pickled
         return made
+
+    @staticmethod
+    def is_in(body: bytes, queue: str) -> bool:
+        """Return whether a job's body refers to a result from this queue, without decoding the body.
+
+        A packed reference is an extension 80 with a list that starts with the id. A pickle has the whole string.
+        """
+        start = rb"(?s)(?:\x50\x94(?:[\xa0-\xbf]|\xd9.|\xda..|\xdb....)|<the results? of )"
+        return re.search(start + re.escape(queue.encode()) + rb"/\d", body) is not None
 
 
 class _NeedsParts(Exception):

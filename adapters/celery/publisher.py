@@ -89,7 +89,7 @@ class Publisher:
         for sent in unconfirmed:
             try:
                 offset = sent.receipt.wait(timeout_s)
-                sent_by(self._client).add(sent.queue, offset, sent.receipt.log_index, sent.message)
+                sent_by(self._client).add(sent.queue, offset, sent.receipt, sent.message)
             except NotFound:
                 self._send([sent.queue], sent.message, sent.options)
             except Timeout:

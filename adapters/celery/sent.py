@@ -14,8 +14,10 @@ from contextlib import suppress
 from typing import Any, Final, TypeAlias
 
 from ...client import Client
+from ...client.connection.queue_ref import QueueRef
 from ...client.jobs.completions import OutcomeStream
 from ...client.jobs.outcomes import JobOutcome
+from ...client.messages.receipt import Receipt
 from ...peers.errors import NotFound
 
 # The total size of the remembered messages, enough for about ten thousand. The oldest are forgotten first.
@@ -33,17 +35,21 @@ class SentTasks:
         self._client = client
         self._messages: dict[tuple[str, int], Message] = {}  # The sent messages, keyed by queue and offset.
         self._bytes = 0
-        self._streams: dict[str, OutcomeStream] = {}  # For each queue, the reader of the outcomes of its jobs.
+        self._streams: dict[str, tuple[QueueRef, OutcomeStream]] = {}  # The readers of outcomes, by queue.
         self._changing = threading.Lock()
         self._looking = threading.Lock()
         self._looked_s = 0.0
 
-    def add(self, queue: str, offset: int, log_index: int, message: Message) -> None:
-        """Remember a sent task. `log_index` is its position in the broker's log, where its outcome comes later."""
+    def add(self, queue: str, offset: int, receipt: Receipt, message: Message) -> None:
+        """Remember a task that the broker has stored."""
+        ref = QueueRef.of_reply(queue, receipt._batch.answer)
         with self._changing:
             # Drop any old entry with the same offset, left from a queue that was deleted and recreated.
             self._take(queue, offset)
-            self._streams.setdefault(queue, OutcomeStream(queue, log_index))
+            if queue not in self._streams or self._streams[queue][0].incarnation != ref.incarnation:
+                for key in [key for key in self._messages if key[0] == queue] if queue in self._streams else ():
+                    self._take(*key)
+                self._streams[queue] = ref, OutcomeStream(queue, receipt.log_index)
             self._messages[queue, offset] = message
             self._bytes += _size(message)
             while self._bytes > KEPT_BYTES:
@@ -61,10 +67,10 @@ class SentTasks:
                 self._looking.release()
 
     def _read(self) -> Iterator[tuple[Message, JobOutcome]]:
-        for queue, stream in [*self._streams.items()]:
+        for queue, (ref, stream) in [*self._streams.items()]:
             outcomes: list[JobOutcome] = []
             with suppress(NotFound):  # The queue has been deleted.
-                outcomes = self._client._run(stream.read(0))
+                outcomes = self._client._run(ref.tie(stream.read(0)))
             for outcome in outcomes:
                 with self._changing:
                     message = self._take(queue, outcome.offset)

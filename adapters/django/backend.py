@@ -18,11 +18,11 @@ from asgiref.sync import iscoroutinefunction
 from django.apps import apps
 from django.core.exceptions import ImproperlyConfigured
 
-from ...client import default_client
+from ...client import Job, default_client
 from ...client.connection.operations import job_message
 from ...client.jobs.spec import JobSpec, with_context
 from ...client.large.stubs import saved_whole, whole
-from ...client.types.job_ids import parse_id
+from ...client.types.job_ids import Parent, parse_id
 from ...compute.tasks.current_job import current_job, mark_returned, running_call
 from ...compute.tasks.parameters import Parameters, signature_of
 from ...compute.tasks.result_error import unsendable
@@ -114,10 +114,10 @@ class Backend(BaseTaskBackend):
             # deferred job runs.
             if due_s is not None:
                 try:
-                    relay.remember(client, token, job.offset, due_s)
+                    relay.remember(client, token, job, due_s)
                 except NotFound:
                     client.create_table(relay.TABLE, exist_ok=True)
-                    relay.remember(client, token, job.offset, due_s)
+                    relay.remember(client, token, job, due_s)
         result = new_result(task, body, queue, "")
         signals.task_enqueued.send(type(self), task_result=result)
         return result
@@ -125,15 +125,15 @@ class Backend(BaseTaskBackend):
     async def aenqueue(self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
         return await await_in_request(partial(self.enqueue, task, args, kwargs))
 
-    def _job_id(self, result_id: str) -> str:
+    def _job_id(self, result_id: str) -> Parent:
         """Return the id of a result's job, which is a stand-in while the job is in the outbox."""
         _, relay = _modules()
         queue, _, token = result_id.rpartition("-")
         if in_request(lambda: can_query() and any(relay.waiting_row(it, queue, token) for it in relay.databases())):
-            return f"{relay.STAND_IN}{queue}.{token}/0"
-        if (offset := relay.offset_of(default_client(), queue, token)) is None:
+            return Parent(f"{relay.STAND_IN}{queue}.{token}/0", None)
+        if (job := relay.job_of(default_client(), queue, token)) is None:
             raise TaskResultDoesNotExist(f"{result_id} has expired, or its transaction was rolled back")
-        return f"{queue}/{offset}"
+        return Parent(job.id, job._ref.incarnation)
 
     def get_result(self, result_id: str) -> Any:
         _, relay = _modules()
@@ -144,13 +144,12 @@ class Backend(BaseTaskBackend):
                     call = relay.call_of(row)
                     return self._new_result(call.task, call.args, queue, result_id)
             with suppress(NotFound):
-                if (offset := relay.offset_of(default_client(), queue, token)) is not None:
-                    return self._result_of(queue, offset, result_id)
+                if (job := relay.job_of(default_client(), queue, token)) is not None:
+                    return self._result_of(job, result_id)
         raise TaskResultDoesNotExist(result_id)
 
-    def _result_of(self, queue: str, offset: int, result_id: str) -> Any:
-        client = default_client()
-        job = client.job(f"{queue}/{offset}").describe()
+    def _result_of(self, first: Job, result_id: str) -> Any:
+        client, queue, job = default_client(), first.queue, first.describe()
         while job.retried_as is not None:
             job = client.job(job.retried_as).describe()
         if job.status == JobStatus.EXPIRED and not job.reason:  # The result has expired.

@@ -20,7 +20,7 @@ from ...peers.job_status import JobStatus
 from ...peers.units import Duration
 from .event_loop import await_in_request, in_request, is_in_loop
 from .models import OutboxJob
-from .relay import STAND_IN, offset_of
+from .relay import STAND_IN, job_of
 
 LOOK_S: Final = 0.1
 
@@ -89,13 +89,11 @@ class PendingJob(Handle):
         Raise NotFound if neither the outbox nor the broker has the job.
         """
         if self._job is None and not OutboxJob.objects.using(self._alias).filter(token=self._token).exists():
-            client = default_client()
-            if (offset := offset_of(client, self.queue, self._token)) is None:
+            if (job := job_of(default_client(), self.queue, self._token)) is None:
                 raise NotFound(
                     "the job does not exist", "its transaction was rolled back, or is still open in another thread"
                 )
-            self._job = client._one_job(self.queue, offset)
-            self._job._unpack = self._unpack
+            job._unpack, self._job = self._unpack, job
         return self._job
 
 
@@ -141,6 +139,6 @@ class AsyncPendingJob(Handle):
     async def _awaited(self, deadline: Deadline) -> AsyncJob:
         while (found := await await_in_request(partial(self._pending._find_in_time, deadline))) is None:
             await asyncio.sleep(LOOK_S)
-        job = (await defaults.async_client())._one_job(self.queue, found.offset)
+        job = (await defaults.async_client())._one_job(found._ref, found.offset)
         job._unpack = found._unpack
         return job

@@ -12,12 +12,12 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, connections, router
 from django.utils import timezone
 
-from ...client.jobs.spec import JobSpec, ids_of_parents, job_for, with_context
+from ...client.jobs.spec import JobSpec, job_for, with_context
 from ...client.jobs.submit import REPLACE, if_exists_of
 from ...client.jobs.support import OUTBOX
 from ...client.process_client import defaults
 from ...client.types.headers import with_headers
-from ...client.types.job_ids import array_id
+from ...client.types.message_options import parents_of
 from .commits import Commits
 from .event_loop import await_in_request, in_request
 from .handles import AsyncPendingJob, PendingJob
@@ -44,7 +44,7 @@ def store(spec: JobSpec, args: Any, token: str = "") -> PendingJob | None:
 
 def _store(spec: JobSpec, args: Any, token: str) -> PendingJob | None:
     around = _in_transactions()
-    if not around and not (spec.options.get("after") and any(map(is_stand_in, ids_of_parents(spec.options["after"])))):
+    if not around and not any(is_stand_in(it.id) for it in parents_of(spec.options.get("after"))):
         return None
     call, usable = _call_of(spec, args), databases()
     preferred = router.db_for_write(OutboxJob)
@@ -117,5 +117,5 @@ def _call_of(spec: JobSpec, args: Any) -> Call:
         now_s = defaults.test_clocks[-1]() if defaults.test_clocks else time.time()
         given["due"] = properties.get("due_ms", 1000 * now_s + properties.get("delay_ms", 0)) / 1000
     if "after" in properties:
-        given["after"] = [array_id(name, [(first, count)]) for name, first, count in properties["after"]]
+        given["after"] = [[*it] if it.incarnation is not None else it.id for it in parents_of(spec.options["after"])]
     return Call(str(spec.task), args, given)

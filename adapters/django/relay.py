@@ -19,12 +19,14 @@ from django.db import DEFAULT_DB_ALIAS, connections, router
 from django.db import Error as DatabaseError
 from django.utils import timezone
 
-from ...client import Client, default_client
+from ...client import Client, Job, default_client
 from ...client.connection.clock import monotonic
 from ...client.connection.operations import find_jobs
+from ...client.connection.queue_ref import QueueRef
 from ...client.jobs.inputs import replaced
 from ...client.jobs.spec import JobSpec
-from ...client.types.job_ids import parse_id
+from ...client.tables.rows import get_rows
+from ...client.types.job_ids import Parent, parse_id
 from ...peers import values
 from ...peers.access import OUTBOX_TABLE
 from ...peers.errors import AlreadyExists, Conflict, NoQuorum, NotFound, PenstockError, SessionExpired, Timeout
@@ -101,7 +103,7 @@ def relay_after_commit(row: OutboxJob) -> None:
 def relay(row: OutboxJob) -> None:
     """Submit a job unless it has already been submitted, and delete it from the outbox."""
     client, call = default_client(), call_of(row)
-    if any(map(is_stand_in, call.options.get("after") or ())):
+    if call.options.get("after"):
         if (linked := _with_parents(client, call)) is None:
             log.error("%s is dropped, because the transaction of a job that it waits for was rolled back", row)
             OutboxJob.objects.using(row._state.db).filter(token=row.token).delete()
@@ -122,26 +124,27 @@ def relay(row: OutboxJob) -> None:
 
 def _with_parents(client: Client, call: Call) -> Call | None:
     """Replace the stand-ins among a job's parents with ids. Return None if one of these parents will never exist."""
-    ids = {}
-    for stand_in in filter(is_stand_in, call.options["after"]):
+    ids: dict[str, Parent] = {}
+    after = [Parent(it, None) if isinstance(it, str) else Parent(*it) for it in call.options["after"]]
+    for stand_in in filter(is_stand_in, (it.id for it in after)):
         queue, _, token = stand_in.removeprefix(STAND_IN).partition("/")[0].rpartition(".")
         for parent in filter(None, (waiting_row(alias, queue, token) for alias in databases())):
             if call_of(parent).waits:
                 raise Conflict(f"its parent, {parent}, is not committed yet")
             relay(parent)
-        if (offset := offset_of(client, queue, token)) is None:
+        if (job := job_of(client, queue, token)) is None:
             return None
-        ids[stand_in] = f"{queue}/{offset}"
+        ids[stand_in] = job._as_parent()
 
     def renamed(it: ParentValue) -> ParentValue:
-        return ParentValue.of(ids.get(it.id, it.id), it.place, it.number, it.is_pickled)
+        return ParentValue.of(ids.get(it.id, it).id, it.place, it.number, it.is_pickled)
 
-    after = [ids.get(id, id) for id in call.options["after"]]
+    after = [ids.get(it.id, it) for it in after]
     return call._replace(args=replaced(call.args, ParentValue, renamed), options={**call.options, "after": after})
 
 
-def _submit(client: Client, row: OutboxJob, call: Call) -> int | str:
-    """Submit the job at most once and return its offset, or its id if the broker no longer knows the offset."""
+def _submit(client: Client, row: OutboxJob, call: Call) -> Job | str:
+    """Submit the job at most once and return it, or its deduplication id if the broker no longer knows the offset."""
     options = {name: value for name, value in call.options.items() if name not in ("create", "if_exists", "once")}
     id = options["id"] = options.get("id") or row.token
     task: Any = JobSpec(row.queue, call.task, {}, has_context=True)  # The hooks ran when the job was enqueued.
@@ -150,7 +153,7 @@ def _submit(client: Client, row: OutboxJob, call: Call) -> int | str:
             with client.transaction() as transaction:
                 transaction.put(TABLE, row.token, id, version=0)
                 transaction.send(row.queue, call.args, task=task, **options)
-            return parse_id(transaction.sent[0])[1]
+            return client.job(transaction.sent[0])
         except Conflict:
             pass
         except AlreadyExists as error:
@@ -166,29 +169,35 @@ def _submit(client: Client, row: OutboxJob, call: Call) -> int | str:
     elif client.table(TABLE).get(row.token) is None:
         job = client.submit(row.queue, call.args, task=task, **{"once": row.token, **call.options})
         client.table(TABLE).put(row.token, job.offset)
-    offset = offset_of(client, row.queue, row.token)
-    return id if offset is None else offset
+    return job_of(client, row.queue, row.token) or id
 
 
-def remember(client: Client, token: str, found: int | str, due_s: float | None) -> None:
+def remember(client: Client, token: str, found: Job | str, due_s: float | None) -> None:
     """Record in the broker which job (by offset or id) was submitted for an outbox token.
 
-    The record is kept until KEPT_S after the job is due.
+    The record is kept until KEPT_S after the job is due. The incarnation of the job's queue has a row of its own,
+    which earlier releases ignore.
     """
-    client.table(TABLE).put(token, found, ttl=KEPT_S + max(0.0, (due_s or 0.0) - time.time()))
+    ttl = KEPT_S + max(0.0, (due_s or 0.0) - time.time())
+    with client.transaction() as transaction:
+        transaction.put(TABLE, token, found if isinstance(found, str) else found.offset, ttl=ttl)
+        if not isinstance(found, str):
+            if found._ref.incarnation is None:
+                client._run(found._ref.ask())
+            transaction.put(TABLE, f"{token}/queue", found._ref.incarnation, ttl=ttl)
 
 
-def offset_of(client: Client, queue: str, token: str) -> int | None:
-    """Return the offset of the job with this token, or None if the broker does not know it."""
-    found: int | str = token
+def job_of(client: Client, queue: str, token: str) -> Job | None:
+    """Return the job with this token, or None if the broker does not know it."""
+    found: int | str | None = token
+    ref = QueueRef(queue)
     with suppress(NotFound):
-        if (row := client.table(TABLE).get(token)) is not None:
-            found = row.value
-    if isinstance(found, int):
-        return found
-    with suppress(NotFound):
-        return client._run(find_jobs(queue, [found]))[0]
-    return None
+        row, of_queue = client._run(get_rows(client._connection, TABLE, [token, f"{token}/queue"]))
+        found, ref.incarnation = token if row is None else row.value, of_queue and of_queue.value
+    if isinstance(found, str):
+        with suppress(NotFound):
+            found = client._run(ref.tie(find_jobs(queue, [found])))[0]
+    return client._one_job(ref, found) if isinstance(found, int) else None
 
 
 def databases() -> list[str]:

@@ -12,7 +12,7 @@ from django.conf import settings
 
 from ...client import JobDetails, default_client
 from ...client.jobs.inputs import Handle, Source
-from ...client.types.job_ids import parse_array_id
+from ...client.types.job_ids import Parent, parse_array_id
 from ...peers.job_status import IN_HAND, UNFINISHED, JobStatus
 from .framework import base
 
@@ -27,14 +27,18 @@ class TaskResult(base.TaskResult, Handle):
 
     @property
     def job_id(self) -> str:
+        return self._as_parent().id
+
+    def _as_parent(self) -> Parent:
         # A job that does not come from `enqueue` has its own id as the id of its result.
-        return str(self.id if "/" in self.id else self.task.get_backend()._job_id(self.id))
+        return Parent(self.id, None) if "/" in self.id else Parent(*self.task.get_backend()._job_id(self.id))
 
     def _source(self) -> Source:
         from .relay import is_stand_in  # Django creates the backend before it has loaded the models.
 
-        id = self.job_id
-        return Source(None if is_stand_in(id) else default_client()._connection, *parse_array_id(id))
+        id, incarnation = self._as_parent()
+        connection = None if is_stand_in(id) else default_client()._connection
+        return Source(connection, *parse_array_id(id))._replace(incarnation=incarnation)
 
 
 def body_of(task: Any, id: str, args: Sequence[Any], kwargs: Mapping[str, Any], now_s: float) -> dict[str, Any]:

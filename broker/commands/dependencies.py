@@ -18,12 +18,14 @@ from ...peers.entry import Entry
 from ...peers.errors import InvalidArgument, NotFound
 from ...peers.job_status import PARENT_FAILED, JobStatus
 from ...peers.queue_options import QUEUE
+from ...peers.version import LONG_LIFE_PROTOCOL
 from ..queues.consumer_group import Group
 from ..queues.dependents import ParentEnd, WaitingBatch, cause_of
-from ..queues.message_ranges import AWAITING_PARENTS, READY, Outcome, PendingRange
+from ..queues.message_ranges import AWAITING_PARENTS, READY, Outcome, PendingRange, parents_in
 from ..queues.queue import Queue
 from ..state.sessions import Body
 from ..state.state import State
+from .cancel import cancel_range
 from .endings import TTL_OVER, end_messages, record_cancelled
 
 # The values of `on_failure`, which decides what happens to a job when one of its parents fails.
@@ -145,5 +147,23 @@ def _waiting_ranges(group: Group, first: int, end: int) -> list[PendingRange]:
 def forget_queue(state: State, queue: Queue) -> None:
     """Handle the deletion of a queue: batches that wait for its jobs treat those jobs as failed."""
     cause = state.named(queue) and f"the queue {queue.name} was deleted"
-    state.parent_ends += [ParentEnd(*child, 0, True, cause) for child in queue.dependents.take_all()]
+    is_counted = state.protocol >= LONG_LIFE_PROTOCOL
+    for child, left in queue.dependents.take_all():
+        state.parent_ends.append(ParentEnd(*child, left if is_counted else 0, True, cause))
     queue.waiting_batches.clear()
+    state.children.note_deleted(queue)
+
+
+def end_orphans(state: State, entry: Entry, command: cmd.EndOrphans) -> Body:
+    queue, reason = state.queue(command.queue), f"{PARENT_FAILED}: the queue {command.parent} was deleted"
+    batch, child = queue.waiting_batches.values.get((command.first,)), (queue.id, command.first)
+    # If the queue was deleted before protocol 6, the batch still counts its jobs as unfinished parents.
+    if batch is not None and not state.parent_ends and queue.groups[""].unfinished_between(command.first, batch.end):
+        left = 0
+        for reference, ranges in parents_in(queue.extents.at(command.first).properties).items():
+            awaited = parent.dependents.awaited.values if (parent := state.queues.get(reference[0])) else {}
+            left += sum([it.left * it.times for jobs in ranges if (it := awaited.get((*jobs, *child)))])
+        state.parent_ends.append(ParentEnd(*child, batch.left - left, False))
+    for first, count in command.jobs:
+        cancel_range(state, queue, first, first + count, reason, keeps_messages=True)
+    return {}

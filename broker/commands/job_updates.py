@@ -15,6 +15,7 @@ from ...peers.wire import unpack_payload
 from ..queues import job_records
 from ..queues.message_ranges import SavedValues
 from ..queues.queue import Queue
+from ..queues.ranges import RangeSet
 from ..state.job_status import job_queue
 from ..state.sessions import Answer, Body
 from ..state.state import State
@@ -128,7 +129,8 @@ def call(state: State, entry: Entry, command: cmd.Call) -> Body:
 def forget_jobs(state: State, entry: Entry, command: cmd.ForgetJobs) -> Body:
     """Forget the outcomes and records of the finished jobs in a range.
 
-    If the range is a single job that has not finished, raise InvalidArgument.
+    If the range is a single job that has not finished, raise InvalidArgument. The jobs in `command.held` are only
+    marked, and the primary repeats the command when their children have finished.
     """
     queue, first, end = job_queue(state, command.queue), command.offset, command.offset + command.count
     if not 0 <= first < end <= queue.next:
@@ -141,7 +143,17 @@ def forget_jobs(state: State, entry: Entry, command: cmd.ForgetJobs) -> Body:
     if session is not None:
         session.drop_calls(queue.name, lambda offset: first <= offset < end and has_ended(offset))
     # Jobs that were acked without a result, or are already forgotten, have no outcome.
-    found = list(queue.outcomes.between(first, end))
+    found, held = list(queue.outcomes.between(first, end)), queue.outcomes.held
+    body = {"forgotten": sum([outcome.count for outcome in found])}
+    if command.held or held.total:
+        state.touched_queues.add(queue.id)
+        needed = RangeSet((start, start + count) for start, count in command.held)
+        for jobs in [*held.within(first, end)]:
+            held.cut(*jobs)
+        for jobs in (jobs for it in found for jobs in needed.within(it.first, it.first + it.count)):
+            held.add(*jobs)
+        found = [it.part(*jobs) for it in found for jobs in needed.gaps(it.first, it.first + it.count)]
+        body["held"] = body["forgotten"] - sum([outcome.count for outcome in found])
     if found:
         state.forget_outcomes(queue, found)
-    return {"forgotten": sum([outcome.count for outcome in found])}
+    return body

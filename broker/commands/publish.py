@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 from ...peers import commands as cmd
 from ...peers.entry import Entry
 from ...peers.errors import AlreadyExists, InvalidArgument
+from ...peers.incarnations import INCARNATION, INCARNATIONS
 from ...peers.queue_options import DROP_OLDEST, QUEUE
 from ...peers.reuse import SAVED_VALUES
 from ...peers.version import RESULTS_PROTOCOL
@@ -73,7 +74,14 @@ def append(
     first = add(state, entry, queue, command, bodies, headers, submitter)
     if command.properties is not None and "array" in command.properties:
         keep_sent(state, entry, [command], [first])
-    return {"offset": first, "count": command.count, "index": entry.index}
+    return with_incarnation({"offset": first, "count": command.count, "index": entry.index}, queue)
+
+
+def with_incarnation(body: Body, queue: Queue) -> Body:
+    """Add to a reply that names new jobs which queue they are in. A repeated request gets the same reply."""
+    if queue.incarnation:
+        body[INCARNATION] = queue.incarnation
+    return body
 
 
 def add(
@@ -97,6 +105,10 @@ def add(
     if queue.task_options:
         asked = with_priority(queue, batch.kinds, asked)
     kept = None if asked is None else kept_properties(asked, state) or None
+    if kept is not None and "after" in kept:
+        parents = {name: it for name, _, _ in kept["after"] if (it := state.queue(name).incarnation)}
+        if parents:
+            kept[INCARNATIONS] = tuple(parents.items())
     if asked is not None and SAVED_VALUES in asked:
         headers = take_over(state, queue, asked, state.user_in(entry.session)) or headers
     keys = batch.keys if options.ordered_by else None

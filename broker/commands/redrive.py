@@ -23,6 +23,7 @@ from ..state.state import State
 from .cancel import take_waiting, waiting_ranges
 from .dead_letters import dead_letter_queues
 from .move import hand_over, make_room_for
+from .publish import with_incarnation
 from .topics import topic_of
 
 
@@ -174,7 +175,7 @@ def _submit_again(state: State, queue: Queue, letters: list[DeadLetters], is_fre
     for old, some, new in retried:
         state.emit("job.queued", queue.name, new, some, retry_of=old)
     count = sum(some for _, some, _ in retried)
-    return {"offset": retried[0][2] if retried else None, "count": count, "retried": retried}
+    return with_incarnation({"offset": retried[0][2] if retried else None, "count": count, "retried": retried}, queue)
 
 
 def _clean_up(state: State, letters: list[DeadLetters]) -> None:

@@ -38,7 +38,7 @@ def replace(state: State, entry: Entry, command: cmd.Replace) -> Body:
     if followed is not None:
         asked |= {"after": ((queue.name, followed, 1),), "on_failure": RELEASE}
     offset = publish.add(state, entry, queue, job._replace(properties=asked), publish.Bodies(entry.index, 0, 1))
-    return {"offset": offset, "count": 1, "index": entry.index}
+    return publish.with_incarnation({"offset": offset, "count": 1, "index": entry.index}, queue)
 
 
 def _unfinished_holder(queue: Queue, id: str) -> int | None:

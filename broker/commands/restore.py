@@ -20,6 +20,7 @@ from ...peers.job_needs import JobKind
 from ...peers.job_status import JobStatus
 from ...peers.queue_options import QUEUE
 from ...peers.runs import within
+from ...peers.version import LONG_LIFE_PROTOCOL
 from ...peers.wire import unpack_payload
 from ..queues.consumer_group import Group
 from ..queues.message_ids import KnownId
@@ -79,7 +80,9 @@ def restore(state: State, entry: Entry, command: cmd.Restore) -> Body:
     for stored in messages:
         _check_messages(state, queue, stored)
     _check_groups(queue, command, groups)
-    runs, attempts, kept, acked = command.details or ((),) * 4
+    runs, attempts, kept, acked, *incarnation = command.details or ((),) * 4
+    if not command.first:  # The imported jobs and replies refer to the exported queue.
+        queue.incarnation = incarnation[0] if incarnation else ""
     kept, attempts = dict(kept), {first: rest for first, *rest in attempts}
     for part, start in placed:
         _skip_to(state, queue, part.first)
@@ -139,7 +142,7 @@ def _check_parts(queue: Queue, command: cmd.Restore, parts: list[Part]) -> None:
             f"the next message of {queue.name} gets offset {queue.next}, and not {command.first}",
             "messages were published to it in the meantime: delete it, and restart the import",
         )
-    of_jobs = command.ended, command.records, command.saved, command.ids, command.details
+    of_jobs = command.ended, command.records, command.saved, command.ids, *command.details[:4]
     if queue.kind == QUEUE and command.groups:
         raise InvalidArgument(f"{queue.name} is a queue and has no groups", "leave groups out")
     if queue.kind != QUEUE and any(of_jobs):
@@ -225,6 +228,8 @@ def _add_messages(
     """Add messages. `more` has properties that they only keep, such as parents that they no longer wait for."""
     first, end, asked = part.first, part.first + part.count, part.properties or {}
     kept, expires_ms = more | publish.kept_properties(asked, state), past.expires_ms(part.expires_ms)
+    if state.protocol >= LONG_LIFE_PROTOCOL:
+        kept |= more  # A waiting job may also have parents in a deleted queue.
     if expires_ms != NEVER:
         kept["expires_ms"] = expires_ms
     stamp_ms, headers = past.stamp_ms(part.at_ms), part.headers or None

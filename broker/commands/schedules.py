@@ -200,4 +200,4 @@ def _make_job(state: State, entry: Entry, schedule: Schedule, due_ms: int) -> Bo
     schedule.fired += 1
     schedule.last = Run(due_ms, state.stamp_ms, state.queue(schedule.queue).id, offset)
     state.emit("schedule.fired", schedule.queue, offset, 1, schedule=schedule.name, due_ms=due_ms)
-    return {"queue": schedule.queue, "offset": offset}
+    return publish.with_incarnation({"queue": schedule.queue, "offset": offset}, state.queue(schedule.queue))

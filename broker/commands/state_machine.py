@@ -139,6 +139,7 @@ HANDLERS: dict[type[Any], Handler] = {
     cmd.EndLeases: sessions.end_leases,
     cmd.ExpireMessages: endings.expire_messages,
     cmd.ResolveDependencies: dependencies.resolve,
+    cmd.EndOrphans: dependencies.end_orphans,
     cmd.ForgetOutcomes: admin.forget_outcomes,
     cmd.ForgetArrays: job_arrays.forget_arrays,
     cmd.ForgetIds: publish.forget_ids,

@@ -22,12 +22,14 @@ from typing import Any
 from ...peers import commands as cmd
 from ...peers.access import ANYONE, EVERYTHING, SEE, Rule
 from ...peers.errors import InternalError, InvalidArgument, LimitReached
+from ...peers.incarnations import INCARNATION
 from ...peers.queue_options import QUEUE
 from ..queues.kind_index import Wanted
 from ..requests import reads
 from ..requests.job_explain import Consumers
 from ..requests.permissions import may_read_texts
-from ..requests.proposals import Bounds
+from ..requests.proposals import Args, Bounds
+from ..requests.references import NOTHING, check_incarnation
 from ..state.access import Caller
 from ..state.events import (
     CLIENTS,
@@ -231,15 +233,18 @@ class BlockingRequests:
 
     # -- reads that wait ----------------------------------------------------------------------------------------------
 
-    def read(self, route: bytes, session: Session, sequence: int, op: str, args: dict[str, Any]) -> None:
+    def read(self, route: bytes, session: Session, sequence: int, op: str, args: dict[str, Any], asked: Args) -> None:
+        """Answer a read, or let it wait. `asked` has further fields for the reply."""
         self.waiting.remove(session.id, sequence)
         if op == "read":
             args = reads.with_first_offset(self.context.state, args)
-        keys = reads.wait_keys(op, args)
+        keys, args["asked"] = reads.wait_keys(op, args), asked
         waiter = Waiter(
             keys, op, route, session.id, sequence, args, self.context.now_ms + args["wait_ms"], session.user
         )
         if not self._try_read(waiter):
+            if op != "rows_changes":  # The queue may be deleted and created again within one turn.
+                args[INCARNATION] = self.context.state.queue(keys[0][0]).incarnation
             self._wait_or_answer(waiter)
 
     def call(self, route: bytes, session: Session, sequence: int, args: dict[str, Any]) -> None:
@@ -247,6 +252,8 @@ class BlockingRequests:
         self.waiting.remove(session.id, sequence)
         answer, queue, _ = session.calls[sequence]
         wanted = {"queue": queue, "offset": answer.body["offset"], "inline_max": args.get("inline_max")}
+        wanted[INCARNATION] = answer.body.get(INCARNATION, "")
+        wanted["asked"] = {INCARNATION: wanted[INCARNATION]} if wanted[INCARNATION] else NOTHING
         deadline_ms = self.context.now_ms + args["wait_ms"]
         waiter = Waiter(((queue,),), "call", route, session.id, sequence, wanted, deadline_ms, session.user)
         if self._try_answer(waiter):
@@ -261,10 +268,12 @@ class BlockingRequests:
     def _try_read(self, waiter: Waiter) -> bool:
         context = self.context
         caller = self._caller_of(waiter.route, ANYONE)
+        if INCARNATION in waiter.args:
+            check_incarnation(context.state, waiter.op, waiter.keys[0][0], waiter.args[INCARNATION])
         found = reads.WAITING_READS[waiter.op](context.state, waiter.args, context.now_ms, context.payload, caller)
         if found is None:
             return False
-        context.reply(waiter.route, waiter.sequence, found.body, found.payload)
+        context.reply(waiter.route, waiter.sequence, found.body | waiter.args["asked"], found.payload)
         return True
 
     # -- events -------------------------------------------------------------------------------------------------------
@@ -485,7 +494,9 @@ class BlockingRequests:
         elif waiter.op == "watch":
             body = {"events": [], "next": cursor(waiter.args["after"]), "dropped": False}
         else:
-            body = reads.empty_answer(waiter.op, waiter.args, context.state, context.now_ms)
+            if INCARNATION in waiter.args:
+                check_incarnation(context.state, waiter.op, waiter.keys[0][0], waiter.args[INCARNATION])
+            body = reads.empty_answer(waiter.op, waiter.args, context.state, context.now_ms) | waiter.args["asked"]
         context.reply(waiter.route, waiter.sequence, body)
 
 

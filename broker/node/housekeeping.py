@@ -29,6 +29,7 @@ from ..state.parents import Parents
 from ..state.schedules import NEVER_MS
 from ..state.state import GROUP_TIMER, RATE_TIMER, State, Timer
 from ..tables.table import EXPIRED_MAX as EXPIRED_ROWS_MAX
+from . import child_care
 from .rate_history import RateHistory
 from .size_scan import SizeScan
 from .value_scan import ValueScan
@@ -124,6 +125,9 @@ class Housekeeping:
     def next_due_ms(self) -> int:
         """Return the time at which `due` will next have something to propose."""
         if self.state.unswept or self.state.unswept_tables or self.state.parent_ends or self.state.values.to_check:
+            return self.resume_ms
+        # A new primary must sleep until its first commit, after which `due` is called and starts the rates.
+        if child_care.has_work(self.state) and self.rates.since_ms is not None:
             return self.resume_ms
         due_ms = 0 if self.state.unmeasured else self.next_timer_ms()
         for other_ms in (self._sessions_ms, self._scan.due_ms, self._sizes.due_ms):
@@ -401,7 +405,7 @@ class RetentionScan:
     def due(self, now_ms: int) -> Iterator[Command]:
         """Check the next few queues, and yield the commands that delete their expired data."""
         if not self._left:
-            if not self._parents.look(now_ms):
+            if not (self.state.children.look() and self._parents.look(now_ms)):
                 self.due_ms = now_ms + PARENTS_STEP_MS
                 return
             self._start_ms = now_ms
@@ -530,7 +534,9 @@ class RetentionScan:
         """Yield the ranges of jobs in `outcome` that neither a dependent job nor a dead letter still needs."""
         first, end = outcome.first, outcome.first + outcome.count
         parents = self._parents.ranges.get(queue.name)
-        free = [(first, end)] if parents is None else parents.gaps(first, end)
+        free = self.state.children.needed(queue, first, end).gaps(first, end)
+        if parents is not None:
+            free = (part for jobs in free for part in parents.gaps(*jobs))
         if outcome.status != JobStatus.DEAD or outcome.dead_offset < 0:
             yield from free
             return

@@ -181,7 +181,7 @@ class Leasing:
 
     def _deliver(self, route: bytes, sequence: int, lease: Lease, pieces: list[Piece], inline_max: int | None) -> None:
         context = self.context
-        ranges, payload = delivery(pieces, context.payload, inline_max, with_tenants=True)
+        ranges, payload = delivery(pieces, context.payload, inline_max, is_leased=True)
         context.counters.delivered += sum([some[1] for some in ranges])
         ends_ms = context.state.clock.at(lease.ends_ms)
         queue = context.state.queues.of(lease).name

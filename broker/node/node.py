@@ -43,7 +43,7 @@ from ..requests.schedule_runner import ScheduleRunner
 from ..state.access import AccessTable
 from ..state.events import EventBuffer
 from ..state.job_figures import JobFigures
-from . import checkpoint
+from . import checkpoint, child_care
 from .about_node import AboutNode
 from .applier import Applier
 from .blocking_requests import BlockingRequests
@@ -379,6 +379,8 @@ class Node:
         if self.raft.peers and (promotion := self._promotion(now_ms)) is not None:
             context.propose(0, 0, promotion)
         due = self.housekeeping.due(context.now_ms, context.limits.session_timeout_ms, context.disk.spare_bytes)
+        if child_care.has_work(context.state):
+            due = chain(child_care.due(context.state, context.payload), due)
         # The pools of a private broker end with it, and this run may be too short for their timeout.
         for command in chain(self.housekeeping.earlier_pools(), due) if self.around.files else due:
             if self.housekeeping.is_failed(command, context.now_ms):

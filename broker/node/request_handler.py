@@ -23,6 +23,7 @@ from ...peers import commands as cmd
 from ...peers import wire
 from ...peers.access import ANYONE, HOLDER, NODE
 from ...peers.errors import InternalError, NoQuorum, PermissionDenied, ProtocolError, shown
+from ...peers.incarnations import INCARNATIONS, TASK_CLIENT
 from ...peers.large_values import NEEDLE
 from ...peers.limits import OWNER_MAX
 from ...peers.operations import OPERATIONS, Operation, take_once
@@ -34,10 +35,12 @@ from ..requests.kept_messages import with_arguments
 from ..requests.overview import Overview
 from ..requests.payload_reader import PayloadReader, ReadResult
 from ..requests.permissions import only_of
-from ..requests.proposals import DIRECT, PROPOSALS, Args, Bounds, MakeProposal, Proposal
+from ..requests.proposals import BULK_WORK, DIRECT, PROPOSALS, Args, Bounds, MakeProposal, Proposal
+from ..requests.references import NOTHING, PARENT_READS, check_read_of_task, take_incarnations
 from ..requests.reruns import rerun
 from ..requests.schedule_runner import ScheduleRunner
 from ..state.access import AccessTable, Caller
+from ..state.once import known_answer
 from ..state.sessions import Answer, Session
 from ..state.state import State
 from .about_node import OF_THIS_NODE, AboutNode
@@ -49,7 +52,6 @@ from .limit_checks import CREATION_CHECKS
 from .pool_reports import PoolReports, default_tasks
 from .turn_context import LARGE_BYTES, READERS, SHARE_MAX, Frames, TurnContext
 
-BULK_WORK = 16  # The estimated cost of each message in a bulk operation such as a move, in the units of `State.work`.
 # The base charge for a change to users, roles or keys, in the units of `State.work`. Scanning the keys, users and
 # connections costs extra. Every user may change keys without having any right, so the charge is high enough to allow
 # each user only two changes per loop iteration.
@@ -166,6 +168,7 @@ class RequestHandler:
             known = None if sequence == session.last + 1 else session.recall(sequence, request_crc)
             answer = known or self._counted(route, session, request, operation, request_crc, caller)
             if op == "call" and answer.status == "ok" and session.has_job(sequence):
+                request.args.pop(INCARNATIONS, None)
                 self.blocking.call(route, session, sequence, operation.check(request.args))
             else:
                 self.context.answer(route, sequence, answer)
@@ -239,6 +242,11 @@ class RequestHandler:
         try:
             if "once" in request.args:
                 once = take_once(request)
+            if INCARNATIONS in request.args:
+                if once and known_answer(context.state, session.user, once, context.now_ms) is not None:
+                    del request.args[INCARNATIONS]  # The request will be skipped, so it reaches no job.
+                else:
+                    take_incarnations(context.state, request, caller)
             if operation.effect.access:
                 context.state.work += self._access_work()
             args = self._checked(route, request, operation, caller)
@@ -343,7 +351,11 @@ class RequestHandler:
         operation = OPERATIONS.get(op)
         if operation is None:
             raise ProtocolError(f"unknown op {shown(op)}", f"ops are {', '.join(OPERATIONS)}")
+        is_tied = INCARNATIONS in request.args
+        asked = take_incarnations(context.state, request, caller) if is_tied else NOTHING
         args = self._checked(route, request, operation, caller)
+        if op in PARENT_READS and (asked or not is_tied) and session.client == TASK_CLIENT:
+            check_read_of_task(context.state, args)
         if op == "audit":
             # Write the pending counts of refused requests to the audit log first, so that the reply includes them.
             self.recorder.write_sums()
@@ -354,9 +366,9 @@ class RequestHandler:
             context.reply(route, sequence, {})
         elif op in self._reads:
             found = self._reads[op](context.state, args, context.now_ms, context.payload, caller)
-            context.reply(route, sequence, found.body, found.payload)
+            context.reply(route, sequence, {**found.body, **asked} if asked else found.body, found.payload)
         elif op in reads.WAITING_READS:
-            self.blocking.read(route, session, sequence, op, args)
+            self.blocking.read(route, session, sequence, op, args, asked)
         elif op == "job_explain":
             consumers = self.blocking.consumers(args["queue"], self.pools.serving(args["queue"], context.now_ms))
             consumers = consumers._replace(
@@ -365,7 +377,7 @@ class RequestHandler:
                 refused=context.refused_results,
             )
             reasons = job_explain.explain(context.state, args["queue"], args["offset"], context.now_ms, consumers)
-            body: dict[str, Any] = {"reasons": reasons}
+            body: dict[str, Any] = {"reasons": reasons, **asked}
             if "jobs" in args:
                 body["untaken"] = job_explain.first_untaken(context.state, args["queue"], args["jobs"], consumers)
             context.reply(route, sequence, body)
@@ -501,6 +513,8 @@ class RequestHandler:
             raise NoQuorum(
                 "this node has not heard from a primary for minutes: rights may have changed", "ask another node"
             )
+        if INCARNATIONS in request.args:
+            fresh |= take_incarnations(context.state, request, caller)
         if op == "hello":
             context.reply(route, sequence, self.connections.welcome(None) | fresh)
         elif op in self._reads:

@@ -22,6 +22,7 @@ from ...peers.access import ROLES
 from ...peers.entry import CorruptEntry
 from ...peers.errors import NotFound
 from ...peers.headers import RESERVED, SET_BY_CLIENTS
+from ...peers.incarnations import INCARNATIONS
 from ...peers.large_values import PART_BYTES
 from ...peers.limits import MOMENT_MAX_MS, RANGES_MAX
 from ...peers.notices import NOTICES, OUTBOX, TRIED, WATCHES
@@ -52,10 +53,10 @@ from ..tables.table import ONCE
 from .backup import back_up
 
 Record: TypeAlias = dict[str, Any]
-FORMAT: Final = 3
+FORMAT: Final = 4
 CACHE_BYTES: Final = 32 << 20
 # Stored message properties that are left out of the exported `options`, because the export has them in another form.
-NOT_ASKED: Final = ("ids", "expires_ms", "after", "on_failure", SAVED_VALUES)
+NOT_ASKED: Final = ("ids", "expires_ms", "after", "on_failure", SAVED_VALUES, INCARNATIONS)
 
 
 def read_all(data: Path, map_size_bytes: int) -> Iterator[Record]:
@@ -129,7 +130,11 @@ class Reader:
                 "name": queue.name,
                 "options": _non_default_options(queue.options, queue.kind) | recorded,
             } | _non_empty(
-                paused=queue.paused, arrays=self._arrays(queue), explicit=queue.set_options.get("max_failures")
+                paused=queue.paused,
+                arrays=self._arrays(queue),
+                explicit=queue.set_options.get("max_failures"),
+                incarnation=queue.incarnation,
+                forgotten=queue.outcomes.held.counted(),
             )
         for name, table in self._tables():
             yield {"create": TABLE, "name": name, "options": _non_default_options(table.options, TABLE)}
@@ -289,14 +294,22 @@ class Reader:
 
         `batches` holds the first offsets of the batches that wait for parent jobs.
         """
-        due_ms, wait = item.due_ms, {}
+        due_ms = item.due_ms
         for extent, first, end in queue.extents.between(item.first, item.end):
+            after, gone = (
+                (extent.properties or {}).get("after", ()),
+                self.state.queues.deleted_parents(extent.properties),
+            )
+            wait = _non_empty(incarnations=(extent.properties or {}).get(INCARNATIONS))
             if item.due_ms == AWAITING_PARENTS:
                 batch = queue.waiting_batches.values[(batches[bisect_right(batches, first) - 1],)]
                 due_ms = batch.due_ms
-                wait = {"after": self._known((extent.properties or {})["after"]), "on_failure": batch.on_failure}
-            else:  # The job still needs the results of its parents.
-                wait = _non_empty(parents=self._known((extent.properties or {}).get("after", [])))
+                wait |= {
+                    "after": self._known([it for it in after if it[0] not in gone]),
+                    "on_failure": batch.on_failure,
+                }
+            if item.due_ms != AWAITING_PARENTS or gone:  # The job has parents for which it does not wait.
+                wait |= _non_empty(parents=after)
             state = _non_empty(attempt=item.attempt, failures=item.failures, due_ms=self._due_ms(due_ms)) | wait
             for record in self._messages(queue, extent, first, end):
                 yield record | state
@@ -304,7 +317,7 @@ class Reader:
     def _known(self, parents: list[tuple[str, int, int]]) -> list[tuple[str, int, int]]:
         """Return the parent jobs in `parents` that still exist, as (queue, first offset, count).
 
-        A parent no longer exists if its queue has been deleted.
+        A queue that was created again before protocol 6 may lack some of them.
         """
         ends = {name: queue.next for name, _, _ in parents if (queue := self.state.queues.get(name)) is not None}
         return [

@@ -7,16 +7,16 @@ children's queue has a `WaitingBatch` for each batch, which counts its unfinishe
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 from typing import NamedTuple
 
 from ...peers.job_status import JobStatus
 from ..rows.cells import AWAITED, Key, PersistentMap
 from ..rows.row_store import RowStore
+from .range_index import Range, RangeIndex
 
-Range = tuple[int, int]  # A half-open range of offsets: (first, end).
 Child = tuple[int, int]  # A batch of jobs that waits for other jobs, identified by (queue id, first offset).
-BUCKET_BITS = 10  # The smallest bucket in the index of awaited job ranges covers 2**10 offsets.
 
 
 class WaitingBatch(NamedTuple):
@@ -70,7 +70,7 @@ class Dependents:
     batches, and a batch is notified only when the whole range has finished or one of its jobs fails.
     """
 
-    __slots__ = ("_buckets", "_by_offset", "_children", "_left", "awaited")
+    __slots__ = ("_by_offset", "_children", "_left", "_ranges", "awaited")
 
     def __init__(self, store: RowStore, queue_id: int) -> None:
         # Which batch waits for which jobs, keyed by (first parent offset, end offset, batch's queue id, batch's first
@@ -83,9 +83,7 @@ class Dependents:
         # The `awaited` keys of the batches that wait for a range of several jobs, by that range.
         self._children: dict[Range, set[Key]] = {}
         self._left: dict[Range, int] = {}  # The number of unfinished jobs in each awaited range of several jobs.
-        # An index of the awaited ranges of several jobs, keyed by bucket size in bits and then by offset >> bits. A
-        # range is never longer than its bucket size, so it touches at most two buckets.
-        self._buckets: dict[int, dict[int, set[Range]]] = {}
+        self._ranges = RangeIndex()  # The awaited ranges of several jobs.
 
     def __bool__(self) -> bool:
         return bool(self.awaited.values)
@@ -105,9 +103,7 @@ class Dependents:
             return
         if found not in self._children:
             self._children[found], self._left[found] = set(), left(first, end)
-            bits = _bits(first, end)
-            for number in _numbers(first, end, bits):
-                self._buckets.setdefault(bits, {}).setdefault(number, set()).add(found)
+            self._ranges.add(found)
         self._children[found].add(key)
 
     def ended(self, first: int, end: int, status: str, queue: str = "") -> list[ParentEnd]:
@@ -117,19 +113,20 @@ class Dependents:
         ones = self._by_offset
         for offset in range(first, end) if end - first < len(ones) else [it for it in ones if first <= it < end]:
             ends += [(key, self._notice_for(key, 0, failed)) for key in ones.pop(offset, ())]
-        for found in self._overlapping(first, end):
+        for found in self._ranges.overlapping(first, end):
             left = self._left[found] = self._left[found] - (min(found[1], end) - max(found[0], first))
             if failed or not left:
                 ends += [(key, self._notice_for(key, left, failed)) for key in self._children[found]]
             if not left:
-                self._forget(found)
+                del self._children[found], self._left[found]
+                self._ranges.remove(found)
         if failed and queue:
             ends = [(key, it._replace(cause=cause_of(queue, max(first, key[0]), status))) for key, it in ends]
         return [parent_end for _, parent_end in sorted(ends)]
 
     def waiting_for(self, offset: int) -> list[Child]:
         """Return the batches that wait for the unfinished job at `offset`. Some may have been cancelled since."""
-        keys = [key for found in self._overlapping(offset, offset + 1) for key in self._children[found]]
+        keys = [key for found in self._ranges.overlapping(offset, offset + 1) for key in self._children[found]]
         return sorted({(key[2], key[3]) for key in (*keys, *self._by_offset.get(offset, ()))})
 
     def _notice_for(self, key: Key, left: int, failed: bool) -> ParentEnd:
@@ -144,32 +141,17 @@ class Dependents:
             self.awaited.pop(key)
         return ParentEnd(key[2], key[3], (known.left - left) * known.times, failed)
 
-    def _overlapping(self, first: int, end: int) -> set[Range]:
-        found = set[Range]()
-        for bits, buckets in self._buckets.items():
-            numbers = _numbers(first, end, bits)
-            some = numbers if len(numbers) < len(buckets) else [it for it in buckets if it in numbers]
-            found.update(each for it in some for each in buckets.get(it, ()) if each[0] < end and first < each[1])
-        return found
-
-    def _forget(self, found: Range) -> None:
-        del self._children[found], self._left[found]
-        bits = _bits(*found)
-        buckets = self._buckets[bits]
-        for number in _numbers(*found, bits):
-            buckets[number].discard(found)
-            if not buckets[number]:
-                del buckets[number]
-
-    def take_all(self) -> list[Child]:
-        """Remove and return all batches that wait for jobs of this queue. This is called when the queue is deleted."""
-        found = sorted({(key[2], key[3]) for key in self.awaited.values})
+    def take_all(self) -> list[tuple[Child, int]]:
+        """Remove all waiting batches, and return them with the number of this queue's jobs that they wait for."""
+        found = Counter[Child]()
+        for key, known in self.awaited.values.items():
+            found[key[2], key[3]] += known.left * known.times
         self.awaited.clear()
         self._by_offset.clear()
         self._children.clear()
         self._left.clear()
-        self._buckets.clear()
-        return found
+        self._ranges = RangeIndex()
+        return sorted(found.items())
 
     def restore(self, left: Callable[[int, int], int]) -> None:
         """Load the waiting batches from the last checkpoint.
@@ -179,12 +161,3 @@ class Dependents:
         self.awaited.restore()
         for key in self.awaited.values:
             self._index(key, left)
-
-
-def _bits(first: int, end: int) -> int:
-    """Return log2 of the size of the index buckets in which the awaited range [first, end) is stored."""
-    return max(BUCKET_BITS, (end - first - 1).bit_length())
-
-
-def _numbers(first: int, end: int, bits: int) -> range:
-    return range(first >> bits, (end - 1 >> bits) + 1)

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 from typing import Any, Final, NamedTuple
 
+from ...peers.incarnations import INCARNATIONS
 from ...peers.runs import RunFields
 
 
@@ -96,6 +97,16 @@ def shared_properties(extent: Extent, keeps_parents: bool = False) -> dict[str, 
     """
     lost = ("expires_ms", "ids") if keeps_parents else ("expires_ms", "ids", "after")
     return {name: value for name, value in (extent.properties or {}).items() if name not in lost} or None
+
+
+def parents_in(properties: dict[str, Any] | None) -> dict[tuple[str, str], list[tuple[int, int]]]:
+    """Return the parents of a batch as (first, end) ranges, by the name and the incarnation of their queue."""
+    found: dict[tuple[str, str], list[tuple[int, int]]] = {}
+    if properties is not None and "after" in properties:
+        incarnations = dict(properties.get(INCARNATIONS, ()))
+        for name, first, count in properties["after"]:
+            found.setdefault((name, incarnations.get(name, "")), []).append((first, first + count))
+    return found
 
 
 class Outcome(NamedTuple):

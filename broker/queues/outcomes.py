@@ -105,7 +105,7 @@ class Outcomes:
     The outcomes of jobs that finished in log entries up to index `floor` have been forgotten.
     """
 
-    __slots__ = ("_places", "_steps", "acked", "counts", "floor", "forgotten")
+    __slots__ = ("_places", "_steps", "acked", "counts", "floor", "forgotten", "held")
 
     def __init__(self, queue_id: int, store: RowStore) -> None:
         self.floor = 0
@@ -113,6 +113,7 @@ class Outcomes:
         self.forgotten: dict[int, RangeSet] = {}
         self.counts = OutcomeCounts()
         self.acked = RangeSet()  # Jobs that were acked. They are done but have no stored outcome.
+        self.held = RangeSet()  # Jobs that a user has forgotten, but whose outcomes stay for their unfinished children.
         # The outcomes of the jobs that each log entry finished, keyed by log index.
         self._steps = Rows(store, STEPS, queue_id)
         self._places = Ranges(store, PLACES, queue_id)

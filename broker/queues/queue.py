@@ -95,6 +95,7 @@ class Queue:
     ) -> None:
         self.store = store
         self.id = id
+        self.incarnation = ""  # See `peers/incarnations.py`.
         self.name = name
         self.kind = kind
         self.options = options

@@ -73,6 +73,8 @@ class QueueRow(NamedTuple):
     arrays: Sequence[Any] = ()  # The counts of job arrays. They are stored from disk format 10 on, if there are any.
     set_options: Sequence[tuple[str, bool]] = ()  # They are stored from disk format 11 on.
     sizes: Sequence[Any] = ()  # The fields of `MessageSizes`, from disk format 11 on.
+    incarnation: str = ""  # From disk format 11 on.
+    held: tuple[tuple[int, int], ...] = ()  # The ranges of `Outcomes.held`. From disk format 11 on.
 
     def is_quiet(self) -> bool:
         """Return whether the queue has no leases and no data waiting to be deleted or measured."""
@@ -82,7 +84,7 @@ class QueueRow(NamedTuple):
             return False
         groups = [GroupRow(*fields) for fields in self.groups]
         first_needed = groups[0].floor if self.kind == QUEUE else self.trimmed
-        has_rests = self.deleted or self.dropped < first_needed or self.job_records[1]
+        has_rests = self.deleted or self.dropped < first_needed or self.job_records[1] or self.held
         return not has_rests and not any(group.leases for group in groups)
 
 
@@ -102,6 +104,7 @@ def row_of(queue: Queue, leases: list[Lease]) -> tuple[Any, ...]:
         queue.message_ids.count, queue.rate_limiter.next_us,
         [_group_row(group, of_group.get(group.name, [])) for group in queue.groups.values()], queue.user,
         [*queue.task_options.items()], queue.arrays.pack(), sorted(queue.set_options.items()), queue.sizes.pack(),
+        queue.incarnation, tuple(queue.outcomes.held),
     )  # fmt: skip
     # Omit unused trailing fields, so that earlier releases can read the row.
     end = len(row)
@@ -153,6 +156,7 @@ def queue_of(row: QueueRow, store: RowStore, clock: WallClock) -> Queue:
     queue.rate_limiter.next_us = row.rate_us
     queue.outcomes.restore(row.outcomes)
     queue.sizes.restore(row.sizes)
+    queue.incarnation, queue.outcomes.held = row.incarnation, RangeSet(row.held)
     queue.arrays.restore(row.arrays)
     queue.job_records.restore(row.job_records)
     queue.message_ids.count = row.message_ids

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from itertools import islice
-from typing import final
+from typing import Any, final
 
+from ...peers.incarnations import INCARNATIONS
 from ...peers.job_status import JobStatus
 from ...peers.queue_options import TOPIC, Options
 from ..earlier_rows import has_counts
@@ -98,6 +99,17 @@ class Queues(Mapping[str, Queue]):
     def with_id(self, queue_id: int) -> Queue | None:
         """Return the queue with this id, which may be a deleted queue, or None."""
         return self._load(self.idle[queue_id]) if queue_id in self.idle else self.loaded.get(queue_id)
+
+    def find(self, name: str, incarnation: str) -> Queue | None:
+        """Return the queue that a reference means, or None if that queue was deleted."""
+        queue = self.get(name)
+        return queue if queue is not None and queue.incarnation == incarnation else None
+
+    def deleted_parents(self, properties: Mapping[str, Any] | None, after: Any = None) -> list[str]:
+        """Return the deleted queues among those of a job's parents. A finished job has `after` only in its headers."""
+        incarnations = dict((properties := properties or {}).get(INCARNATIONS, ()))
+        names = {name: None for name, _, _ in after or properties.get("after", ())}
+        return [name for name in names if self.find(name, incarnations.get(name, "")) is None]
 
     def of(self, lease: Lease) -> Queue:
         """Return the queue that a lease's messages belong to."""

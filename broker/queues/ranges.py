@@ -174,6 +174,10 @@ class RangeSet:
         """Return how many offsets of [start, end) are in the set."""
         return end - start - sum(stop - first for first, stop in self.gaps(start, end))
 
+    def counted(self) -> tuple[tuple[int, int], ...]:
+        """Return the ranges as (first, count) pairs, as commands have them."""
+        return tuple([(start, end - start) for start, end in self])
+
     def pack(self) -> tuple[bytes, bytes]:
         """Return the starts and the ends as two byte strings of 8-byte integers. Equal sets give equal bytes."""
         return b"".join(map(array.tobytes, self._starts)), b"".join(map(array.tobytes, self._ends))

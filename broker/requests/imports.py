@@ -12,13 +12,14 @@ from ...peers import commands as cmd
 from ...peers.bundles import DECLARED_CODE
 from ...peers.errors import InvalidArgument, TooLarge, shown
 from ...peers.headers import ARGUMENTS, OPTIONS, SOME_ARGUMENTS
+from ...peers.incarnations import INCARNATION, INCARNATIONS
 from ...peers.job_status import JobStatus
 from ...peers.kinds import Integer, Text
 from ...peers.limits import DIGESTS_MAX, PARENTS_MAX
 from ...peers.message_options import OF_TASKS
-from ...peers.operations import OPERATIONS
+from ...peers.operations import INCARNATIONS_KIND, OPERATIONS
 from ...peers.reuse import SAVED_VALUES
-from ...peers.version import RESULTS_PROTOCOL, TASKS_PROTOCOL
+from ...peers.version import LONG_LIFE_PROTOCOL, RESULTS_PROTOCOL, TASKS_PROTOCOL
 from ...peers.wire import pack_payload
 from ..commands.publish import KEPT
 from ..state.job_status import job_queue
@@ -91,7 +92,7 @@ def _restore(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
         at += count
     if ranges > PARENTS_MAX:
         raise TooLarge(f"there are {ranges} parents and ranges of groups", f"give at most {PARENTS_MAX}")
-    stored = {name: value for name, value in args.items() if name not in DETAILS}
+    stored = {name: value for name, value in args.items() if name not in (*DETAILS, INCARNATION)}
     stored |= {"messages": tuple(messages), "ended": tuple(ended), "details": details}
     command = cmd.Restore(**stored, total=total, plain=headers is None)
     return Proposal(command, raw)
@@ -108,6 +109,9 @@ def _restore_answers(args: Args, payload: bytes | None, bounds: Bounds) -> Propo
 def _details(args: Args, state: State) -> tuple[Any, ...]:
     """Check and return the field `details` of a `Restore` command."""
     runs, attempts, kept, acked = details = tuple([args.get(name, ()) for name in DETAILS])
+    if INCARNATION in args:
+        check_protocol(state, "can restore references to queues", LONG_LIFE_PROTOCOL)
+        details += (args[INCARNATION],)
     if not any(details):
         return ()
     check_protocol(state, "can restore the arguments and records of finished jobs", RESULTS_PROTOCOL)
@@ -124,9 +128,11 @@ def _details(args: Args, state: State) -> tuple[Any, ...]:
 
 def _check_kept(queue: str, properties: Mapping[str, Any]) -> None:
     """Check the properties that a job keeps for its next run."""
-    if unknown := properties.keys() - {*KEPT, SAVED_VALUES, "after", "on_failure"}:
+    if unknown := properties.keys() - {*KEPT, SAVED_VALUES, "after", "on_failure", INCARNATIONS}:
         raise InvalidArgument(f"a job has kept the property {shown(unknown.pop())}", f"give some of {', '.join(KEPT)}")
-    batch_args(queue, 1, properties)
+    if INCARNATIONS in properties and not INCARNATIONS_KIND.fits(properties[INCARNATIONS]):
+        raise INCARNATIONS_KIND.wrong(properties[INCARNATIONS], INCARNATIONS)
+    batch_args(queue, 1, {name: value for name, value in properties.items() if name != INCARNATIONS})
 
 
 def _of_result(queue: str, header: dict[str, Any] | None) -> list[dict[str, Any] | None]:

@@ -19,6 +19,7 @@ from ...peers.headers import (
     TIME_LIMIT,
     client_header,
 )
+from ...peers.incarnations import INCARNATIONS
 from ...peers.job_status import PARENT_FAILED, JobStatus
 from ...peers.large_values import inline_size, is_stub
 from ...peers.limits import ERROR_KEPT_MAX
@@ -235,6 +236,7 @@ def _message(message: Message) -> dict[str, Any]:
         "parents": client_header(header, AFTER) or [], "key": client_header(header, KEY),
         "task": client_header(header, TASK), "time_limit_ms": client_header(header, TIME_LIMIT),
         "needs": client_header(header, NEEDS),
+        **({INCARNATIONS: properties[INCARNATIONS]} if INCARNATIONS in properties else {}),
         "priority": properties.get("priority", 0), "tenant": properties.get("tenant"),
         "properties": {name: value for name, value in properties.items() if name in COPIED},
         "headers": {name: value for name, value in header.items() if not str(name).startswith(RESERVED)},

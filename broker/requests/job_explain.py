@@ -17,7 +17,7 @@ from ..commands.endings import holder_of
 from ..commands.retries import is_isolated
 from ..queues.job_records import INTERRUPTED
 from ..queues.kind_index import KindIndex, Numbers, Wanted
-from ..queues.message_ranges import AWAITING_PARENTS, Span
+from ..queues.message_ranges import AWAITING_PARENTS, Span, parents_in
 from ..queues.queue import Queue
 from ..state.job_status import Jobs, job_queue
 from ..state.state import State
@@ -272,12 +272,12 @@ def _some_of(names: Iterator[str]) -> str:
 
 def _parents(state: State, queue: Queue, offset: int) -> Iterator[str]:
     """Yield the ids of a job's unfinished parents."""
-    for name, first, count in (queue.extents.at(offset).properties or {}).get("after", ()):
-        parent = state.queues.get(name)
-        state.work += 1
-        if parent is None:
+    for (name, incarnation), ranges in parents_in(queue.extents.at(offset).properties).items():
+        state.work += len(ranges)
+        if (parent := state.queues.find(name, incarnation)) is None:
             continue
-        for start, stop in parent.groups[""].ended.gaps(max(first, parent.groups[""].floor), first + count):
+        group = parent.groups[""]
+        for start, stop in (it for first, end in ranges for it in group.ended.gaps(max(first, group.floor), end)):
             yield f"{name}/{start}" if stop - start == 1 else f"{name}/{start}-{stop - 1}"
 
 

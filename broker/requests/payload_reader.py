@@ -10,7 +10,8 @@ from typing import Any, Final, NamedTuple
 from msgpack import packb
 
 from ...peers.errors import NotFound
-from ...peers.headers import TENANT
+from ...peers.headers import PARENT_QUEUES, TENANT
+from ...peers.incarnations import INCARNATIONS
 from ...peers.large_values import FILES, MARK, Ref, inline_size, is_stub, missing, name_of, pieces_of, refs_in
 from ...peers.limits import ANSWER_BYTES
 from ...peers.raft.core import Raft
@@ -171,7 +172,7 @@ class ReadResult(NamedTuple):
 
 
 def delivery(
-    pieces: list[Piece], payloads: PayloadReader, inline_max: int | None = None, with_tenants: bool = False
+    pieces: list[Piece], payloads: PayloadReader, inline_max: int | None = None, is_leased: bool = False
 ) -> tuple[list[list[int]], bytes | None]:
     """Build the list of offset ranges and the payload that deliver the messages in `pieces` to a client.
 
@@ -194,8 +195,10 @@ def delivery(
             raw = raws[entry_index] = payloads(entry_index)
             left_to_read -= len(raw)
         extra = extent.extra_headers
-        if with_tenants and extent.properties and "tenant" in extent.properties:
-            extra = {**(extra or {}), TENANT: extent.properties["tenant"]}
+        if is_leased and extent.properties:
+            for name, header in (("tenant", TENANT), (INCARNATIONS, PARENT_QUEUES)):
+                if name in extent.properties:
+                    extra = {**(extra or {}), header: extent.properties[name]}
         cut = end - start < total or extra is not None or len(raw) > left
         bounds = payloads.bounds(entry_index, raw) if cut else None
         count = end - start

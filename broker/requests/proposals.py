@@ -45,6 +45,7 @@ NO_PAYLOAD = b""
 OWN_NAMES = "penstock."
 # The protocol version that added imports and queues that end with a lease. Release 0.1 has neither.
 NEW_COMMANDS_PROTOCOL = 2
+BULK_WORK = 16  # The estimated cost of each message in a bulk operation such as a move, in the units of `State.work`.
 CODES_MAX = 50  # The most versions of its pools' code that a queue keeps.
 
 # The operations whose arguments are exactly the fields of their command.
@@ -61,7 +62,6 @@ DIRECT: dict[str, Callable[..., Command]] = {
     "job_retry": cmd.Retry,
     "job_retry_dead": cmd.RetryDead,
     "move": cmd.Move,
-    "job_forget": cmd.ForgetJobs,
     "schedule_remove": cmd.RemoveSchedule,
     "schedule_pause": partial(cmd.PauseSchedule, paused=True, reason=""),
     "schedule_resume": partial(cmd.PauseSchedule, paused=False, reason=""),
@@ -478,6 +478,16 @@ def _value_release(args: Args, payload: bytes | None, bounds: Bounds) -> Proposa
     return Proposal(cmd.ReleaseValues(args["ids"]), NO_PAYLOAD)
 
 
+def _forget(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
+    state, first, count = bounds.state, args["offset"], args["count"]
+    state.work += BULK_WORK * count
+    queue, held = state.queues.get(args["queue"]), cmd.Ranges()
+    if state.protocol >= LONG_LIFE_PROTOCOL and queue is not None and first + count <= queue.next:
+        state.children.look()
+        held = state.children.needed(queue, first, first + count).counted()
+    return Proposal(cmd.ForgetJobs(args["queue"], first, count, held), NO_PAYLOAD)
+
+
 def _keep(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
     check_protocol(bounds.state, "keeps the results of arrays", RESULTS_PROTOCOL)
     return Proposal(cmd.KeepArray(**args), NO_PAYLOAD)
@@ -521,7 +531,7 @@ PROPOSALS: Mapping[str, MakeProposal] = {
     "reclaim": _reclaim,
     "append": append, "call": _call, "nack": _nack, "reject": _reject, "extend": _extend, "complete": _complete,
     "job_progress": _progress, "job_log": _log, "job_save": _save, "transact": _transact, "hold": _hold,
-    "job_keep": _keep, "value_release": _value_release,
+    "job_keep": _keep, "job_forget": _forget, "value_release": _value_release,
     "schedule_give": _schedule_give,
     "tasks_declare": _tasks_declare, "release": _release,
 }  # fmt: skip

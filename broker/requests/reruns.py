@@ -8,7 +8,7 @@ from typing import Any, Final
 from msgpack import unpackb
 
 from ...peers import commands as cmd
-from ...peers.errors import InvalidArgument
+from ...peers.errors import InvalidArgument, NotFound
 from ...peers.headers import AFTER, NEEDS, TIME_LIMIT, client_header
 from ...peers.job_needs import Needs
 from ...peers.job_status import JobStatus
@@ -57,6 +57,11 @@ def rerun(args: Args, bounds: Bounds, payloads: PayloadReader) -> Proposal:
         )
     asked = {"queue": queue.name, "count": len(bodies), **(shared[0] or {})}
     if shared[1]:
+        for name in state.queues.deleted_parents(*shared):
+            raise NotFound(
+                f"job {queue.name}/{first} cannot run again, because the queue {name} of its parents was deleted",
+                "submit the jobs again",
+            )
         asked["after"] = parents = _latest_parents(state, shared[1])
         headers = [{**(header or {}), AFTER: [*map(list, parents)]} for header in headers]
     else:

@@ -56,6 +56,9 @@ def find_reusable(
         if outcome is None or offset >= outcome.first + outcome.count:
             outcome = queue.outcomes.at(offset)
             of_outcome = _state_of(outcome, since_ms)
+        if queue.outcomes.held.total and queue.outcomes.held.end_at(offset) is not None:
+            states[offset] = Stored.GONE
+            continue
         states[offset] = of_outcome
         if of_outcome == Stored.FAILED and (saved := left_by(queue, offset)) and saved.stamp_ms >= since_ms:
             with_values.append(offset)

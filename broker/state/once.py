@@ -49,16 +49,16 @@ def _checksum(entry: Entry) -> int:
     return crc32(entry.payload, crc32(msgpack.packb(entry.command)))
 
 
-def known_answer(state: State, user: int, once: str) -> Body | None:
+def known_answer(state: State, user: int, once: str, now_ms: int = 0) -> Body | None:
     """Return the body of the stored reply to a user's request with the idempotency key `once`, or None."""
-    known = _stored(state, user, once)
+    known = _stored(state, user, once, now_ms)
     return None if known is None else known[1]
 
 
-def _stored(state: State, user: int, once: str) -> Fields | None:
+def _stored(state: State, user: int, once: str, now_ms: int = 0) -> Fields | None:
     """Return the stored (command code, reply body, checksum) for a user's idempotency key, or None."""
     table = state.tables.get(ONCE)
-    row = None if table is None else table.find(f"{user}/{once}", state.stamp_ms)
+    row = None if table is None else table.find(f"{user}/{once}", max(now_ms, state.stamp_ms))
     return None if row is None else full_answer(msgpack.unpackb(row.value))
 
 

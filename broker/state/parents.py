@@ -13,10 +13,9 @@ from ..queues.message_ranges import Outcome
 from ..queues.outcomes import BLOCK
 from ..queues.queue import Queue
 from ..queues.ranges import RangeSet
+from .children import LOOKED_MAX
 from .state import State
 
-# The most queues and batches that one loop iteration searches for job dependencies. This takes about 4 ms.
-LOOKED_MAX: Final = 500
 REST: Final = 20  # The pause after a search for job dependencies, as a multiple of the time that the search took.
 
 NO_MESSAGE: Final = 0, 0, None

@@ -44,6 +44,7 @@ from ..tables.changes import RowChanges
 from ..tables.table import ONCE, Row, Table
 from .access import AccessTable
 from .audit import AuditLog
+from .children import Children
 from .entry_references import EntryReferences
 from .events import TEXT_MAX, TYPES, EventFields
 from .job_figures import JobFigures
@@ -120,6 +121,7 @@ class State(Meter):
         self.disks: dict[int, int] = {}  # The identity of each member's data directory.
         # Notices that jobs have finished, for the dependent jobs that have yet to be released or cancelled.
         self.parent_ends: deque[ParentEnd] = deque()
+        self.children = Children(self.queues)  # This index is not replicated.
         self.references = EntryReferences()
         self.values = Values(self.rows, self.references)
         self.schedules = Schedules()
@@ -186,6 +188,8 @@ class State(Meter):
         """Create a queue or topic for this user. The caller has checked that the name is free."""
         queue = Queue(self.next_queue_id, name, kind, options, self.stamp_ms, self.rows, self.clock)
         queue.user = user
+        if self.protocol >= LONG_LIFE_PROTOCOL:  # The time tells this queue from that of another broker.
+            queue.incarnation = f"{queue.id}.{self.stamp_ms:x}"
         if kind == QUEUE:
             queue.new_group("", 0)
         self.next_queue_id += 1
@@ -382,6 +386,8 @@ class State(Meter):
         queue.bytes += extent.size
         if extent.properties is not None:
             queue.has_properties = True
+            if "after" in extent.properties:
+                self.children.add(queue, extent)
         self.touched_queues.add(queue.id)
         self.groups_to_wake[queue.name, "" if queue.kind == QUEUE else None] = None
 
@@ -499,6 +505,8 @@ class State(Meter):
         if group.floor < first:
             for extent in queue.drop_between(first, end):
                 self.references.drop(extent.entry_index)
+                if extent.properties is not None:
+                    self.children.remove(queue, extent)
         if queue.dependents:
             self.parent_ends += queue.dependents.ended(first, end, status, self.named(queue))
 
@@ -511,6 +519,8 @@ class State(Meter):
         gone, more = queue.drop_done()
         for extent in gone:
             self.references.drop(extent.entry_index)
+            if extent.properties is not None:
+                self.children.remove(queue, extent)
         if queue.job_records.to_drop:
             more = self._sweep_job_records(queue) or more
         if queue.deleted and not more:

@@ -19,8 +19,9 @@ from ...client.session.request import Request
 from ...peers import values, wire
 from ...peers.access import ADMIN
 from ...peers.errors import AlreadyExists, InvalidArgument, PenstockError, PermissionDenied, shown
+from ...peers.incarnations import INCARNATION, INCARNATIONS_REVISION
 from ...peers.kinds import Name
-from ...peers.limits import ARRAY_RANGES_MAX, RESTORED_MAX
+from ...peers.limits import ARRAY_RANGES_MAX, CANCEL_MAX, RESTORED_MAX
 from ...peers.notices import OUTBOX
 from ...peers.operations import OPERATIONS
 from ...peers.queue_options import BY_USER, OPTIONS, QUEUE, RETRY_OPTIONS, TABLE, TOPIC, check_options
@@ -28,12 +29,12 @@ from ...peers.version import LONG_LIFE_PROTOCOL, PROTOCOLS, RESULTS_PROTOCOL
 from ..common import output
 from .first_format import from_first_format
 from .rows import parse_row, parts
-from .stored import Line, Record, body_of, headers_of, requests
+from .stored import Line, Record, body_of, headers_of, requests, without_incarnations
 
 if TYPE_CHECKING:
     from ...client import Client
 
-FORMATS: Final = (1, 2, 3)
+FORMATS: Final = (1, 2, 3, 4)
 RESTORE_REVISION: Final = 9  # The first protocol revision in which nodes can restore jobs with their original state.
 OF_QUEUES: Final = ("message", "ended", "end_of", "acked", "history", "saved", "id", "group")
 OTHERS: Final = ("task", "watch", "notice", "pool")
@@ -62,6 +63,7 @@ class Importer:
         # Maps each schedule's name to the deduplication id of the request that creates it.
         self._schedules: dict[str, str] = {}
         self._to_resume: list[str] = []
+        self._queues: dict[str, Record] = {}  # The records that have created the queues and topics.
         self._lines_read = 0
 
     def run(self, lines: Iterable[str]) -> dict[str, int]:
@@ -84,6 +86,12 @@ class Importer:
                 f"a field is missing or invalid at or before line {self._lines_read}: {type(error).__name__}: {error}",
                 "delete what was created, and repeat the export",
             ) from error
+        for name, record in self._queues.items():  # These results stay only for their children, which exist by now.
+            for first, count in record.get("forgotten", ()):
+                for at in range(first, first + count, CANCEL_MAX):
+                    self._change(
+                        "job_forget", {"queue": name, "offset": at, "count": min(CANCEL_MAX, first + count - at)}
+                    )
         for name in self._to_resume:
             self._change("resume", {"name": name})
         self._change("transact", {}, wire.pack_payload([]), "end")
@@ -117,6 +125,8 @@ class Importer:
                         self._add_other(line.record)
                 case _:
                     for args, payload, counts in requests(some):
+                        if not args["first"] and INCARNATION in self._queues.get(args["queue"], ()):
+                            args[INCARNATION] = self._queues[args["queue"]][INCARNATION]
                         self._change("restore", args, payload)
                         self._counts.update({COUNTED[kind]: counts[kind] for kind in counts.keys() & COUNTED})
 
@@ -159,6 +169,8 @@ class Importer:
         if left := header.get("left_behind"):
             self._warn(f"the export lacks {'; '.join(left)}")
         rest = _until_end(lines) if self._is_current else self._for_older(_until_end(lines))
+        if self._client._connection.session.revision < INCARNATIONS_REVISION:
+            rest = map(without_incarnations, rest)
         return from_first_format(rest) if header["format"] == 1 else rest
 
     def _for_older(self, lines: Iterator[Line]) -> Iterator[Line]:
@@ -203,6 +215,7 @@ class Importer:
                     self._warn("a broker before 0.6.0 lets tasks override a queue's option that is set to its default")
                 self._change("create", args, id=id)
                 if kind != TABLE:
+                    self._queues[name] = record
                     self._change("pause", {"name": name})
                     self._to_resume += [] if record.get("paused") else [name]
                     self._keep_arrays(name, record.get("arrays", []), id)

@@ -7,13 +7,15 @@ Consecutive messages with the same properties share one row.
 from __future__ import annotations
 
 import json
-from base64 import b64decode
+from base64 import b64decode, b64encode
 from collections.abc import Iterable, Iterator
 from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgpack
 
 from ...peers import wire
+from ...peers.headers import OPTIONS
+from ...peers.incarnations import INCARNATION, INCARNATIONS
 from ...peers.limits import PARENTS_MAX, RESTORED_MAX
 
 Record: TypeAlias = dict[str, Any]
@@ -24,6 +26,7 @@ BODIES_BYTES: Final = 4 << 20
 ROWS_BYTES: Final = 512 << 10
 LISTS: Final = ("messages", "ended", "records", "saved", "ids", "groups")
 DETAILS: Final = ("runs", "attempts", "kept", "acked")  # Brokers before 0.5.0 do not know these lists.
+KEPT: Final = {"parents": "after", "incarnations": "incarnations"}  # The fields that become stored properties.
 # Consecutive messages are restored as one entry of a request if they differ only in these fields.
 OWN: Final = ("message", "text", "base64", "headers", "id", "due_ms")
 
@@ -57,6 +60,20 @@ def requests(lines: Iterable[Line]) -> Iterator[Stored]:
         if "end_of" in line.record:
             yield from part.take()  # Start a new request, because groups must be restored after all messages.
     yield from part.take()
+
+
+def without_incarnations(line: Line) -> Line:
+    """Leave out which queues a line refers to, and which results are held. A broker before 0.6.0 knows neither."""
+    record = {name: it for name, it in line.record.items() if name not in (INCARNATION, INCARNATIONS, "forgotten")}
+    record.get("kept", {}).pop(INCARNATIONS, None)
+    if "once" in record:
+        answer = msgpack.unpackb(body_of(record))
+        answer[1].pop(INCARNATION, None)
+        record["base64"] = b64encode(msgpack.packb(answer)).decode()
+    elif "ended" in record and (headers := headers_of(record)) and headers.get(OPTIONS):
+        (headers[OPTIONS][0] or {}).pop(INCARNATIONS, None)
+        record["headers"] = headers
+    return Line(record, line.length)
 
 
 def _queue_of(record: Record) -> str:
@@ -166,8 +183,8 @@ class _Part:
                 ]
             )  # fmt: skip
             self._shape = shape
-            if "parents" in record:
-                self._rows["kept"].append([offset, {"after": record["parents"]}])
+            if kept := {name: record[key] for key, name in KEPT.items() if key in record}:
+                self._rows["kept"].append([offset, kept])
         row = rows[-1]
         row[1] += 1
         if "id" in record:

@@ -248,7 +248,7 @@ def forget(options: Options, /, ids: tuple[str, ...], is_all: bool, **wanted: An
     """Delete the results, errors and logs of finished jobs.
 
     Pass job ids, or a queue together with filters or --all. The broker also deletes this data automatically after the
-    queue's --result-ttl. Dead letters are kept.
+    queue's --result-ttl. Dead letters are kept. The parents of unfinished jobs stay until those jobs have finished.
 
     \b
     Examples:

@@ -145,18 +145,18 @@ def wait_for(
 
     with shown(client, arrays, name) as waiting, explain_if_idle(client, left, options):
 
-        def look(wait: ArrayWait) -> None:
-            client._run(wait.more())
+        def look(array: JobArray, wait: ArrayWait) -> None:
+            array._run(wait.more())
             waiting.ended = sum((each.counts for _, each in waits), Counter())
 
-        for _, wait in waits:  # The first pass only counts the jobs that have already finished.
+        for array, wait in waits:  # The first pass only counts the jobs that have already finished.
             if not wait.over:
-                look(wait)
-        for _, wait in waits:
+                look(array, wait)
+        for array, wait in waits:
             while not wait.over:
                 if meanwhile is not None:
                     meanwhile()
-                look(wait)
+                look(array, wait)
 
 
 def wait_for_submitted(client: Client, jobs: JobArray, options: Options, meanwhile: Meanwhile = None) -> None:

@@ -18,6 +18,7 @@ from .closing import raise_or_log
 if TYPE_CHECKING:
     from .async_connection import AsyncConnection
     from .base_connection import Consistency
+    from .queue_ref import QueueRef
     from .steps import Steps
 
 P = ParamSpec("P")
@@ -35,6 +36,16 @@ class AsyncMethods:
     def _run(self, steps: Steps[T], consistency: Consistency = "primary") -> Coroutine[Any, Any, T]:
         connection = self._connection
         return (connection if consistency == "primary" else connection.reader(consistency)).run(steps)
+
+
+class AsyncTiedMethods(AsyncMethods):
+    """The asyncio version of `TiedMethods`."""
+
+    __slots__ = ()
+    _ref: QueueRef
+
+    def _run(self, steps: Steps[T], consistency: Consistency = "primary") -> Coroutine[Any, Any, T]:
+        return super()._run(self._ref.tie(steps), consistency)
 
 
 @overload

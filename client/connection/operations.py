@@ -290,7 +290,10 @@ def cancel_jobs(queue: str, spans: Iterable[Span]) -> Steps[int]:
 
 def forget_jobs(queue: str, spans: Iterable[Span]) -> Steps[int]:
     """Delete the outcomes of the jobs in these ranges of offsets, and return how many were deleted."""
-    return sum([int(body["forgotten"]) for body in (yield from _of_spans("job_forget", queue, spans))])
+    bodies = yield from _of_spans("job_forget", queue, spans)
+    if held := sum([body.get("held", 0) for body in bodies]):
+        log.warning("%d of the results in %s stay until the jobs that need them have finished", held, queue)
+    return sum([int(body["forgotten"]) for body in bodies])
 
 
 def retry_args(fresh: bool) -> dict[str, Any]:

@@ -6,6 +6,7 @@ from typing import TypeVar
 
 from .base_connection import Consistency
 from .connection import Connection
+from .queue_ref import QueueRef
 from .steps import Steps
 
 T = TypeVar("T")
@@ -24,3 +25,13 @@ class SyncMethods:
     def _run(self, steps: Steps[T], consistency: Consistency = "primary") -> T:
         connection = self._connection
         return (connection if consistency == "primary" else connection.reader(consistency)).run(steps)
+
+
+class TiedMethods(SyncMethods):
+    """The base class of handles, whose requests must reach only the queue `_ref`."""
+
+    __slots__ = ()
+    _ref: QueueRef
+
+    def _run(self, steps: Steps[T], consistency: Consistency = "primary") -> T:
+        return super()._run(self._ref.tie(steps), consistency)

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Iterable
 from typing import Any, Generic, Self
 
 from ...peers.units import Duration
-from ..connection.async_methods import AsyncMethods, awaited, like
+from ..connection.async_methods import AsyncMethods, AsyncTiedMethods, awaited, like
 from .completed import BaseCompleted, Completed
 from .job import BaseJob, Job, T
 from .job_array import BaseJobArray, JobArray
@@ -16,7 +16,7 @@ from .outcomes import JobOutcome
 from .schedules import BaseSchedules, Schedules
 
 
-class AsyncJob(AsyncMethods, BaseJob, Generic[T]):
+class AsyncJob(AsyncTiedMethods, BaseJob, Generic[T]):
     """The asyncio version of `Job`: a handle for one job, whose methods you await.
 
     Attributes:
@@ -47,7 +47,7 @@ class AsyncJob(AsyncMethods, BaseJob, Generic[T]):
     @like(Job.run_here)
     async def run_here(self, *, current: bool = False, trust: bool = False, tasks: str | None = None) -> T:
         connection: Any = _FromThread(self._connection, asyncio.get_running_loop())
-        job: Job[T] = Job(connection, self.queue, self.offset)
+        job: Job[T] = Job(connection, self._ref, self.offset)
         return await asyncio.to_thread(job.run_here, current=current, trust=trust, tasks=tasks)
 
 
@@ -64,7 +64,7 @@ class _FromThread:
         return getattr(self._connection, name)
 
 
-class AsyncJobArray(AsyncMethods, BaseJobArray[AsyncJob]):
+class AsyncJobArray(AsyncTiedMethods, BaseJobArray[AsyncJob]):
     """The asyncio version of `JobArray`: a sequence of `AsyncJob` handles from one queue, whose methods you await.
 
     Attributes:

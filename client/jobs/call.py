@@ -17,6 +17,7 @@ from ...peers.limits import DELAY_MAX_MS
 from ...peers.units import Duration
 from ..connection.background import Background
 from ..connection.base_connection import BaseConnection
+from ..connection.queue_ref import QueueRef
 from ..connection.steps import Deadline, Steps, within
 from ..connection.traced_steps import Pack, traced
 from ..session.request import OneWayRequest, Request
@@ -49,10 +50,10 @@ def _call(
     # reply.
     wait_ms = deadline.wait_ms(round(idle.PATIENCE_S * 1000))
     asked = {"queue": queue, "wait_ms": wait_ms, **properties}
-    abandon = None if keep else lambda answer: _abandon({"queue": queue, "offset": answer.body["offset"]})
+    abandon = None if keep else lambda answer: _abandon(_job_args(queue, answer))
     request = yield Request("call", asked, payload, wait_ms=wait_ms, orphaned=abandon)
     offset = int(request.body["offset"])
-    job_args = {"queue": queue, "offset": offset}
+    job_args = _job_args(queue, request)
     abandon = None if keep else lambda _: _abandon(job_args)
     if request.body["status"] in UNFINISHED and not deadline.over:
         Background(connection, idle.look(queue, offset))
@@ -74,6 +75,10 @@ def _call(
     yield from other_code.mark(queue, request.body, [outcome])
     outcome._unpack = spec.unpack
     return outcome.result()
+
+
+def _job_args(queue: str, answer: Request) -> dict[str, Any]:
+    return {"queue": queue, "offset": answer.body["offset"], **QueueRef.of_reply(queue, answer.body).args}
 
 
 def _give_up(job_args: Mapping[str, Any]) -> Steps[None]:

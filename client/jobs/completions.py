@@ -16,6 +16,7 @@ from ...peers.errors import NotFound, PermissionDenied, Timeout
 from ...peers.job_status import UNFINISHED, JobStatus
 from ...peers.limits import RANGES_MAX, STATUSES_MAX
 from ...peers.units import Duration
+from ..connection.queue_ref import QueueRef
 from ..connection.steps import Deadline, Steps, within
 from ..session.request import Request
 from ..types.checks import several
@@ -113,11 +114,12 @@ class Completions(Generic[J]):
         self._deadline = Deadline(timeout)
         self._coming = deque(several(jobs, "jobs", "jobs"))  # jobs that were added since the last call of `more`
         # by queue: newly added jobs, which may have finished before the queue's outcome stream starts
-        self._new: dict[str, list[J]] = {}
-        self._waiting: dict[str, dict[int, list[J]]] = {}
-        self._streams: dict[str, OutcomeStream] = {}
+        self._new: dict[QueueRef, list[J]] = {}
+        self._waiting: dict[QueueRef, dict[int, list[J]]] = {}
+        self._streams: dict[QueueRef, OutcomeStream] = {}
+        self._refs: dict[tuple[str, str | None], QueueRef] = {}  # one key for the dictionaries above per queue
         # the queues that the current pass over all queues has yet to read; None before the first pass
-        self._round: deque[str] | None = None
+        self._round: deque[QueueRef] | None = None
         self._patience = Patience()
 
     @property
@@ -134,10 +136,11 @@ class Completions(Generic[J]):
         """
         while self._coming:
             job = self._coming.popleft()
-            self._waiting.setdefault(job.queue, {}).setdefault(job.offset, []).append(job)
-            self._new.setdefault(job.queue, []).append(job)
+            queue = job._ref = self._refs.setdefault((job.queue, job._ref.incarnation), job._ref)
+            self._waiting.setdefault(queue, {}).setdefault(job.offset, []).append(job)
+            self._new.setdefault(queue, []).append(job)
         queue, waiting = next(iter(self._waiting.items()))
-        return explained(self._deadline, queue, next(iter(waiting)), within(self._deadline, self._more(wait_ms)))
+        return explained(self._deadline, queue.name, next(iter(waiting)), within(self._deadline, self._more(wait_ms)))
 
     def all(self) -> Steps[None]:
         """Wait until all jobs have finished. Raises Timeout, or NotFound if a job never existed."""
@@ -147,23 +150,23 @@ class Completions(Generic[J]):
     def _more(self, wait_ms: int) -> Steps[list[J]]:
         if not self._round:
             if self._deadline.over and self._round is not None:
-                first = next(f"{queue}/{offset}" for queue, waiting in self._waiting.items() for offset in waiting)
+                first = next(f"{ref.name}/{offset}" for ref, waiting in self._waiting.items() for offset in waiting)
                 raise not_ended(self._deadline, first, sum(map(len, self._waiting.values())))
             self._round = deque(self._waiting)
         queue = self._round[0]
         waiting = self._waiting[queue]
         if queue in self._new:
-            ended = yield from self._begin(queue, waiting)
+            ended = yield from queue.tie(self._begin(queue, waiting))
         else:
-            ended = yield from self._read(queue, waiting, wait_ms)
+            ended = yield from queue.tie(self._read(queue, waiting, wait_ms))
         self._round.popleft()
         if not waiting:
             del self._waiting[queue]
         return ended
 
-    def _begin(self, queue: str, waiting: dict[int, list[J]]) -> Steps[list[J]]:
+    def _begin(self, ref: QueueRef, waiting: dict[int, list[J]]) -> Steps[list[J]]:
         """Return the newly added jobs of a queue that finished too early to appear in the queue's outcome stream."""
-        new, stream = self._new[queue], self._streams.get(queue)
+        queue, new, stream = ref.name, self._new[ref], self._streams.get(ref)
         if stream is None:
             # A job that another process submitted has no known log position, so start at the current end of the log.
             cursor = min(job.cursor for job in new) or (yield from present_cursor())
@@ -175,17 +178,17 @@ class Completions(Generic[J]):
                 for job in waiting.pop(info.offset):
                     job.info = info
                     ended.append(job)
-        self._streams[queue] = stream
-        del self._new[queue]
+        self._streams[ref] = stream
+        del self._new[ref]
         return ended
 
-    def _read(self, queue: str, waiting: dict[int, list[J]], wait_ms: int) -> Steps[list[J]]:
+    def _read(self, queue: QueueRef, waiting: dict[int, list[J]], wait_ms: int) -> Steps[list[J]]:
         if self._patience.over:
-            yield from self._patience.look({name: spans_of(sorted(offsets)) for name, offsets in self._waiting.items()})
+            yield from self._patience.look({it.name: spans_of(sorted(some)) for it, some in self._waiting.items()})
         outcomes = yield from self._streams[queue].read(self._deadline.wait_ms(wait_ms // len(self._waiting)))
         ended: list[J] = []
         yield from complete([outcome for outcome in outcomes if outcome.offset in waiting])
-        for outcome in outcomes or (yield from ended_without_outcome(queue, waiting)):
+        for outcome in outcomes or (yield from ended_without_outcome(queue.name, waiting)):
             for job in waiting.pop(outcome.offset, ()):
                 job.ended(outcome)
                 ended.append(job)
@@ -241,7 +244,7 @@ def statuses(queue: str, offsets: Iterable[int]) -> Steps[list[JobInfo]]:
 def drain(queue: str, timeout: Duration | None) -> Steps[list[JobOutcome]]:
     """Wait until the queue has no unfinished jobs, and return all stored outcomes, sorted by offset."""
     deadline = Deadline(timeout)
-    return within(deadline, _drain(queue, deadline))
+    return within(deadline, QueueRef(queue).tie(_drain(queue, deadline)))
 
 
 def _drain(queue: str, deadline: Deadline) -> Steps[list[JobOutcome]]:

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
 from ...peers.errors import InvalidArgument, NotFound, PermissionDenied
-from ...peers.headers import BUNDLED, FROM_PARENTS, TARGET, pool_option, without_suffix
+from ...peers.headers import BUNDLED, TARGET, pool_option, without_suffix
+from ...peers.incarnations import INCARNATIONS
 from ...peers.job_status import PARENT_FAILED, JobStatus
+from ..connection.queue_ref import QueueRef
 from ..connection.steps import Steps
 from ..session.request import Request
 from ..types.job_errors import job_failed
@@ -38,28 +41,30 @@ def failed_parent(status: str, reason: str | None) -> str | None:
     return found and found[1]
 
 
-def info_of(id: str) -> Steps[dict[str, Any] | None]:
-    """Return the broker's details of a job, or None if the caller may not read them or the queue is gone."""
+def info_of(id: str, child: Mapping[str, Any] | None = None) -> Steps[dict[str, Any] | None]:
+    """Return the broker's details of a job, or None if the caller may not read them or the queue is gone.
+
+    If the job is read as a parent, `child` has the details of its child.
+    """
     queue, offset = parse_id(id)
+    tied = QueueRef.of_parent(queue, child.get(INCARNATIONS)).args if child and child["parents"] else {}
     try:
-        info: dict[str, Any] = (yield Request("job_info", {"queue": queue, "offset": offset})).body
+        info: dict[str, Any] = (yield Request("job_info", {"queue": queue, "offset": offset, **tied})).body
     except (PermissionDenied, NotFound, InvalidArgument):
         return None
     return info
 
 
-def takes_results(id: str) -> Steps[bool]:
-    """Return whether a job has the results of its parents as arguments."""
-    return FROM_PARENTS in ((yield from info_of(id)) or {}).get("headers", ())
+def first_error(info: dict[str, Any] | None, parent: str, known: dict[str, FirstError]) -> Steps[FirstError]:
+    """Follow the cancellations from a failed parent to the first error.
 
-
-def first_error(parent: str, known: dict[str, FirstError]) -> Steps[FirstError]:
-    """Follow the cancellations from a failed parent to the first error. `known` caches the answers by job id."""
+    `info` has the details of the cancelled child. `known` caches the answers by job id.
+    """
     if len(known) > KNOWN_MAX:
         known.clear()
     path: dict[str, None] = {}
     while parent not in known:
-        path[parent], info = None, (yield from info_of(parent))
+        path[parent], info = None, (yield from info_of(parent, info))
         if info is None or not (info["reason"] or info["status"] == JobStatus.DEAD):
             known[parent] = FirstError(parent)
         elif (earlier := failed_parent(info["status"], info["reason"])) is None or earlier in path:

@@ -18,12 +18,14 @@ from contextlib import suppress
 from functools import cache
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
-from ...peers.errors import NoQuorum, PenstockError, SessionExpired, Timeout
+from ...peers.errors import NoQuorum, NotFound, PenstockError, SessionExpired, Timeout
 from ...peers.headers import CALL, FROM_PARENTS, TASK
+from ...peers.incarnations import INCARNATION
 from ...peers.job_status import IN_HAND, UNFINISHED, JobStatus
 from ...peers.large_values import is_stub
 from ...peers.version import PROTOCOLS, TASKS_PROTOCOL
 from ..connection.operations import cancel_jobs
+from ..connection.queue_ref import QueueRef
 from ..connection.steps import Steps
 from ..large.stubs import least_spread, with_stubs
 from ..messages.producer import Producer
@@ -67,6 +69,7 @@ class _Known(NamedTuple):
 
     offset: int
     log_index: int
+    incarnation: str | None = None
 
     def wait(self) -> int:
         return self.offset
@@ -151,7 +154,16 @@ class JobFuture(Handle, Future[Any]):
     def _source(self) -> Source:
         classes = [it for some in self._code for it in some if isinstance(it, type) and _is_of_script(it)]
         reader, spans = self._reader, [(self._receipt.wait(), 1)]
-        return Source(reader._producer._connection, reader.queue, spans, False, self._pickled, classes, self._versioned)
+        return Source(
+            reader._producer._connection, reader.queue, spans, False, self._pickled, classes, self._versioned,
+            self._incarnation,
+        )  # fmt: skip
+
+    @property
+    def _incarnation(self) -> str:
+        """The incarnation of the job's queue. The job must be stored."""
+        receipt = self._receipt
+        return (receipt.incarnation if isinstance(receipt, _Known) else receipt._batch.answer.get(INCARNATION)) or ""
 
     def _as_argument(self) -> Any:
         """Return this future, and keep its result in the broker for a later call.
@@ -262,10 +274,10 @@ class _AdoptedFuture(JobFuture):
 class StoredResult:
     """A stand-in for the future of a call whose result was reused. It is several times cheaper than a future."""
 
-    __slots__ = ("_classes", "_outcome", "_pickled", "_reader", "_unread")
+    __slots__ = ("_classes", "_outcome", "_pickled", "_reader", "_ref", "_unread")
 
-    def __init__(self, reader: FutureReader, outcome: JobOutcome, pickled: bool) -> None:
-        self._reader, self._outcome, self._pickled = reader, outcome, pickled
+    def __init__(self, reader: FutureReader, ref: QueueRef, outcome: JobOutcome, pickled: bool) -> None:
+        self._reader, self._ref, self._outcome, self._pickled = reader, ref, outcome, pickled
         self._classes = namesakes.reached.get()
         self._unread: Unread | None = None
 
@@ -275,7 +287,7 @@ class StoredResult:
 
     def future(self) -> JobFuture:
         """Return a real future that has this result."""
-        future = _AdoptedFuture(self._reader, _Known(self._outcome.offset, 0), self._pickled)
+        future = _AdoptedFuture(self._reader, _Known(self._outcome.offset, 0, self._ref.incarnation), self._pickled)
         future._unpack, future._classes = self._outcome._unpack, self._classes
         future._unread, self._unread = self._unread, None
         future._is_input = True  # Often only the last stage of a pipeline is read.
@@ -345,7 +357,8 @@ class FutureReader:
         self.lost: Exception | None = None
         self.interrupt_study: Callable[[], None] | None = None  # `LocalBroker.interrupt`, if this is a study
         self.loader = ResultLoader(producer._connection, self.queue)
-        self.spent = SpentResults(producer._connection, self.queue)
+        self._ref = QueueRef(self.queue)  # the queue of the jobs in `_waiting`
+        self.spent = SpentResults(producer._connection, self._ref)
         self._least_spread = least_spread(producer._connection)
         self._printer = LogPrinter(self.queue, prints)
         self._is_patient = is_patient
@@ -414,13 +427,13 @@ class FutureReader:
         return self._reading and threading.current_thread() is not self._thread
 
     def adopt(
-        self, offset: int, cursor: int, job: PackedJob | None, pickled: bool, unpack: Unpacker | None
+        self, ref: QueueRef, offset: int, cursor: int, job: PackedJob | None, pickled: bool, unpack: Unpacker | None
     ) -> JobFuture:
         """Return a future for a stored job that was unfinished at the log position `cursor`.
 
         `job` is None if the job was submitted for another call, which this future only joins.
         """
-        future = _AdoptedFuture(self, _Known(offset, cursor + 1), pickled)
+        future = _AdoptedFuture(self, _Known(offset, cursor + 1, ref.incarnation), pickled)
         future._is_joined = job is None
         future._classes = namesakes.reached.get() if job is None else None
         with self._changed:
@@ -474,10 +487,15 @@ class FutureReader:
         joined = [future for future in futures if future._is_joined and not future.done()]
         for future in joined:
             future._end_cancelled()
-        offsets = [it._receipt.offset for it in futures if not it._is_joined and self._is_durable(it)]
-        infos = self._run(statuses(self.queue, [offset for offset in offsets if offset is not None]))
-        free = [info.offset for info in infos if info.status in (UNFINISHED if running else NOT_LEASED)]
-        return len(joined) + self._run(cancel_jobs(self.queue, spans_of(free)))
+        own, count = [it for it in futures if not it._is_joined and self._is_durable(it)], len(joined)
+        for incarnation in {it._incarnation for it in own}:
+            tie = QueueRef(self.queue, incarnation).tie
+            offsets = [it._receipt.wait() for it in own if it._incarnation == incarnation]
+            with suppress(NotFound):  # The queue was deleted, and the reader thread fails its futures.
+                infos = self._run(tie(statuses(self.queue, offsets)))
+                free = [info.offset for info in infos if info.status in (UNFINISHED if running else NOT_LEASED)]
+                count += self._run(tie(cancel_jobs(self.queue, spans_of(free))))
+        return count
 
     def withdraw_all(self, running: bool = False) -> None:
         with self._changed:
@@ -511,8 +529,8 @@ class FutureReader:
                 self.interrupt_study()
 
     def is_leased(self, future: JobFuture) -> bool:
-        offset = future._receipt.wait()
-        return self._run(statuses(self.queue, [offset]))[0].status in IN_HAND
+        offset, ref = future._receipt.wait(), QueueRef(self.queue, future._incarnation)
+        return self._run(ref.tie(statuses(self.queue, [offset])))[0].status in IN_HAND
 
     def join(self) -> None:
         """Wait until all futures are done."""
@@ -553,6 +571,8 @@ class FutureReader:
                     self.withdraw_all(running=True)
                 while self._arrays:
                     self._declare(self._arrays.popleft())
+                if not self._waiting and self._follow_queue():
+                    stream = None
                 first = self._admit()
                 if stream is None and first is not None:
                     stream = OutcomeStream(self.queue, first - 1)  # a job can finish in the log entry that creates it
@@ -568,7 +588,9 @@ class FutureReader:
                     log.warning("no results of %r can be read: %s; trying again", self.queue, error)
                 else:
                     self._fail_all(error)
-            except Exception as error:  # the client is closed or the queue is deleted, so tell the waiters
+            except NotFound as error:  # The queue was deleted, but the latest calls may be in a new one.
+                self._fail_all(error, keeps_sent=bool(self._waiting))
+            except Exception as error:  # the client is closed, so tell the waiters
                 self._fail_all(error)
 
     def _is_needed(self) -> bool:
@@ -578,19 +600,34 @@ class FutureReader:
                 self._changed.notify_all()
             return self._reading
 
+    def _follow_queue(self) -> bool:
+        """Turn to the queue of the oldest job in `_sent`, and return whether that is another queue than before."""
+        for future in self._sent[:1]:
+            if self._is_durable(future) and future._incarnation != self._ref.incarnation:
+                self._ref, self._first_errors = QueueRef(self.queue, future._incarnation), {}
+                self.spent.start_over(self._ref)
+                return True
+        return False
+
     def _admit(self) -> int | None:
         """Wait for the offsets of newly sent jobs, and move their futures from `_sent` to `_waiting`.
 
-        Returns the log index at which the earliest of these jobs was stored, or None if there is no such job.
+        Returns the log index at which the earliest of these jobs was stored, or None if there is no such job. Jobs
+        in a new queue with the same name stay in `_sent` until the futures of the deleted queue have failed.
         """
         with self._changed:
             sent = [*self._sent]  # copy the list, because `withdraw_all` must still find the futures in `_sent`
         stored = []
-        for future in sent:
+        for at, future in enumerate(sent):
             try:
-                stored.append((future._receipt.wait(), future))
+                offset = future._receipt.wait()
             except PenstockError as error:
                 future.fail(error)
+                continue
+            if future._incarnation != self._ref.incarnation:
+                del sent[at:]
+                break
+            stored.append((offset, future))
         with self._changed:
             for offset, future in stored:
                 future._twin, self._waiting[offset] = self._waiting.get(offset), future
@@ -599,7 +636,7 @@ class FutureReader:
 
     def _settle(self, stream: OutcomeStream) -> None:
         may_filter = not self._is_patient and self._producer._connection.session.revision >= FILTER_REVISION
-        outcomes = self._run(stream.read_own(WAIT_MS, self._own, may_filter))
+        outcomes = self._run(self._ref.tie(stream.read_own(WAIT_MS, self._own, may_filter)))
         self._idle_reads = 0 if outcomes else self._idle_reads + 1
         if self._idle_reads % LOOK_EACH == 1:
             self._fail_for_other_python()
@@ -609,7 +646,7 @@ class FutureReader:
         saved = {*stream.saved}
         self._explain([it for it in outcomes if it.reason and it.offset in self._waiting])
         self.spent.add_abandoned()
-        for outcome in outcomes or self._run(ended_without_outcome(self.queue, list(self._waiting))):
+        for outcome in outcomes or self._run(self._ref.tie(ended_without_outcome(self.queue, list(self._waiting)))):
             with self._changed:
                 future = self._waiting.pop(outcome.offset, None)
                 is_spent = future is not None and (future._is_streamed or self.spent.takes_all)
@@ -665,13 +702,13 @@ class FutureReader:
         with self._changed:
             calls = [(it._receipt.offset, it) for it in self._pending()]
         errors = {at: error for at, it in calls if at is not None and (error := error_of(it._header)) is not None}
-        infos = self._run(statuses(self.queue, errors)) if errors else ()
+        infos = self._run(self._ref.tie(statuses(self.queue, errors))) if errors else ()
         free = {info.offset for info in infos if info.status == JobStatus.QUEUED}
         for offset, future in calls:  # The futures come first, because the reader thread would mark them as cancelled.
             if offset in free:
                 future.fail(errors[offset])
         if free:
-            self._run(cancel_jobs(self.queue, spans_of(sorted(free))))
+            self._run(self._ref.tie(cancel_jobs(self.queue, spans_of(sorted(free)))))
 
     def _warn_if_not_taken(self) -> None:
         """Warn if no pool takes the calls, since a waiting program otherwise looks busy.
@@ -684,10 +721,11 @@ class FutureReader:
             calls = f"{len(self._waiting)} calls wait" if len(self._waiting) > 1 else "1 call waits"
             log.warning("%s, and %s/%d %s", calls, self.queue, offset, why)
 
-    def _fail_all(self, error: Exception) -> None:
+    def _fail_all(self, error: Exception, keeps_sent: bool = False) -> None:
         with self._changed:
+            kept, self._sent = (self._sent, []) if keeps_sent else ([], self._sent)
             futures = self._pending()
             self._arrays.clear()
-            self._waiting, self._sent = {}, []
+            self._waiting, self._sent = {}, kept
         for future in futures:
             future.fail(self.lost or error)

@@ -14,11 +14,13 @@ from itertools import pairwise
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from ...peers.errors import InvalidArgument
+from ...peers.incarnations import deleted
 from ...peers.limits import PARENTS_MAX
 from ...peers.values import ParentValue
+from ..connection.queue_ref import QueueRef
 from ..connection.steps import Steps
 from ..session.request import Request
-from ..types.job_ids import Span, array_id, spans_of
+from ..types.job_ids import Parent, Span, array_id, spans_of
 
 if TYPE_CHECKING:  # Worker processes must not import ZeroMQ before they need it.
     from ..connection.base_connection import BaseConnection
@@ -45,6 +47,12 @@ class Source(NamedTuple):
     is_pickled: bool = False
     classes: Collection[type] = ()
     versioned: Collection[Any] = ()
+    incarnation: str | None = None  # See `QueueRef`.
+
+    @property
+    def is_shared(self) -> bool:
+        """Whether other programs use the broker, and may delete the queue."""
+        return self.connection is not None and self.connection.session.files is None
 
 
 class Handle:
@@ -55,11 +63,15 @@ class Handle:
     def _source(self) -> Source:
         raise NotImplementedError
 
+    def _as_parent(self) -> Parent:
+        source = self._source()
+        return Parent(array_id(source.queue, source.spans), source.incarnation)
+
 
 class Inputs(NamedTuple):
     """The parents whose results a call takes. `after` has their ids, and `handles` the objects that named them."""
 
-    after: list[str]
+    after: list[Parent]
     sources: list[Source]
     handles: list[Handle]
 
@@ -157,6 +169,10 @@ def with_references(value: Any, is_pickled: bool = False) -> tuple[Any, Inputs]:
             "an argument is a future with a pickled result, but this call is not pickled",
             "submit it to the future's own executor, or pass future.result()",
         )
+    incarnations: dict[str, str] = {}
+    for it in sources.values():
+        if it.incarnation is not None and incarnations.setdefault(it.queue, it.incarnation) != it.incarnation:
+            raise deleted(it.queue, is_replaced=True)
     singles = sorted({(it.queue, it.spans[0][0]) for it in sources.values() if not it.is_array})
     places = {job: place - len(singles) for place, job in enumerate(singles)}
     queues: dict[str, list[int]] = {}
@@ -187,7 +203,7 @@ def with_references(value: Any, is_pickled: bool = False) -> tuple[Any, Inputs]:
         jobs = array_id(queue, [(first, len(some))])
         return ParentValue.of(jobs, places[queue, first], len(some), some[0].is_pickled)
 
-    after = [array_id(queue, spans) for queue, spans in parents if spans]
+    after = [Parent(array_id(queue, spans), incarnations.get(queue)) for queue, spans in parents if spans]
     inputs = Inputs(after, [*sources.values()], [*handles.values()])
     return replaced(value, Handle, lambda handle: references[id(handle)], whole), inputs
 
@@ -211,13 +227,17 @@ def check_broker(connection: BaseConnection, sources: Iterable[Source]) -> None:
             )
 
 
-def origins(queue: str, sources: Iterable[Source]) -> Steps[bytes]:
+def origins(queue: str, sources: Sequence[Source]) -> Steps[bytes]:
     """Return what tells these parents from the jobs with the same ids in a queue that was deleted and created again.
 
-    Parents in `queue` itself need nothing, because the results of their children are deleted with them.
+    Parents in `queue` itself need nothing, because the results of their children are deleted with them. Raises
+    NotFound if a parent's queue is gone, because the lookup would find the child of another job.
     """
-    firsts = {it.queue: it.spans[0][0] for it in sources if it.queue != queue and it.spans}
+    firsts = {it.queue: it for it in sources if it.queue != queue and it.spans}
     found = []
-    for name, offset in firsts.items():
-        found.append((yield Request("job_info", {"queue": name, "offset": offset})).body["submitted_ms"])
+    for incarnation in {it.incarnation for it in sources if it.queue == queue and it.is_shared} - {None}:
+        yield from QueueRef(queue, incarnation).ask()
+    for name, it in firsts.items():
+        args = {"queue": name, "offset": it.spans[0][0], **QueueRef(name, it.incarnation).args}
+        found.append((yield Request("job_info", args)).body["submitted_ms"])
     return repr(found).encode() if found else b""

@@ -24,8 +24,9 @@ from ...peers.units import Duration
 from ..connection import operations
 from ..connection.base_connection import BaseConnection, Consistency
 from ..connection.clock import monotonic
+from ..connection.queue_ref import QueueRef
 from ..connection.steps import Deadline, Steps, once_each, within
-from ..connection.sync_methods import SyncMethods
+from ..connection.sync_methods import TiedMethods
 from ..large.stubs import saved_whole
 from ..session.request import OneWayRequest, Request
 from ..types.info import JobInfo, Reason
@@ -52,11 +53,14 @@ else:
 class BaseJob(Handle):
     """The state and request logic that `Job` and `AsyncJob` share."""
 
-    __slots__ = ("__weakref__", "_connection", "_outcome", "_unpack", "cursor", "has_ended", "info", "offset", "queue")
+    __slots__ = (
+        "__weakref__", "_connection", "_outcome", "_ref", "_unpack", "cursor", "has_ended", "info", "offset", "queue",
+    )  # fmt: skip
 
-    def __init__(self, connection: BaseConnection, queue: str, offset: int, cursor: int = 0) -> None:
+    def __init__(self, connection: BaseConnection, queue: str | QueueRef, offset: int, cursor: int = 0) -> None:
         self._connection: Any = connection
-        self.queue = queue
+        self._ref = queue if isinstance(queue, QueueRef) else QueueRef(queue)
+        self.queue = self._ref.name
         self.offset = offset
         self.cursor = cursor  # the log position from which `as_completed` reads outcomes; 0 if unknown
         self.info: JobInfo | None = None
@@ -90,7 +94,7 @@ class BaseJob(Handle):
         """
 
     def _source(self) -> Source:
-        return Source(self._connection, self.queue, [(self.offset, 1)])
+        return Source(self._connection, self.queue, [(self.offset, 1)], incarnation=self._ref.incarnation)
 
     # -- steps -----------------------------------------------------------------------------------------------------
 
@@ -129,7 +133,7 @@ class BaseJob(Handle):
             else:
                 repair = yield from plan_repair(self.queue, [self.offset])
                 ((offset, _),) = yield from repair.run({"fresh": bool(fresh)})
-        retried = type(self)(self._connection, self.queue, offset, self.cursor)
+        retried = type(self)(self._connection, self._ref, offset, self.cursor)
         retried._unpack = self._unpack
         return retried
 
@@ -150,7 +154,7 @@ class BaseJob(Handle):
         if self._outcome is not None:
             return (yield from self._ended(deadline))
         connection, ahead, began_s = self._connection, read_ahead_of(self._connection), monotonic()
-        if (outcome := ahead.take(connection, self.queue, self.offset)) is not None:
+        if (outcome := ahead.take(connection, self._ref, self.offset)) is not None:
             self.ended(outcome)
             return (yield from self._ended(deadline))
         steps = within(deadline, self._ended(deadline))
@@ -161,7 +165,7 @@ class BaseJob(Handle):
         outcome = yield from steps
         if ahead.note(connection, outcome, monotonic() - began_s):
             with suppress(Timeout, NoQuorum, Closed):  # The caller has its result, and the next call gets the error.
-                yield from within(Deadline(0), ahead.fetch(connection, self.queue, self.offset + 1))
+                yield from within(Deadline(0), ahead.fetch(connection, self._ref, self.offset + 1))
         return outcome
 
     def _ended(self, deadline: Deadline) -> Steps[JobOutcome]:
@@ -189,10 +193,11 @@ class BaseJob(Handle):
         return f"<{type(self).__name__} {self.id}>"
 
 
-class Job(SyncMethods, BaseJob, Generic[T]):
+class Job(TiedMethods, BaseJob, Generic[T]):
     """A thread-safe handle for one job. `Client.submit`, `Task.enqueue` and `Client.job` return one.
 
-    The broker keeps a job's result for the queue's `result_ttl`, which is one day by default.
+    The broker keeps a job's result for the queue's `result_ttl`, which is one day by default. If the queue is
+    deleted, the methods raise `NotFound`, even if a new queue has the same name.
 
     Attributes:
         queue: The name of the job's queue.
@@ -247,7 +252,7 @@ class Job(SyncMethods, BaseJob, Generic[T]):
 
         Args:
             timeout: How long to wait, in seconds or as a string such as `"1h"`. `None` waits forever.
-            remove: If true, delete the outcome from the broker after reading it.
+            remove: If true, delete the outcome from the broker after reading it, as `forget` does.
 
         Raises:
             JobFailed: The job is dead, or so is a job whose result it takes as an argument. The error has the traceback
@@ -271,7 +276,8 @@ class Job(SyncMethods, BaseJob, Generic[T]):
     def forget(self) -> None:
         """Delete the outcome of a finished job, with its log and saved values.
 
-        Raises `InvalidArgument` if the job has not finished.
+        If unfinished jobs have this job as a parent, the outcome stays until they have finished. Raises
+        `InvalidArgument` if the job has not finished.
         """
         return self._run(operations.command("job_forget", **self._job_args))
 

@@ -23,8 +23,9 @@ from ...peers.units import Duration
 from ...peers.values import is_marked
 from ..connection import operations
 from ..connection.base_connection import BaseConnection
+from ..connection.queue_ref import QueueRef
 from ..connection.steps import Deadline, Steps
-from ..connection.sync_methods import SyncMethods
+from ..connection.sync_methods import TiedMethods
 from ..session.request import Request
 from ..types.info import JobInfo
 from ..types.job_ids import Span, array_id, distinct, parse_id, spans_of
@@ -58,8 +59,11 @@ class BaseJobArray(Handle, Sequence[J]):
     # demand.
     KNOWN_MAX = 0
 
-    def __init__(self, connection: BaseConnection, queue: str, spans: Iterable[Span], cursor: int = 0) -> None:
-        self.queue = queue
+    def __init__(
+        self, connection: BaseConnection, queue: str | QueueRef, spans: Iterable[Span], cursor: int = 0
+    ) -> None:
+        self._ref = queue if isinstance(queue, QueueRef) else QueueRef(queue)
+        self.queue = self._ref.name
         self.gather: J | None = None
         self._connection: Any = connection
         self._cursor = cursor  # a log position before all outcomes of these jobs
@@ -131,7 +135,7 @@ class BaseJobArray(Handle, Sequence[J]):
         return f"<{type(self).__name__} {id or self.queue} of {len(self)}{counts and f', last seen {counts}'}>"
 
     def _source(self) -> Source:
-        return Source(self._connection, self.queue, self._spans, is_array=True)
+        return Source(self._connection, self.queue, self._spans, is_array=True, incarnation=self._ref.incarnation)
 
     @contextmanager
     def _shown(self, progress: bool) -> Iterator[Callable[[Mapping[str, int]], object]]:
@@ -150,7 +154,7 @@ class BaseJobArray(Handle, Sequence[J]):
         return ranges_of(self.queue, self._spans)
 
     def _check_exist(self) -> Steps[None]:
-        yield from self._ranges()
+        yield from self._ref.tie(self._ranges())
 
     def _listed_ranges(self) -> Steps[list[tuple[int, int, str]]]:
         found: list[tuple[int, int, str]] = []
@@ -312,7 +316,7 @@ class BaseJobArray(Handle, Sequence[J]):
         return self._of_same_task(spans_of(offsets), self._cursor)
 
     def _of_same_task(self, spans: Iterable[Span], cursor: int = 0) -> Self:
-        jobs = type(self)(self._connection, self.queue, spans, cursor)
+        jobs = type(self)(self._connection, self._ref, spans, cursor)
         jobs._unpack = self._unpack
         return jobs
 
@@ -359,7 +363,7 @@ class BaseJobArray(Handle, Sequence[J]):
         if job is None:
             span = bisect_right(self._starts, index) - 1
             offset = self._spans[span][0] + index - self._starts[span]
-            made = self.JOB(self._connection, self.queue, offset, self._cursor)
+            made = self.JOB(self._connection, self._ref, offset, self._cursor)
             made.info = self._infos.get(made.offset)
             made.has_ended, made._unpack = self._has_ended, self._unpack
             if made.offset in self._known:
@@ -368,11 +372,11 @@ class BaseJobArray(Handle, Sequence[J]):
         return job
 
 
-class JobArray(SyncMethods, BaseJobArray[Job]):
+class JobArray(TiedMethods, BaseJobArray[Job]):
     """A thread-safe sequence of `Job` handles from one queue, in the order of their submission.
 
     `Client.submit_many` returns one. `Client.job_array` recreates the array from its `id` in any process. The methods
-    raise `NotFound` if one of the jobs never existed.
+    raise `NotFound` if one of the jobs never existed, or if their queue was deleted.
 
     Attributes:
         queue: The name of the queue.
@@ -485,7 +489,8 @@ class JobArray(SyncMethods, BaseJobArray[Job]):
     def forget(self) -> int:
         """Delete the results, errors and logs of the finished jobs, and return the number of jobs affected.
 
-        The status of these jobs is `"expired"` afterwards.
+        The status of these jobs is `"expired"` afterwards. The parents of unfinished jobs stay until those jobs have
+        finished.
         """
         return self._run(self._forget())
 

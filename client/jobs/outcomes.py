@@ -7,6 +7,7 @@ from typing import Any, TypeAlias
 
 from ...peers import values, wire
 from ...peers.errors import JobCancelled, JobFailed, NotFound, PenstockError
+from ...peers.headers import FROM_PARENTS
 from ...peers.job_status import JobStatus, status_in
 from ...peers.large_values import MARK, MARK_AT
 from ..connection.steps import Steps
@@ -16,7 +17,7 @@ from ..types.info import ACKED
 from ..types.job_errors import job_failed
 from ..types.job_ids import parse_id
 from . import other_code
-from .first_errors import FirstError, failed_parent, first_error, takes_results
+from .first_errors import FirstError, failed_parent, first_error, info_of
 
 REASON_OF_CANCEL = "it was cancelled"  # the broker's reason when a client has cancelled the job
 NOT_KEPT = "it was purged or forgotten, or it ended longer ago than the result_ttl of its queue"
@@ -142,8 +143,9 @@ def explain_cancelled(outcomes: Iterable[JobOutcome], known: dict[str, FirstErro
     for outcome in outcomes:
         if outcome.status == _CANCELLED and (parent := failed_parent(outcome.status, outcome.reason)) is not None:
             if (key := (outcome.queue, parent)) not in found and (known is not None or len(found) < EXPLAINED_MAX):
-                first = yield from first_error(parent, cache)
-                found[key] = first, known is None and (yield from takes_results(outcome.id))
+                info = None if known is not None and parent in known else (yield from info_of(outcome.id))
+                first = yield from first_error(info, parent, cache)
+                found[key] = first, known is None and FROM_PARENTS in (info or {}).get("headers", ())
             outcome._first = found.get(key)
             if known is not None:
                 known[outcome.id] = found[key][0]

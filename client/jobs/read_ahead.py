@@ -16,6 +16,7 @@ from ...peers.job_status import JobStatus
 from ...peers.large_values import is_stub
 from ..connection.base_connection import BaseConnection
 from ..connection.clock import monotonic
+from ..connection.queue_ref import QueueRef
 from ..connection.steps import Steps
 from ..session.request import Request
 from . import other_code
@@ -24,6 +25,7 @@ from .outcomes import JobOutcome
 JOBS_MIN, JOBS_MAX = 8, 1_024  # The first request asks for few jobs, and each further one for twice as many.
 BYTES_MAX: Final = 256 << 10
 SMALL_BYTES: Final = 4 << 10  # Reading ahead saves little for larger results.
+NO_KEY: Final = "", 0, None
 FRESH_S: Final = 0.25
 PROMPT_S: Final = 0.005  # If reading a result took longer, the program is probably waiting for jobs that still run.
 
@@ -36,17 +38,18 @@ class ReadAhead:
         self._streak = 0  # How many results were read in order, without waiting and without a change in between.
         self._count = JOBS_MIN
         self._changes = 0
-        self._fetched: tuple[object, float, dict[int, JobOutcome]] = None, 0.0, {}
+        self._fetched: tuple[tuple[str, int, str | None], float, dict[int, JobOutcome]] = NO_KEY, 0.0, {}
 
-    def take(self, connection: BaseConnection, queue: str, offset: int) -> JobOutcome | None:
+    def take(self, connection: BaseConnection, ref: QueueRef, offset: int) -> JobOutcome | None:
         """Return the job's outcome if it was fetched recently."""
         key, until_s, outcomes = self._fetched
         if not outcomes:
             return None
-        if key != (queue, _changes(connection)) or monotonic() > until_s or connection.dead is not None:
-            self._fetched = None, 0.0, {}
+        is_other = key[:2] != (ref.name, _changes(connection)) or ref.incarnation not in (None, key[2])
+        if is_other or monotonic() > until_s or connection.dead is not None:
+            self._fetched = NO_KEY, 0.0, {}
             return None
-        self._next = queue, offset + 1
+        self._next, ref.incarnation = (ref.name, offset + 1), key[2] if offset in outcomes else ref.incarnation
         return outcomes.pop(offset, None)
 
     def note(self, connection: BaseConnection, outcome: JobOutcome, took_s: float) -> bool:
@@ -58,8 +61,9 @@ class ReadAhead:
         self._next, self._changes = (outcome.queue, outcome.offset + 1), changes
         return self._streak >= 2 and not self._fetched[2]
 
-    def fetch(self, connection: BaseConnection, queue: str, first: int) -> Steps[None]:
-        key, until_s, found = (queue, _changes(connection)), monotonic() + FRESH_S, {}
+    def fetch(self, connection: BaseConnection, ref: QueueRef, first: int) -> Steps[None]:
+        queue = ref.name
+        key, until_s, found = (queue, _changes(connection), ref.incarnation), monotonic() + FRESH_S, {}
         args = {"queue": queue, "after": 0, "limit": self._count, "bytes": BYTES_MAX, "jobs": [(first, self._count)]}
         # The user may lack the right, or an older broker the filter. Each job is then read on its own.
         with suppress(InvalidArgument, NotFound, PermissionDenied, ProtocolError):

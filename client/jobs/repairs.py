@@ -7,6 +7,7 @@ because a job always waits for the latest retries of its parents.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from graphlib import TopologicalSorter
 from itertools import islice
 from typing import Any, Final
@@ -14,8 +15,10 @@ from typing import Any, Final
 from ...peers.access import MANAGE, PUSH, Grant, rights_on
 from ...peers.errors import InvalidArgument, PermissionDenied
 from ...peers.headers import FROM_PARENTS
+from ...peers.incarnations import INCARNATIONS
 from ...peers.job_status import PARENT_FAILED, UNFINISHED, JobStatus
 from ..connection.operations import retry_jobs
+from ..connection.queue_ref import QueueRef
 from ..connection.steps import AllOf, Steps
 from ..session.request import Request
 from ..types.job_ids import Span, array_id, parse_id, spans_of
@@ -54,6 +57,7 @@ class Repair:
         self.dead: set[Job] = set()
         self.needs: dict[Any, list[Any]] = {}
         self._caller = caller
+        self._queues: set[tuple[str, str | None]] = set()  # The queues of parents that are known to exist.
 
     def run(self, args: Mapping[str, Any]) -> Steps[list[Span]]:
         """Retry the jobs, parents first, and return the new last jobs. Only those get the `args` of `job_rerun`."""
@@ -84,6 +88,11 @@ class Repair:
                     continue
                 self.needs[job] = [(*parents,) for parents in info["parents"]]
                 for parents in self.needs[job]:
+                    ref = QueueRef.of_parent(parents[0], info.get(INCARNATIONS))
+                    if (ref.name, ref.incarnation) not in self._queues:
+                        self._queues.add((ref.name, ref.incarnation))
+                        with suppress(PermissionDenied):  # `_failed` explains that error.
+                            yield from ref.ask()
                     if parents not in self.needs:
                         self.needs[parents] = yield from _failed(parents, FROM_PARENTS in info["headers"])
                         waiting.update(it for it in self.needs[parents] if it not in self.needs and it not in self.dead)

@@ -14,6 +14,7 @@ from ...peers.headers import CHECKED, INFERRED, ONLY_TASK, TASK, pool_option
 from ...peers.units import Duration, duration_ms
 from ..connection import operations
 from ..connection.base_connection import BaseConnection
+from ..connection.queue_ref import QueueRef
 from ..connection.steps import Steps, once_each
 from ..connection.sync_methods import SyncMethods
 from ..large.stubs import with_stubs
@@ -67,7 +68,7 @@ class BaseSchedules(Generic[J]):
 
     def _run_now(self, name: str) -> Steps[J]:
         answer = yield from operations.run_schedule(name)
-        return self.JOB(self._connection, answer["queue"], answer["offset"])
+        return self.JOB(self._connection, QueueRef.of_reply(answer["queue"], answer), answer["offset"])
 
 
 class Schedules(SyncMethods, BaseSchedules[Job]):

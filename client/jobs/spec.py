@@ -26,8 +26,7 @@ from ...peers.message_options import PROPERTIES
 from ...peers.option_hints import use_instead
 from ..types.checks import is_frame, several
 from ..types.headers import Header, one_header, with_own
-from ..types.job_ids import array_id
-from ..types.message_options import EACH, pack_after, pack_batch
+from ..types.message_options import EACH, pack_batch, parents_of
 from .context import hooks, run_hooks
 from .inputs import Handle, Inputs, Source, contains, with_references
 from .support import ARRAY, CALL, JOB, OUTBOX, SCHEDULE, check_support, warn_once
@@ -103,7 +102,7 @@ class JobSpec(NamedTuple):
         given = options.pop("afters", None) or [options.get("after")] * len(each)
         if len(given := several(given, "afters", "one for each job")) != len(each):
             raise InvalidArgument(f"{len(given)} afters for {len(each)} jobs", "give one for each job, or None")
-        afters = [[*ids_of_parents(after), *(it.after if it else ())] for after, it in zip(given, each, strict=True)]
+        afters = [[*parents_of(after), *(it.after if it else ())] for after, it in zip(given, each, strict=True)]
         options |= {"after": afters[0]} if len(each) == 1 else {"after": None, "afters": afters}
         headers = {**self.headers, FROM_PARENTS: all(after is None for after in given)}
         return self._replace(options=options, headers=headers, inputs=[s for it in each if it for s in it.sources])
@@ -259,11 +258,6 @@ def job_for(destination: str, queue: Any, args: Any, task: Any, options: Mapping
     if spec.inputs and destination == SCHEDULE:
         raise InvalidArgument("the arguments of a schedule cannot have jobs", "pass their results instead")
     return spec, values.pack(args)
-
-
-def ids_of_parents(after: Any) -> list[str]:
-    """Return the ids of the jobs in the option `after`, which may be None. Raises InvalidArgument."""
-    return [] if after is None else [array_id(queue, [(first, count)]) for queue, first, count in pack_after(after)]
 
 
 def properties_of(options: Mapping[str, Any], count: int) -> dict[str, Any]:

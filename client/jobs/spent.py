@@ -9,6 +9,7 @@ from ...peers.job_status import JobStatus
 from ...peers.large_values import inline_size
 from ...peers.limits import CANCEL_MAX
 from ..connection.base_connection import BaseConnection
+from ..connection.queue_ref import QueueRef
 from ..large.files import files_of
 from ..session.request import Request
 from ..types.job_ids import spans_of
@@ -24,9 +25,14 @@ _DONE: Final = JobStatus.DONE.value
 class SpentResults:
     """The received results of one queue. `takes_all` is true if nothing else can read the queue's results."""
 
-    def __init__(self, connection: BaseConnection, queue: str) -> None:
+    def __init__(self, connection: BaseConnection, queue: QueueRef) -> None:
         self.takes_all = False
-        self._connection, self._queue = connection, queue
+        self._connection = connection
+        self.start_over(queue)
+
+    def start_over(self, queue: QueueRef) -> None:
+        """Collect the results of this queue from now on. Those of an earlier queue were deleted with it."""
+        self._queue = queue
         self._offsets: list[int] = []
         self._bytes = self._kept_bytes = 0
         self._abandoned: list[tuple[int, int, bool]] = []
@@ -60,6 +66,5 @@ class SpentResults:
             offsets, self._offsets, self._bytes = sorted(self._offsets), [], 0
             for at in range(0, len(offsets), CANCEL_MAX):
                 for first, count in spans_of(offsets[at : at + CANCEL_MAX]):
-                    self._connection.tell(
-                        Request("job_forget", {"queue": self._queue, "offset": first, "count": count})
-                    )
+                    args = {"queue": self._queue.name, "offset": first, "count": count, **self._queue.args}
+                    self._connection.tell(Request("job_forget", args))

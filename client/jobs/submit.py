@@ -17,6 +17,7 @@ from typing import Any, NamedTuple, Protocol, TypeAlias, TypeVar
 from ...peers import values, wire
 from ...peers.errors import AlreadyExists, InvalidArgument, NotFound, PenstockError, PermissionDenied, shown
 from ...peers.headers import LABELS, pool_option
+from ...peers.incarnations import INCARNATIONS
 from ...peers.job_status import UNFINISHED
 from ...peers.operations import ONCE
 from ...peers.queue_options import pack_options
@@ -24,6 +25,7 @@ from ...peers.units import Duration
 from ...peers.version import PROTOCOLS, TASKS_PROTOCOL
 from ..connection.base_connection import BaseConnection
 from ..connection.operations import create_queue, describe, find_jobs, warn_of_other_options
+from ..connection.queue_ref import QueueRef
 from ..connection.steps import Deadline, Steps, Wait
 from ..messages.batcher import IN_FLIGHT_MAX
 from ..messages.in_order import InOrder, args_of, parts
@@ -32,7 +34,7 @@ from ..session.request import PatientRequest, Request
 from ..types.checks import is_frame, several
 from ..types.headers import Header, Headers, with_own, with_own_each
 from ..types.job_ids import Span
-from ..types.message_options import JobOptions, pack_after
+from ..types.message_options import JobOptions, after_args
 from .completions import statuses
 from .idle import pool_command
 from .keeping import keep_together, keeps_arrays
@@ -76,10 +78,10 @@ class Batch(NamedTuple):
 
 def submit_many(
     producer: BaseProducer[R], spec: JobSpec, packed: PackedJobs, is_single: bool
-) -> Steps[tuple[list[Span], int]]:
+) -> Steps[tuple[QueueRef, list[Span], int]]:
     """Submit jobs, and wait until all are durable.
 
-    Returns the jobs' ranges of offsets, and a log position that precedes all their outcomes. With `is_single`,
+    Returns the jobs' queue and offsets, and a log position that precedes all their outcomes. With `is_single`,
     repeating the same `once` returns the original job even if the arguments differ. If batches are refused, the first
     error is raised, and it says which jobs were stored.
     """
@@ -106,11 +108,11 @@ def submit_many(
             if receipt is None:
                 yield from order.send(*batch, may_cut=once is not None)
             else:
-                order.add((yield from receipt.result()), len(batch.bodies), receipt.log_index)
+                order.add((yield from receipt.result()), len(batch.bodies), receipt._batch.answer)
         except AlreadyExists as error:
             if not return_existing or error.job is None:
                 raise
-            for offset in (yield from _send_missing(producer, *batch)):
+            for offset in (yield from order.ref.tie(_send_missing(producer, *batch))):
                 order.add(offset, 1)
 
     under_way: deque[tuple[Batch, R]] = deque()
@@ -132,22 +134,22 @@ def submit_many(
         except PenstockError as error:
             refusal = refusal or error
     if not is_declared:
-        yield from keep_together(producer._connection, producer.queue, order.spans)
+        yield from order.ref.tie(keep_together(producer._connection, producer.queue, order.spans))
     if refusal is not None:
         raise _with_stored_hint(order.stopped(refusal), len(packed))
-    return order.spans, order.cursor
+    return order.ref, order.spans, order.cursor
 
 
-def submit_one(producer: BaseProducer[R], spec: JobSpec, body: bytes) -> Steps[tuple[int, int]]:
+def submit_one(producer: BaseProducer[R], spec: JobSpec, body: bytes) -> Steps[tuple[QueueRef, int, int]]:
     """Submit a job that has none of the options in `SEVERAL_STEPS` as one request, which is cheaper than a batch.
 
-    Returns the job's offset, and a log position that precedes its outcome.
+    Returns the job's queue and offset, and a log position that precedes its outcome.
     """
     producer._check_size(len(body), 1)
     _, header, args = spec.pack(body)
     args = {"queue": producer.queue, "count": 1, **args}
     answer = yield PatientRequest("append", args, wire.pack_payload([body], None if header is None else [header]))
-    return answer.body["offset"], max(0, answer.body["index"] - 1)
+    return QueueRef.of_reply(producer.queue, answer.body), answer.body["offset"], max(0, answer.body["index"] - 1)
 
 
 def check_revision(connection: BaseConnection, what: str) -> None:
@@ -194,7 +196,7 @@ def with_queue(connection: BaseConnection, spec: JobSpec, steps: Callable[[], St
     try:
         submitted = yield from steps()
     except NotFound as error:
-        if pool_option(spec.task):
+        if pool_option(spec.task) and error.message.startswith(NO_QUEUE):
             error.hint = f"start its pool, which creates it: {pool_command(queue, spec.task)}"
         if create is False or error.stored:
             raise
@@ -301,17 +303,18 @@ def _runs(options: Mapping[str, Any], count: int) -> Iterator[tuple[int, int, Ma
     if options.get("after") is not None:
         raise InvalidArgument("after and afters are both given", "give one of them")
     afters = several(afters, "afters", "one for each job")
-    each = [[] if after is None else pack_after(after, "afters") for after in afters]
+    each = [{} if after is None else after_args(after, "afters") for after in afters]
     if len(each) != count:
         raise InvalidArgument(
             f"{len(each)} afters for {count} jobs", "give one for each job, None where it waits for none"
         )
     waiting = properties_of({**options, "after": next((after for after in afters if after is not None), None)}, count)
+    waiting.pop(INCARNATIONS, None)
     free = {name: value for name, value in waiting.items() if name not in ("after", "on_failure")}
     start = 0
     for parents, indexes in groupby(range(count), each.__getitem__):
         end = start + sum(1 for _ in indexes)
-        yield start, end, {**(waiting | {"after": parents} if parents else free), **jobs}
+        yield start, end, {**(waiting | parents if parents else free), **jobs}
         start = end
 
 

@@ -11,7 +11,9 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple, Protocol
 
 from ...peers.errors import InvalidArgument, PenstockError, QueueFull, TooLarge
+from ...peers.incarnations import INCARNATION
 from ...peers.units import Duration
+from ..connection.queue_ref import QueueRef
 from ..connection.steps import PARTS_ONCE, Steps
 from ..types.headers import Headers
 from ..types.job_ids import Span, array_id
@@ -51,6 +53,7 @@ class InOrder:
 
     def __init__(self, producer: BatchSender, once: str | None, timeout: Duration | None = None) -> None:
         self.spans: list[Span] = []
+        self.ref = QueueRef(producer.queue)  # the queue that has stored the first messages
         self.cursor = 0  # a log position before the outcomes of all these jobs
         self.count = self._repeated = 0
         self._producer = producer
@@ -63,11 +66,13 @@ class InOrder:
         sent.repeated = self._repeated
         return sent
 
-    def add(self, offset: int, count: int, log_index: int = 0) -> None:
-        """Record that `count` messages were stored, starting at `offset`."""
+    def add(self, offset: int, count: int, answer: Mapping[str, Any] | None = None) -> None:
+        """Record that `count` messages were stored, starting at `offset`. `answer` is the reply that said so."""
+        if answer is not None and self.ref.incarnation is None:
+            self.ref.incarnation = answer.get(INCARNATION, "")
         # Point before the batch's log entry: a job can finish in the entry that creates it, if its parent has failed or
         # its queue is full.
-        before = max(0, log_index - 1)
+        before = 0 if answer is None else max(0, answer["index"] - 1)
         self.cursor = min(self.cursor, before) if self.spans else before
         if self.spans and sum(self.spans[-1]) == offset:
             self.spans[-1] = (self.spans[-1][0], self.spans[-1][1] + count)
@@ -105,7 +110,7 @@ class InOrder:
                     )
                 size = count  # an earlier call with the same `once` sent a smaller batch here, so retry with that size
                 continue
-            self.add(offset, len(part), batch.log_index)
+            self.add(offset, len(part), batch.answer)
             self._repeated += len(part) if batch.answer.get("repeated") else 0
             index, size = index + len(part), 2 * len(part)
 

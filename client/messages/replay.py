@@ -11,6 +11,7 @@ from typing import Any, TypeAlias
 from ...peers.errors import InvalidArgument
 from ...peers.limits import OFFSET_MAX
 from ...peers.units import Duration, duration_ms, moment_ms, plain
+from ..connection.queue_ref import QueueRef
 from ..connection.steps import Steps
 from ..session.request import Request
 from ..types.moments import place_in
@@ -65,6 +66,7 @@ class Replay:
         self.over = False
         self._reader = reader  # a closed consumer, so that the messages cannot be settled
         self._where = pack_start(start)
+        self._topic = QueueRef(reader.queue)
         self._stop, self._stop_ms = (None, 0) if stop is None else _place(stop, "stop")
         self._wait_ms = NEVER_MS if wait is None else duration_ms(wait, "wait")
         self._left_ms = self._wait_ms  # how much longer the replay waits for the next message
@@ -77,6 +79,9 @@ class Replay:
 
     def more(self) -> Steps[list[Any]]:
         """Return the next messages, or [] if none arrived in time or the replay is over."""
+        return self._topic.tie(self._more())
+
+    def _more(self) -> Steps[list[Any]]:
         left = PAGE
         if self._stop is not None and self._where["start"] == "offset":
             left = min(PAGE, self._stop - self._where["at"])

@@ -11,6 +11,7 @@ from ...peers.job_status import JobStatus
 from ...peers.large_values import is_stub, pieces_of, refs_in
 from ...peers.reuse import CONTINUE, FOUND_MAX, SAVED_VALUES, Stored
 from ..code.calls import Made
+from ..connection.queue_ref import QueueRef
 from ..connection.steps import Deadline, Steps
 from ..jobs.array_reading import ArrayReading
 from ..jobs.completions import present_cursor
@@ -82,14 +83,17 @@ def _submit(target: Target, planned: Sequence[Planned], tally: Tally, begun: Beg
         call.earlier = each.earlier if call.id == each.id else ""
         series.append(unread)
     cursor = reader._run(present_cursor())  # Jobs that are unfinished at the lookup will finish after this position.
-    reader._run(stored.find([call for call in calls if call.state == FORCED], spec.reuse))
+    ref = QueueRef(reader.queue)
+    reader._run(ref.tie(stored.find([call for call in calls if call.state == FORCED], spec.reuse)))
+    if ref.incarnation is None:
+        reader._run(ref.ask())
     if stored.has_earlier:
         reader._run(find_earlier(stored, calls, spec.reuse))
     done = sorted({call.offset for call in calls if call.offset is not None and call.state == Stored.DONE})
     # The results of a study are loaded when they are read, even after its executor has been shut down.
     files = files_of(reader._producer._connection)
     of_study = files if is_pickled and files and files.is_durable else None
-    results = reader._run(_results(reader.queue, done, spec.unpack, of_study, files is None))
+    results = reader._run(ref.tie(_results(reader.queue, done, spec.unpack, of_study, files is None)))
     if is_pickled and (records := {at: it for at, each in results.items() if (it := _record_of(each.data or b""))}):
         recorded = [call for call in calls if call.offset in records]
         stored.check_inputs(recorded, [records[call.offset] for call in recorded])
@@ -97,7 +101,7 @@ def _submit(target: Target, planned: Sequence[Planned], tally: Tally, begun: Beg
     futures: list[JobFuture | StoredResult | None] = [None] * len(calls)
     for index, call in enumerate(calls):
         if call.offset in results:
-            futures[index] = StoredResult(reader, results[call.offset], is_pickled)
+            futures[index] = StoredResult(reader, ref, results[call.offset], is_pickled)
         elif call.state == Stored.DONE:  # The result was deleted just now.
             call.offset, call.state = None, Stored.GONE
     try:
@@ -105,14 +109,14 @@ def _submit(target: Target, planned: Sequence[Planned], tally: Tally, begun: Beg
             reader._run(stored.add(reader._producer, batch, [calls[index] for index in some], spec.reuse))
             for index, (job, when_done) in some.items():
                 own = None if calls[index].state in (Stored.DONE, Stored.UNFINISHED) else job
-                future = futures[index] = reader.adopt(calls[index].offset, cursor, own, is_pickled, spec.unpack)
+                future = futures[index] = reader.adopt(ref, calls[index].offset, cursor, own, is_pickled, spec.unpack)
                 for path in calls[index].outputs:
                     stored.writers[path] = future
                 if when_done is not None:
                     future.add_done_callback(when_done)
         for index, call in enumerate(calls):
             if futures[index] is None:
-                futures[index] = reader.adopt((call.first or call).offset, cursor, None, is_pickled, spec.unpack)
+                futures[index] = reader.adopt(ref, (call.first or call).offset, cursor, None, is_pickled, spec.unpack)
     finally:  # After an error or Ctrl-C, the caller cancels the calls that were submitted.
         begun.extend(filter(None, futures))
         for made, unread in zip(futures, series, strict=True):

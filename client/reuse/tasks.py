@@ -15,6 +15,7 @@ from ...peers import values
 from ...peers.headers import FROM_PARENTS, LABELS, POSITIONAL, RECORDED, REUSE, TYPED
 from ...peers.reuse import DECLARES_FILES, VERSIONED
 from ..code.digests import Doubt
+from ..connection.queue_ref import QueueRef
 from ..connection.steps import Steps
 from ..jobs.inputs import origins
 from ..jobs.keeping import keep_together
@@ -80,7 +81,7 @@ def identify(
 def submit_reusing(
     stored: StoredResults, producer: BaseProducer[Any], spec: JobSpec, packed: PackedJobs, is_single: bool,
     count: Callable[[int], object],
-) -> Steps[tuple[list[Span], int]]:  # fmt: skip
+) -> Steps[tuple[QueueRef, list[Span], int]]:  # fmt: skip
     """Like `submit_many`, but return existing jobs for the calls that have one. `count` is told how many are done."""
     tally, offsets = Tally(str(spec)), list[Any]()
     spec, ids, doubt = yield from identify(stored, spec, packed, tally)
@@ -88,20 +89,23 @@ def submit_reusing(
         tally.add([doubt] * len(packed))
         submitted = yield from submit_many(producer, spec, packed, is_single)
     else:
+        ref = QueueRef(producer.queue)
         for batch in batches_of(producer, spec, packed):
             some = ids[len(offsets) : len(offsets) + len(batch.bodies)]
             calls = [Wanted(id, batch, index, earlier=earlier) for index, (id, earlier) in enumerate(some)]
             for call, header in zip(calls, batch.headers or (), strict=True):
                 if header and LABELS in header:  # A job keeps its labels, so other labels need another job.
                     call.id, call.earlier = (job_id(it.encode(), header[LABELS]) for it in (call.id, call.earlier))
-            yield from stored.find(calls, spec.reuse)
+            yield from ref.tie(stored.find(calls, spec.reuse))
+            if ref.incarnation is None:
+                yield from ref.ask()
             yield from find_earlier(stored, calls, spec.reuse)
             if new := missing(calls):
                 yield from stored.add(producer, part_of(batch, new), [calls[index] for index in new], spec.reuse)
             tally.add([call.state for call in calls])
             offsets += [(call.first or call).offset for call in calls]
-        submitted = spans_of(offsets), 0
-        yield from keep_together(producer._connection, producer.queue, submitted[0])
+        submitted = ref, spans_of(offsets), 0
+        yield from keep_together(producer._connection, producer.queue, submitted[1])
     count(tally.reused)
     if not is_single or (tally.unwatched and tally.name not in stored.reported):
         stored.reported.update([tally.name] if tally.unwatched else [])

@@ -35,6 +35,7 @@ from ...peers.errors import (
     Unauthenticated,
     from_body,
 )
+from ...peers.incarnations import INCARNATIONS, INCARNATIONS_REVISION
 from ...peers.large_values import VALUES_REVISION, WITH_STUBS
 from ...peers.users.addresses import Address
 from .error_messages import with_python_names
@@ -353,6 +354,8 @@ class Session:
     def _send(self, request: Request, now_ms: int) -> None:
         if request.op in WITH_STUBS and self.revision >= VALUES_REVISION:  # Only now is the revision certain.
             request.args = {**request.args, "inline_max": 0}
+        if self.revision < INCARNATIONS_REVISION and INCARNATIONS in request.args:
+            request.args = {name: value for name, value in request.args.items() if name != INCARNATIONS}
         try:
             self.sends.append(self._window.send(request, self.link, now_ms))
         except (InvalidArgument, TooLarge) as error:

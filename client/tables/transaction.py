@@ -15,6 +15,7 @@ from typing import Any, NamedTuple, Self, Unpack
 
 from ...peers import values, wire
 from ...peers.errors import Conflict, InvalidArgument, LimitReached, PenstockError, PermissionDenied
+from ...peers.incarnations import INCARNATIONS
 from ...peers.kinds import Milliseconds, Nullable
 from ...peers.limits import CHANGES_MAX, DELAY_MAX_MS, SENDS_MAX
 from ...peers.operations import AMOUNT, ONCE, VERSION
@@ -66,6 +67,7 @@ class BaseTransaction:
         self._results: list[bytes] = []
         self._batches: list[Batch] = []
         self._creating: dict[str, JobSpec] = {}  # the jobs that may create their queue, by the queue's name
+        self._incarnations: dict[tuple[str, str], None] = {}  # the queues of the jobs' parents
         self._settled = TransactedMessages(connection)
         self._lists: dict[str, list[list[Any]]] = {  # the list arguments of the `transact` request
             name: [] for name in ("expect", "put", "remove", "add", "ack", "complete")
@@ -138,6 +140,7 @@ class BaseTransaction:
         spec = spec if is_raw else with_context(spec)
         packed, header, properties = spec.pack(bytes(body) if is_raw else packed, not is_raw)
         self._check_open()
+        self._incarnations |= dict.fromkeys(properties.pop(INCARNATIONS, ()))
         name, last = checked_table(spec.queue), self._batches[-1] if self._batches else None
         if last is None or last.queue != name or last.properties != properties or "ids" in properties:
             if len(self._batches) == SENDS_MAX:
@@ -201,6 +204,8 @@ class BaseTransaction:
             args["ack"] = [[lease, joined(ranges)] for lease, ranges in args["ack"]]
         if self._batches:
             args["send"] = [[batch.queue, len(batch.bodies), batch.properties] for batch in self._batches]
+        if self._incarnations:
+            args[INCARNATIONS] = [*self._incarnations]
         if not args and self._once is None:
             return
         if self._once is not None:

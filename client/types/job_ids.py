@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
+from typing import NamedTuple
 
 from ...peers.errors import InvalidArgument
 from ...peers.limits import OFFSET_MAX
@@ -11,6 +12,13 @@ from ...peers.limits import OFFSET_MAX
 Span = tuple[int, int]  # (first offset, number of jobs)
 
 _PART = re.compile(r"(\d{1,19})(?:-(\d{1,19}))?")
+
+
+class Parent(NamedTuple):
+    """The id of a job or array for the option `after`, with the incarnation of its queue if that is known."""
+
+    id: str
+    incarnation: str | None
 
 
 def parse_id(text: str) -> tuple[str, int]:

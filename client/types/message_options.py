@@ -9,10 +9,11 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol, TypeAlias, TypedDict
 
 from ...peers.errors import InvalidArgument, shown
+from ...peers.incarnations import INCARNATIONS
 from ...peers.message_options import PROPERTIES
 from ...peers.units import Duration, Moment
 from .checks import several
-from .job_ids import parse_array_id
+from .job_ids import Parent, parse_array_id
 from .moments import read_due
 
 if TYPE_CHECKING:
@@ -279,8 +280,9 @@ def _pack(options: Mapping[str, Any], known: Iterable[str]) -> dict[str, Any]:
         option = PROPERTIES[name]
         if value is None and not option.of_one.fits(None):
             continue  # None is the same as omitting the option
-        packed = pack_after(value) if name == "after" else option.of_one.pack(value, name)
-        if packed is None or packed not in (option.default, []):
+        if name == "after":
+            args |= after_args(value)
+        elif (packed := option.of_one.pack(value, name)) is None or packed != option.default:
             args[option.name] = packed
     if options.get("delay") is not None and options.get("due") is not None:
         raise InvalidArgument("delay and due are both given", "give one of them")
@@ -289,27 +291,37 @@ def _pack(options: Mapping[str, Any], known: Iterable[str]) -> dict[str, Any]:
     return args
 
 
-def pack_after(value: After, what: str = "after") -> list[list[Any]]:
-    """Pack parent jobs as [[queue, first offset, count], ...]. Raises InvalidArgument."""
+def parents_of(value: After | None, what: str = "after") -> list[Parent]:
+    """Return the jobs and arrays in the option `after`. Raises InvalidArgument."""
     is_one = isinstance(value, str) or hasattr(type(value), "job_id") or hasattr(value, "id")
-    parents: Any = [value] if is_one else value
-    packed: list[list[Any]] = []
+    parents: Any = [value] if is_one else () if value is None else value
+    found: list[Parent] = []
     if not isinstance(parents, Iterable):
         raise InvalidArgument(f"{what} is {shown(value)}", "give jobs, or ids of jobs")
     for parent in parents:
-        name = (
-            parent
-            if isinstance(parent, str)
-            else getattr(parent, "job_id" if hasattr(type(parent), "job_id") else "id", None)
-        )
-        if name == "":
-            continue  # an empty job array has nothing to wait for
-        if not isinstance(name, str):
-            raise InvalidArgument(f"{what} has {shown(parent)}", "give jobs, or ids of jobs")
-        queue, spans = parse_array_id(name)
+        if hasattr(type(parent), "_as_parent"):
+            parent = parent._as_parent()
+        elif not isinstance(parent, Parent):
+            attribute = "job_id" if hasattr(type(parent), "job_id") else "id"
+            if not isinstance(id := parent if isinstance(parent, str) else getattr(parent, attribute, None), str):
+                raise InvalidArgument(f"{what} has {shown(parent)}", "give jobs, or ids of jobs")
+            parent = Parent(id, None)
+        if parent.id:  # An empty job array has nothing to wait for.
+            found.append(parent)
+    return found
+
+
+def after_args(value: After, what: str = "after") -> dict[str, Any]:
+    """Return the request arguments that name these parents, or {} if there are none. Raises InvalidArgument."""
+    packed: list[list[Any]] = []
+    incarnations: dict[tuple[str, str], None] = {}
+    for id, incarnation in parents_of(value, what):
+        queue, spans = parse_array_id(id)
+        if incarnation is not None:
+            incarnations[queue, incarnation] = None
         for first, count in spans:
             if packed and packed[-1][0] == queue and packed[-1][1] + packed[-1][2] == first:
                 packed[-1][2] += count
             else:
                 packed.append([queue, first, count])
-    return packed
+    return {name: some for name, some in (("after", packed), (INCARNATIONS, (*incarnations,))) if some}

@@ -24,6 +24,7 @@ from ...peers.headers import (
     COMMAND,
     FIRST_JOB,
     FUNCTION,
+    PARENT_QUEUES,
     PICKLED,
     REUSE,
     TARGET,
@@ -32,6 +33,7 @@ from ...peers.headers import (
     pool_option,
     without_suffix,
 )
+from ...peers.incarnations import INCARNATIONS
 from ...peers.log_lines import STDERR
 from ..process.lone_mpi import lone_mpi
 from ..rank.calling import Calling, arguments_of, checked_arguments
@@ -160,6 +162,7 @@ def _fetch(job: Job[Any]) -> tuple[Mapping[str, Any], bytes, dict[str, Any]]:
     (body,), headers = wire.unpack_payload(answer.data)
     own = {name: value for name, value in ((headers or [None])[0] or {}).items() if name != REUSE}
     own[TENANT] = answer.body.get("tenant") or answer.body.get("properties", {}).get("tenant")
+    own[PARENT_QUEUES] = answer.body.get(INCARNATIONS)
     body = job._run(whole(job.queue, job.offset, body))
     return answer.body, body, {**own, FIRST_JOB: job.id}  # With FIRST_JOB, the job finds the steps that it has saved.
 

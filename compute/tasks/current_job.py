@@ -30,6 +30,7 @@ from ...peers.headers import (
     KEY,
     NEEDS,
     OWN_TENANT,
+    PARENT_QUEUES,
     TASK,
     TENANT,
     client_header,
@@ -180,7 +181,7 @@ class CurrentJob:
             InvalidArgument: With `typed`, a result cannot be rebuilt.
             JobFailed: A parent is dead, which is possible with `on_failure="release"`.
             JobCancelled: A parent was cancelled or has expired.
-            NotFound: A result is no longer kept.
+            NotFound: A result is no longer kept, or the queue of a parent was deleted.
             Timeout: A parent did not finish in time.
         """
         return [outcome.result() for outcome in self.parent_outcomes(timeout, typed=typed)]
@@ -192,10 +193,12 @@ class CurrentJob:
         may have failed. Raises `Timeout` if a parent does not finish within `timeout`. If the broker is unreachable,
         the method waits until it is back. `typed` has the same meaning as in `parent_results`.
         """
-        from ...client.jobs.decoders import as_parents  # Imported late to keep startup fast.
+        from ...client.connection.queue_ref import QueueRef  # These are imported late to keep startup fast.
+        from ...client.jobs.decoders import as_parents
 
         def fetch(parent: str, client: Client) -> list[JobOutcome]:
             jobs = client.job_array(parent)
+            jobs._ref = QueueRef.of_parent(jobs.queue, self._headers.get(PARENT_QUEUES))
             outcomes = jobs.outcomes(None if UNFINISHED.isdisjoint(jobs.statuses()) else timeout)
             client._run(as_parents(jobs.queue, outcomes, typed))
             return outcomes

@@ -9,6 +9,7 @@ from functools import partial
 from itertools import accumulate, groupby
 from typing import TYPE_CHECKING, Any, Final
 
+from ...client.connection.queue_ref import QueueRef
 from ...client.connection.steps import AllOf, Deadline, Steps
 from ...client.jobs.array_reading import ArrayReading
 from ...client.jobs.decoders import as_parents
@@ -19,7 +20,7 @@ from ...client.large.stubs import opened_pickle
 from ...client.session.request import Request
 from ...client.types.job_ids import spans_of
 from ...peers.errors import InvalidArgument, NotFound, PermissionDenied
-from ...peers.headers import AFTER, client_header
+from ...peers.headers import AFTER, PARENT_QUEUES, client_header
 from ...peers.job_status import JobStatus
 from ...peers.large_values import is_stub
 from ...peers.values import ParentValue, is_marked, unpack_marked
@@ -45,7 +46,8 @@ class ParentValues:
         wanted = sorted({job for reference in references for job in self._jobs(reference)})
         try:
             for queue, jobs in groupby(wanted, lambda job: job[0]):
-                found = origin.read(partial(_read, queue, [offset for _, offset in jobs]))
+                ref = QueueRef.of_parent(queue, (headers or {}).get(PARENT_QUEUES))
+                found = origin.read(partial(_read, ref, [offset for _, offset in jobs]))
                 self._outcomes |= {(queue, outcome.offset): outcome for outcome in found}
         except (NotFound, PermissionDenied) as error:
             raise InvalidArgument(f"the pool cannot read the result of a parent: {error.message}", error.hint) from None
@@ -82,8 +84,8 @@ class ParentValues:
             return pickle.load(file)
 
 
-def _read(queue: str, offsets: list[int], client: Any) -> list[JobOutcome]:
-    found: list[JobOutcome] = client._run(_outcomes(queue, offsets))
+def _read(queue: QueueRef, offsets: list[int], client: Any) -> list[JobOutcome]:
+    found: list[JobOutcome] = client._run(queue.tie(_outcomes(queue.name, offsets)))
     return found
 
 

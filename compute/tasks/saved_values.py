@@ -31,6 +31,7 @@ from ...peers.errors import (
     shown,
 )
 from ...peers.headers import FIRST_JOB, STUDY
+from ...peers.incarnations import TASK_CLIENT
 from ...peers.job_status import JobStatus
 from ...peers.large_values import Buffer, Ref, pack_stub
 from ...peers.limits import SAVED_BYTES, SAVED_NAME_MAX
@@ -96,7 +97,7 @@ class JobOrigin:
 
         with self._lock:
             if self._client is None or self._pid != os.getpid():  # a task may fork
-                self._client = connect(self.endpoints, name="penstock-task", retry_for=patience_s)
+                self._client = connect(self.endpoints, name=TASK_CLIENT, retry_for=patience_s)
                 if patience_s < RETRY_FOR_S:
                     self._client._connection.retry_for(RETRY_FOR_S * 1000)
                 self._pid = os.getpid()

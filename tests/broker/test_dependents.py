@@ -105,7 +105,7 @@ def test_a_long_range_needs_no_more_memory_than_a_short_one() -> None:
     dependents, _ = dependents_on(MemoryDisk())
     dependents.add(1, 10**12, (1, 1), 10**12 - 1)
     assert dependents.ended(10**11, 10**11 + 1, "dead") == [ParentEnd(1, 1, 1, True)]
-    assert sum(len(buckets) for buckets in dependents._buckets.values()) <= 2
+    assert sum(len(buckets) for buckets in dependents._ranges._buckets.values()) <= 2
 
 
 def test_a_restored_node_resolves_children_in_the_same_order() -> None:

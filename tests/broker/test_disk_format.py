@@ -11,12 +11,13 @@ from penstock.broker.node.checkpoint import Writes
 from penstock.broker.queues.dependents import AwaitedRange, ParentEnd, WaitingBatch
 from penstock.broker.queues.message_ranges import Extent, JobRecord, Outcome, Span
 from penstock.broker.queues.pending_chunks import FIELDS
-from penstock.broker.queues.queue_row import GroupRow
+from penstock.broker.queues.queue_row import GroupRow, QueueRow
 from penstock.broker.rows.cells import SUBMITTERS
 from penstock.broker.storage.rows import FORMAT, TABLES
 from penstock.broker.storage.store import Store
 from penstock.peers import commands as cmd
 from penstock.peers.entry import Entry
+from penstock.peers.raft.core import Raft
 from penstock.peers.version import PROTOCOL, PROTOCOLS
 from penstock.peers.wire import pack_payload
 from penstock.testing.memory_disk import MemoryDisk
@@ -59,6 +60,8 @@ SHAPES = {
         },
     }
 }
+# In format 11, the row of a new queue ends with its incarnation.
+SHAPES[11] = SHAPES[10] | {"queue": 25, "with_users": SHAPES[10]["with_users"] | {"queue": 25}}
 
 
 def shape() -> dict[str, Any]:
@@ -74,7 +77,7 @@ def shape() -> dict[str, Any]:
     meta, (queue,), (session, *_) = saved.meta, saved.queues, saved.sessions
     assert meta is not None
     fields = msgpack.unpackb(queue)
-    (group,) = fields[-1]
+    (group,) = QueueRow(*fields).groups
     (lease,) = GroupRow(*group).leases
     return {
         "tables": b" ".join(TABLES).decode(),
@@ -116,7 +119,7 @@ def shape_with_users() -> dict[str, int]:
     (topic,) = [row for row in map(msgpack.unpackb, saved.queues) if row[1] == "news"]
     (names,) = [msgpack.unpackb(cell)[2] for key, cell in disk.tables["cells"].items() if key.startswith(SUBMITTERS)]
     _, _, users, _, keys, _ = meta["access"]
-    groups, _ = topic[-2:]
+    groups = QueueRow(*topic).groups
     return {
         "queue": len(topic),
         "session": len(msgpack.unpackb(saved.sessions[-1])),
@@ -132,6 +135,11 @@ def shape_with_users() -> dict[str, int]:
 
 def test_a_change_of_the_checkpoint_needs_a_new_format_number() -> None:
     assert shape() == SHAPES[FORMAT]
+
+
+def test_rule_37_the_checkpoint_keeps_its_shape_until_the_protocol_rises(monkeypatch) -> None:
+    monkeypatch.setattr(Raft, "common_protocol", lambda self, own: PROTOCOL - 1)
+    assert shape() == SHAPES[FORMAT - 1]
 
 
 def test_rule_37_the_format_rises_in_the_transaction_that_raises_the_protocol(tmp_path: Path) -> None:

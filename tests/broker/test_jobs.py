@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from kit.world import Client, World
+from kit.world import FIRST_QUEUE, Client, World
 
 from penstock.broker.node import checkpoint
 from penstock.broker.node.turn_context import Limits
@@ -173,7 +173,7 @@ def test_retrying_a_range_retries_only_dead_jobs(world: World, ana: Client) -> N
     ana.do("complete", wire.pack_payload([b"r"] * 3), lease=lease, ranges=[[0, 3]])
     ana.do("reject", lease=lease, ranges=[[3, 2], [6, 1]])
     reply = ana.do("job_retry", queue="jobs", offset=0, count=8).ok
-    assert reply == {"offset": 8, "count": 3, "retried": ((3, 2, 8), (6, 1, 10))}
+    assert reply == {"offset": 8, "count": 3, "retried": ((3, 2, 8), (6, 1, 10)), "incarnation": FIRST_QUEUE}
     assert ana.do("describe", name="jobs.dead").ok["ready"] == 0
     ana.do("release", lease=lease)
     assert ana.pull("jobs", 9).bodies == [b"5", b"7", b"3", b"4", b"6"]
@@ -235,7 +235,12 @@ def test_all_dead_letters_of_a_queue_are_retried_in_steps(world: World, ana: Cli
     ana.do("reject", lease=lease, ranges=[[0, 5]])
     assert ana.do("job_retry_dead", queue="jobs", limit=3).ok["count"] == 3
     assert ana.do("job_retry_dead", queue="jobs", limit=3).ok["retried"] == ((3, 2, 8),)
-    assert ana.do("job_retry_dead", queue="jobs", limit=3).ok == {"offset": None, "count": 0, "retried": ()}
+    assert ana.do("job_retry_dead", queue="jobs", limit=3).ok == {
+        "offset": None,
+        "count": 0,
+        "retried": (),
+        "incarnation": FIRST_QUEUE,
+    }
     assert ana.pull("jobs", 9).bodies == [b"0", b"1", b"2", b"3", b"4"]
 
 
@@ -374,7 +379,12 @@ def test_a_call_that_is_refused_or_waits_too_long_is_answered(world: World, ana:
     assert ana.do("call", payload, queue="nowhere").status == "NotFound"
     ana.do("create", name="news", kind="topic")
     assert ana.do("call", payload, queue="news").status == "InvalidArgument"
-    assert ana.do("call", payload, queue="jobs").ok == {"offset": 0, "status": "queued", "reason": ""}
+    assert ana.do("call", payload, queue="jobs").ok == {
+        "offset": 0,
+        "status": "queued",
+        "reason": "",
+        "incarnation": FIRST_QUEUE,
+    }
     sequence = ana.number("call")
     assert ana.say("call", sequence, {"queue": "jobs", "wait_ms": 500}, payload) == []
     world.advance(500)

@@ -1,11 +1,11 @@
 """The broker keeps what the retry of a pipeline needs, and no longer than that."""
 
 import pytest
-from kit.world import Client, World
+from kit.world import FIRST_QUEUE, Client, World
 
 from penstock.broker.node.turn_context import Limits
 from penstock.peers import wire
-from penstock.peers.headers import AFTER
+from penstock.peers.headers import AFTER, PARENT_QUEUES
 
 TTL_MS = 60_000
 LATER_MS = 12 * TTL_MS  # The broker reviews the outcomes that it has kept every ten minutes.
@@ -59,7 +59,8 @@ def test_a_pipeline_is_kept_with_its_dead_job_and_for_the_ttl_after_the_retry(br
     assert statuses(client, prepare=3, fit=1, total=1) == ["done", "dead", "done", "cancelled", "cancelled"]
     assert client.do("job_rerun", queue="fit", offset=0).status == "ok"
     delivery = client.pull("fit")
-    assert (delivery.bodies, delivery.headers) == ([LARGE], [{AFTER: [["prepare", 0, 1], ["prepare", 2, 1]]}])
+    header = {AFTER: [["prepare", 0, 1], ["prepare", 2, 1]], PARENT_QUEUES: [["prepare", FIRST_QUEUE]]}
+    assert (delivery.bodies, delivery.headers) == ([LARGE], [header])
     client.do("ack", lease=delivery.ok["lease"], ranges=[[1, 1]])
     world.advance(LATER_MS)
     assert {*statuses(client, prepare=3, fit=1, total=1)} == {"expired"}

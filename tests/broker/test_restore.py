@@ -86,16 +86,17 @@ def fill(ana: Client) -> None:
 
 def move(source: World, target: World) -> Client:
     """All that the first has, into the second."""
-    ana, lines = Client(target, "importer"), []
+    ana, lines, incarnations = Client(target, "importer"), [], {}
     for record in Reader(source.disk.copy()).records():
         text = json.dumps(as_json(record))
         match json.loads(text):
             case {"create": kind, "name": name, "options": options, **more}:
                 assert ana.do("create", name=name, kind=kind, options=options, explicit=more.get("explicit")).ok
+                incarnations[name] = more.get("incarnation")
             case line if next(iter(line)) in OF_QUEUES:
                 lines.append(Line(line, len(text)))
     for args, payload, _ in requests(lines):
-        assert ana.do("restore", payload, **args).ok == {"next": args["end"]}
+        assert ana.do("restore", payload, **args, incarnation=incarnations[args["queue"]]).ok == {"next": args["end"]}
     return ana
 
 

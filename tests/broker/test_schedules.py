@@ -9,7 +9,7 @@ import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
-from kit.world import START_MS, Client, World
+from kit.world import FIRST_QUEUE, START_MS, Client, World
 
 from penstock.broker.commands.state_machine import StateMachine
 from penstock.broker.node import checkpoint
@@ -101,7 +101,7 @@ def test_a_cron_line_falls_due_in_its_time_zone(world: World, ana: Client) -> No
 def test_a_schedule_can_be_run_between_its_due_times(world: World, ana: Client) -> None:
     add(ana)
     world.advance(1_000)
-    assert ana.do("schedule_run", name="tick").ok == {"queue": "jobs", "offset": 0}
+    assert ana.do("schedule_run", name="tick").ok == {"queue": "jobs", "offset": 0, "incarnation": FIRST_QUEUE}
     assert show(ana)["next_ms"] == START_MS + MINUTE_MS
     world.advance(MINUTE_MS)
     assert dues(ana) == [1_000, MINUTE_MS]

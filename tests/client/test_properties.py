@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from penstock.client.types.job_ids import array_id, parse_array_id, parse_id, spans_of
-from penstock.client.types.message_options import Properties, Shape, pack_after, pack_batch, pack_properties
+from penstock.client.types.message_options import Properties, Shape, after_args, pack_batch, pack_properties
 from penstock.peers.errors import InvalidArgument
 from penstock.peers.queue_options import pack_options
 
@@ -154,7 +154,7 @@ def test_a_wrong_batch_is_refused(options: dict[str, Any], wanted: str) -> None:
 
 
 def test_neighbours_among_parents_are_one_range() -> None:
-    assert pack_after([job("work/1"), job("work/2"), "work/3-9", "b/10"]) == [["work", 1, 9], ["b", 10, 1]]
+    assert after_args([job("work/1"), job("work/2"), "work/3-9", "b/10"])["after"] == [["work", 1, 9], ["b", 10, 1]]
 
 
 @given(st.lists(st.integers(0, 10**9), min_size=1, max_size=20))

@@ -90,6 +90,7 @@ EXAMPLES: dict[type[Any], st.SearchStrategy[Any]] = {
     cmd.LogLines: st.builds(cmd.LogLines, numbers, numbers),
     cmd.Call: st.builds(cmd.Call, st.tuples(text, numbers, numbers, st.booleans(), st.none() | options, st.none())),
     cmd.ForgetJobs: st.builds(cmd.ForgetJobs, text, numbers, numbers),
+    cmd.EndOrphans: st.builds(cmd.EndOrphans, text, numbers, ranges, text),
     cmd.ForgetIds: st.builds(cmd.ForgetIds, numbers, st.tuples(text, text)),
     cmd.AddSchedule: st.builds(
         cmd.AddSchedule,

@@ -10,6 +10,7 @@ from urllib.parse import urlencode
 
 from ...client.async_client import AsyncClient
 from ...client.connection import operations
+from ...client.connection.queue_ref import QueueRef
 from ...client.types.headers import TRACE, TRACE_STATE
 from ...client.types.job_ids import array_id
 from ...peers import wire
@@ -28,6 +29,7 @@ from ...peers.headers import (
     TASK,
     TIME_LIMIT,
 )
+from ...peers.incarnations import INCARNATIONS
 from ...peers.job_needs import NEED_OPTIONS
 
 # These headers describe one submission and its arguments, so they would be wrong on a copy.
@@ -69,6 +71,8 @@ async def copy_of(client: AsyncClient, id: str) -> tuple[dict[str, Any], list[st
     options = options_of(kept, info.get("properties", {it: info[it] for it in ("priority", "tenant") if info[it]}))
     unknown = [] if "properties" in info else ["retry options"]
     if "after" in options:
+        for queue in {queue for queue, _, _ in headers[AFTER]}:
+            await client._run(QueueRef.of_parent(queue, info.get(INCARNATIONS)).ask())
         options["after"] = [(await client.job_array(parents).latest()).id for parents in options["after"]]
         unknown += [] if "on_failure" in options else ["on_failure"]
     return options, unknown

@@ -15,6 +15,7 @@ from .late_results import LATE_RESULTS
 from .local_reads import LOCAL_READS
 from .moments import MOMENTS
 from .priorities import PRIORITIES
+from .recreated_queues import RECREATED_QUEUES
 from .schedules import SCHEDULES
 from .seeks import SEEKS
 from .shared_leases import SHARED_LEASES
@@ -30,5 +31,5 @@ __all__ = ["FEATURES", "Feature"]
 FEATURES = (
     CALLS, DEAD_LETTERS, FULL_QUEUES, GATHERS, GROUP_LETTERS, JOBS, LOCAL_READS, ORDER_BY_KEY, PRIORITIES, SCHEDULES,
     MOMENTS, PULLS_FOR_TASKS, SEEKS, THROTTLES, TIMES_TO_LIVE, UNIQUES, ACCOUNTING, SHARED_LEASES, TENANTS,
-    LATE_RESULTS, ARRAYS, LARGE_VALUES, SURVIVORS,
+    LATE_RESULTS, ARRAYS, LARGE_VALUES, SURVIVORS, RECREATED_QUEUES,
 )  # fmt: skip

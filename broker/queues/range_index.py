@@ -1,0 +1,49 @@
+"""An index that finds the ranges of offsets that overlap a given range."""
+
+from __future__ import annotations
+
+from typing import Final
+
+Range = tuple[int, int]  # A half-open range of offsets: (first, end).
+BUCKET_BITS: Final = 4  # The smallest bucket covers 2**4 offsets.
+
+
+class RangeIndex:
+    """A set of ranges. Unlike those of a `RangeSet`, they may overlap, and they are never merged."""
+
+    __slots__ = ("_buckets",)
+
+    def __init__(self) -> None:
+        # The ranges by bucket size in bits, and then by offset >> bits. A range is never longer than its bucket size,
+        # so it touches at most two buckets.
+        self._buckets: dict[int, dict[int, set[Range]]] = {}
+
+    def add(self, found: Range) -> None:
+        bits = _bits(*found)
+        for number in _numbers(*found, bits):
+            self._buckets.setdefault(bits, {}).setdefault(number, set()).add(found)
+
+    def remove(self, found: Range) -> None:
+        buckets = self._buckets[bits := _bits(*found)]
+        for number in _numbers(*found, bits):
+            buckets[number].discard(found)
+            if not buckets[number]:
+                del buckets[number]
+
+    def overlapping(self, first: int, end: int) -> set[Range]:
+        """Return the ranges that have an offset in [first, end)."""
+        found = set[Range]()
+        for bits, buckets in self._buckets.items():
+            numbers = _numbers(first, end, bits)
+            some = numbers if len(numbers) < len(buckets) else [it for it in buckets if it in numbers]
+            found.update(each for it in some for each in buckets.get(it, ()) if each[0] < end and first < each[1])
+        return found
+
+
+def _bits(first: int, end: int) -> int:
+    """Return log2 of the size of the buckets in which the range [first, end) is stored."""
+    return max(BUCKET_BITS, (end - first - 1).bit_length())
+
+
+def _numbers(first: int, end: int, bits: int) -> range:
+    return range(first >> bits, (end - 1 >> bits) + 1)

@@ -1,0 +1,61 @@
+"""Keeps a request about the jobs of a deleted queue away from a new queue with the same name."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from ...peers.access import SEE
+from ...peers.incarnations import INCARNATION, INCARNATIONS, deleted
+from ...peers.operations import INCARNATIONS_KIND
+from ...peers.queue_options import QUEUE, TOPIC
+from ...peers.wire import Request
+from ..queues.message_ranges import parents_in
+from ..state.access import Caller
+from ..state.state import State
+from .proposals import Args
+
+NOTHING: Final[Args] = {}
+PARENT_READS: Final = ("job_result", "job_ranges")  # A worker starts to read its parents with one of these requests.
+
+
+def take_incarnations(state: State, request: Request, caller: Caller | None) -> Args:
+    """Remove the argument `incarnations` from a request, and raise NotFound if one of its queues was deleted.
+
+    Returns the fields to add to the reply to a read, which tell a client the incarnation that it has left open.
+    """
+    pairs, asked = request.args.pop(INCARNATIONS), NOTHING
+    if not INCARNATIONS_KIND.fits(pairs):
+        raise INCARNATIONS_KIND.wrong(pairs, INCARNATIONS)
+    for name, incarnation in pairs:
+        if caller is not None and SEE not in caller.on(name):
+            continue  # The check of rights refuses a request that uses this queue.
+        if incarnation is not None:
+            check_incarnation(state, request.op, name, incarnation)
+        elif (queue := state.queues.get(name)) is not None:
+            asked = {INCARNATION: queue.incarnation}
+    return asked
+
+
+def check_incarnation(state: State, op: str, name: str, incarnation: str) -> None:
+    """Raise NotFound if the queue or topic with this incarnation was deleted."""
+    if state.queues.find(name, incarnation) is None:
+        raise deleted(name, name in state.queues, TOPIC if op == "read" else QUEUE)
+
+
+def check_read_of_task(state: State, args: dict[str, Any]) -> None:
+    """Raise NotFound if a running job had a parent with one of these ids in a queue that was deleted.
+
+    A worker before 0.6.0 reads parents by their ids alone, and does not say for which job it reads them.
+    """
+    queue, first = state.queues.get(args["queue"]), args["offset"]
+    if queue is None or not state.children.may_have_orphans(queue):
+        return
+    end = first + args.get("count", 1)
+    for lease in state.leases.values():
+        own = state.queues.of(lease)
+        for span in lease.spans if own.has_properties else ():
+            for extent, _, _ in own.extents.between(span.first, span.end):
+                state.work += 1
+                for (name, incarnation), ranges in parents_in(extent.properties).items():
+                    if name == queue.name and any(start < end and first < stop for start, stop in ranges):
+                        check_incarnation(state, "", name, incarnation)

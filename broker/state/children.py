@@ -1,0 +1,127 @@
+"""The primary's index of the unfinished jobs that have parents. A dead letter counts as an unfinished job.
+
+`Dependents` knows a child only until its parents have finished. This index knows it until the child itself has
+finished, because it needs their results for that long. The index is derived from the extents, and is not replicated.
+So commands keep it up to date, but never read it.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Iterator
+from itertools import islice
+from typing import Final
+
+from ...peers.queue_options import TOPIC
+from ..queues.dependents import Child
+from ..queues.message_ranges import Extent, parents_in
+from ..queues.queue import Queue
+from ..queues.queues import Queues
+from ..queues.range_index import Range, RangeIndex
+from ..queues.ranges import RangeSet
+
+LOOKED_MAX: Final = 500  # The most queues and batches in one step of a search. This takes about 4 ms.
+
+
+class _Family:
+    """The batches that have parents in one queue, and how often they name each range of its jobs."""
+
+    def __init__(self) -> None:
+        self.batches: dict[Child, None] = {}
+        self.counts: Counter[Range] = Counter()
+        self.index = RangeIndex()
+
+
+class Children:
+    """The unfinished children, by the name and the incarnation of their parents' queues.
+
+    The index is empty until `look` is first called, and may lack older batches until `is_complete`. It leaves two kinds
+    of work to `broker/node/child_care.py`. `released` has the forgotten jobs, by queue id, that have lost a child.
+    `orphans` has the batches that have lost the queue of a parent.
+    """
+
+    def __init__(self, queues: Queues) -> None:
+        self.is_complete = False
+        self.released: defaultdict[int, RangeSet] = defaultdict(RangeSet)
+        self.orphans: dict[Child, None] = {}
+        self._queues = queues
+        self._families: dict[str, dict[str, _Family]] = {}
+        self._search: Iterator[None] | None = None
+
+    def look(self) -> bool:
+        """Index the next few batches that are older than the index, and return whether it is complete."""
+        if not self.is_complete:
+            self._search = self._search or self._find_all()
+            self.is_complete = sum(1 for _ in islice(self._search, LOOKED_MAX)) < LOOKED_MAX
+        return self.is_complete
+
+    def _find_all(self) -> Iterator[None]:
+        queues = self._queues
+        for queue_id in [*queues.loaded, *(id for id, idle in queues.idle.items() if idle.may_have_children)]:
+            if (queue := queues.with_id(queue_id)) is None or queue.kind == TOPIC:
+                continue
+            if queue.outcomes.held:
+                self.released[queue.id].include(0, queue.next)
+            at, group = 0, queue.groups[""]
+            while queue.has_properties and not queue.deleted and (at := max(at, group.floor)) < queue.next:
+                if (end := group.ended.end_at(at)) is None:
+                    self.add(queue, extent := queue.extents.at(at))
+                    end = extent.end
+                at = end
+                yield
+            yield
+
+    def add(self, queue: Queue, extent: Extent) -> None:
+        """Index a batch, unless it has no parents or is indexed already."""
+        child = queue.id, extent.first
+        for (name, incarnation), ranges in parents_in(extent.properties).items() if self._search else ():
+            families = self._families.setdefault(name, {})
+            family = families.get(incarnation) or families.setdefault(incarnation, _Family())
+            if child not in family.batches:
+                family.batches[child] = None
+                for jobs in ranges:
+                    family.counts[jobs] += 1
+                    family.index.add(jobs)
+            if self._queues.find(name, incarnation) is None:
+                self.orphans[child] = None
+
+    def remove(self, queue: Queue, extent: Extent) -> None:
+        """Remove a batch whose jobs have all finished."""
+        child = queue.id, extent.first
+        for (name, incarnation), ranges in parents_in(extent.properties).items() if self._families else ():
+            family = self._families.get(name, {}).get(incarnation)
+            if family is None or child not in family.batches:
+                continue
+            del family.batches[child]
+            self.orphans.pop(child, None)
+            parent = self._queues.find(name, incarnation)
+            for jobs in ranges:
+                family.counts[jobs] -= 1
+                if not family.counts[jobs]:
+                    del family.counts[jobs]
+                    family.index.remove(jobs)
+                    if parent is not None and any(parent.outcomes.held.within(*jobs)):
+                        self.released[parent.id].include(*jobs)
+            if not family.batches:
+                del self._families[name][incarnation]
+                if not self._families[name]:
+                    del self._families[name]
+
+    def note_deleted(self, queue: Queue) -> None:
+        """Record that the children of a queue's jobs have become orphans."""
+        if (family := self._families.get(queue.name, {}).get(queue.incarnation)) is not None:
+            self.orphans |= family.batches
+
+    def needed(self, queue: Queue, first: int, end: int) -> RangeSet:
+        """Return the jobs in [first, end) that have an unfinished child. While that is unknown, return all of them."""
+        if not self.is_complete:
+            self.released[queue.id].include(first, end)
+            return RangeSet([(first, end)])
+        found, family = RangeSet(), self._families.get(queue.name, {}).get(queue.incarnation)
+        for start, stop in family.index.overlapping(first, end) if family is not None else ():
+            found.include(max(first, start), min(end, stop))
+        return found
+
+    def may_have_orphans(self, queue: Queue) -> bool:
+        """Return whether unfinished jobs may have parents in a deleted queue that had the name of this queue."""
+        return not self.is_complete or any(it != queue.incarnation for it in self._families.get(queue.name, ()))

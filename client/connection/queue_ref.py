@@ -1,0 +1,66 @@
+"""Ties requests to one queue, so that they never reach a later queue with the same name."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any, TypeVar
+
+from ...peers.incarnations import INCARNATION, INCARNATIONS
+from ..session.request import Request
+from .steps import AllOf, Steps, raise_in
+
+T = TypeVar("T")
+
+
+class QueueRef:
+    """The queue or topic that a handle means. See `peers/incarnations.py`.
+
+    `incarnation` is None for a name that a person has typed. It then means the queue that answers the first request.
+    """
+
+    __slots__ = ("incarnation", "name")
+
+    def __init__(self, name: str, incarnation: str | None = None) -> None:
+        self.name, self.incarnation = name, incarnation
+
+    @classmethod
+    def of_reply(cls, name: str, body: Mapping[str, Any]) -> QueueRef:
+        """Return the queue in which a request has stored new jobs, given the body of the reply."""
+        return cls(name, body.get(INCARNATION, ""))
+
+    @classmethod
+    def of_parent(cls, name: str, incarnations: Iterable[Any] | None) -> QueueRef:
+        """Return the queue of a job's parent, given the job's property `incarnations`."""
+        return cls(name, dict(incarnations or ()).get(name, ""))
+
+    @property
+    def args(self) -> dict[str, Any]:
+        """The argument that ties a request to this queue."""
+        return {INCARNATIONS: ((self.name, self.incarnation),)}
+
+    def ask(self) -> Steps[None]:
+        """Learn the incarnation if it is unknown. Raises NotFound if the queue was deleted."""
+        answer = yield Request("job_status", {"queue": self.name, "offsets": [], **self.args})
+        self.incarnation = answer.body.get(INCARNATION, self.incarnation)
+
+    def tie(self, steps: Steps[T]) -> Steps[T]:
+        """Run the generator `steps`, and make its requests about this queue raise NotFound if it was deleted."""
+        try:
+            step = next(steps)
+            while True:
+                tied = None
+                for each in (step,) if isinstance(step, Request) else step.requests if type(step) is AllOf else ():
+                    args = each.args
+                    if (args.get("queue") or args.get("topic")) == self.name and INCARNATIONS not in args:
+                        tied, each.args = tied or each, {**args, **self.args}
+                try:
+                    answer = yield step
+                except BaseException as error:
+                    step = raise_in(steps, error)
+                else:
+                    if self.incarnation is None and tied is not None:
+                        self.incarnation = tied.body.get(INCARNATION)
+                    step = steps.send(answer)
+        except StopIteration as end:
+            result: T = end.value
+            return result

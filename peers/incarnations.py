@@ -1,0 +1,29 @@
+"""Tells a queue or topic from an earlier one that had the same name, and therefore the same job ids.
+
+Each queue has an *incarnation*, a string that is made from its id when it is created, and that an export keeps. It is
+empty for a queue that was created before protocol 6. So a reply or a stored job without an incarnation means such a
+queue. See docs/internals/decisions/0060-references.md.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from .errors import NotFound
+from .version import LONG_LIFE_PROTOCOL, PROTOCOLS
+
+INCARNATION: Final = "incarnation"  # The key in replies.
+# The argument of any request, and the stored property of a job with parents. It has (name, incarnation) pairs.
+INCARNATIONS: Final = "incarnations"
+INCARNATIONS_REVISION: Final = PROTOCOLS[LONG_LIFE_PROTOCOL].revision
+TASK_CLIENT: Final = "penstock-task"  # The name of the client with which the workers of all releases read parents.
+
+
+def deleted(name: str, is_replaced: bool = False, kind: str = "queue") -> NotFound:
+    """Return the error for a reference to a queue or topic that has been deleted."""
+    if not is_replaced:
+        return NotFound(f"the {kind} {name} was deleted", "its messages and results are gone")
+    return NotFound(
+        f"the {kind} {name} was deleted and created again",
+        "its earlier messages and results are gone, and their ids now belong to others",
+    )
