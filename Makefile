@@ -173,6 +173,9 @@ drill-cutoff: $(READY) ## Cut one of three nodes off the network while a gigabyt
 drill-values: $(READY) ## Pass 5 GiB through a local executor, and a result of 1 GiB through three nodes.
 	PENSTOCK_FULL=1 $(BIN)/pytest -q $(ENDLESS) -m slow tests/faults/test_large_values.py
 
+drill-long-life: $(READY) ## Send 20 times their storage through three nodes, and check what a few survivors hold: [SEED=0].
+	PYTHONPATH=tests $(BIN)/python -P -m faults.long_life --seed $(SEED)
+
 IMAGES ?= 100
 drill-powercuts: $(READY) ## Start brokers on data as IMAGES random power cuts could have left it.
 	PYTHONPATH=tests $(BIN)/python -P -m powercut.run --images $(IMAGES) --seed $(SEED)
