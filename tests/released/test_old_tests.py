@@ -116,6 +116,10 @@ EXCLUDED = {
         "tests/reuse/test_studies.py::test_the_benchmark_compares_reuse_with_reading_and_with_joblib":
             "the output of benchmarks is not promised",
     },
+    FIFTH: {
+        "tests/client/test_schedules.py::test_a_schedule_that_is_added_again_goes_on":
+            "a replaced schedule keeps a user's pause",
+    },
 }  # fmt: skip
 
 

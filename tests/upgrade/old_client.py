@@ -21,12 +21,14 @@ from . import content, reading
 def fill(client: Any, endpoint: str, token: str | None, has_checkpoint: bool) -> None:
     tokens = content.add_users(client) if token else {}
     if hasattr(penstock, "RetryLater"):  # since 0.4.0
-        from . import arrays, large_values, studies  # They import modules that the preview does not have.
+        from . import arrays, large_values, long_life, studies  # They import modules that the preview lacks.
 
         studies.fill(client, studies.variables_for(endpoint, token))
         if penstock.__version__ != "0.4.0":
             arrays.fill(client)
             large_values.fill(client)
+        if penstock.__version__ not in ("0.4.0", "0.5.0"):
+            long_life.fill(client)
     content.fill(client)
     if has_checkpoint:
         client.snapshot_node()

@@ -19,7 +19,7 @@ from penstock.cli.commands.transfer import as_json
 from penstock.cli.files.records import Importer
 from penstock.cli.local.private_daemon import PrivateDaemon
 
-from . import arrays, content, keep, large_values, old_client, reading
+from . import arrays, content, keep, large_values, long_life, old_client, reading
 from .keep import Kept, unpack
 from .old_release import FIFTH, NEXT, PREVIEW, RELEASES
 
@@ -97,6 +97,8 @@ def test_an_unfinished_array_keeps_its_results_and_a_job_keeps_its_large_value(
     with client_of(kept, daemon) as client:
         arrays.check(client)
         large_values.check(client)
+        if kept.version != FIFTH:
+            long_life.check(client)
 
 
 def test_rule_31_sessions_still_know_their_answers(kept: Kept, tmp_path: Path) -> None:

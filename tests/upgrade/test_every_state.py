@@ -19,7 +19,7 @@ from penstock.cli.local.processes import PENSTOCK
 from penstock.client.connection.operations import ask
 from penstock.peers.transport.curve import read_keys
 
-from . import arrays, content, keep, large_values, reading, studies
+from . import arrays, content, keep, large_values, long_life, reading, studies
 
 pytestmark = pytest.mark.slow
 
@@ -30,7 +30,7 @@ SETTINGS = keep.WITH_USERS + keep.FAILING_DESTINATION
 STORED = {
     "state": "queues tables values schedules pools access audit",
     "queue": "name kind options created_ms user paused next extents submitters groups task_options outcomes arrays "
-    "job_records message_ids dependents waiting_batches trimmed",
+    "job_records message_ids dependents waiting_batches trimmed set_options sizes incarnation",
     "outcome": "first count entry_index start each status reason attempt failures stamp_ms dead_offset submitted_ms "
     "leased_ms owner message runs",
     "record": "first end failures error progress lines dropped again start saved interruptions runs",
@@ -40,7 +40,7 @@ NOT_DATA = {
     "state": "rows applied stamp_ms clock protocol next_queue_id unswept tables_by_id unswept_tables row_changes "
     "leases shared_leases holds bound bound_queues sessions addresses disks parent_ends references skipped last_event "
     "job_figures changes stopping touched_queues unsaved_queues touched_tables touched_sessions unseen_queues events "
-    "groups_to_wake queues_with_ended_jobs rows_to_tell timers work",
+    "groups_to_wake queues_with_ended_jobs rows_to_tell timers work children weighed unmeasured",
     "queue": "store id deleted rate_limiter clock bytes dropped holes has_properties totals_at_load next_group_id",
 }
 # The fields that an export lacks, by the first word of their object's name. The page on the format lists them.
@@ -56,7 +56,7 @@ NOT_COMPARED = {"tokens", "audit", "job from/0", "job from/1", "job states/2", "
 def fill(client, variables):
     tokens = content.add_users(client)
     studies.fill(client, variables)
-    for part in arrays, large_values, content:
+    for part in arrays, large_values, long_life, content:
         part.fill(client)
     client.create_queue("stages", max_kept_arguments="2MiB")
     client.submit("stages", {"field": large_values.FIELD[::-1]}, tenant="acme", priority=3)
@@ -180,7 +180,7 @@ def check_that_work_goes_on(client, variables):
             job = consumer.receive(timeout=LIMIT_S)
             assert job.arguments == arguments
             job.complete(0).wait()
-    arrays.check(client), large_values.check(client)
+    arrays.check(client), large_values.check(client), long_life.check(client)
 
 
 @pytest.mark.parametrize("how", ["with the key", "without a key", "with another key"])

@@ -33,7 +33,7 @@ OLD_CLIENTS = (("produce", "p1"), ("complete", "w1"))
 NEW_CLIENTS = (("submit", "s2"), ("consume", "c2"), ("complete", "w2"))
 # Commands of the log that a release does not know. A new one, or a new field, needs a new protocol, and must not be
 # written before the cluster speaks that: see docs/internals/decisions/0039-upgrades.md.
-NEW_COMMANDS: dict[str, set[str]] = {FIFTH: set()}
+NEW_COMMANDS: dict[str, set[str]] = {FIFTH: {"Measure", "EndOrphans"}}
 NEW_COMMANDS[FOURTH] = NEW_COMMANDS[FIFTH] | {
     "Reclaim", "KeepArray", "ForgetArrays", "PutValue", "ReleaseValues", "FreeValue", "RestorePool"
 }  # fmt: skip
@@ -41,7 +41,7 @@ NEW_COMMANDS[THIRD] = NEW_COMMANDS[FOURTH] | {"Replace", "DeclareTasks", "Rerun"
 NEW_COMMANDS[SECOND] = NEW_COMMANDS[THIRD] | {"GiveSchedule"}
 NEW_COMMANDS[FIRST] = NEW_COMMANDS[SECOND] | {"SetProtocol", "CreateBound", "Restore", "RestoreAnswers"}
 # The commands that have gained a field since a release, once for each field.
-NEW_FIELDS: dict[str, list[str]] = {FIFTH: []}
+NEW_FIELDS: dict[str, list[str]] = {FIFTH: ["Create", "CreateBound", "Configure", "ForgetJobs"]}
 NEW_FIELDS[FOURTH] = [*NEW_FIELDS[FIFTH], "NotePool", "Restore"]
 NEW_FIELDS[THIRD] = [*NEW_FIELDS[FOURTH], "Complete", "Nack", "Reject", "Release", "Progress", "Pull"]
 NEW_FIELDS[FIRST] = NEW_FIELDS[SECOND] = NEW_FIELDS[THIRD]
