@@ -283,8 +283,7 @@ class RequestHandler:
             context.counters.refused += 1
             if answer.status in ("StorageFull", "QueueFull"):
                 self._note_room(session, request.op, args, answer.status)
-            return answer
-        if type(command) is cmd.AppendMessages:
+        elif type(command) is cmd.AppendMessages:
             context.counters.appended += command.count
             context.state.work += command.count >> 3
             if command.count == 1 and "jobs" in args:
@@ -298,12 +297,15 @@ class RequestHandler:
         elif request.op in STORING:
             self._note_room(session, request.op, args, answer.status)
         elif operation.effect.access:
-            if type(command) is cmd.EndSession:
-                kicked = self.connections.routes_of(command.session)
-                self.revoked += [(context.state.applied, route) for route in kicked]
-            # React immediately, or a waiting pull that has lost its right could still get messages.
-            self.follow_access(is_primary=True)
+            self._after_access_change(command)
         return answer
+
+    def _after_access_change(self, command: cmd.Command) -> None:
+        if type(command) is cmd.EndSession:
+            kicked = self.connections.routes_of(command.session)
+            self.revoked += [(self.context.state.applied, route) for route in kicked]
+        # React immediately, or a waiting pull that has lost its right could still get messages.
+        self.follow_access(is_primary=True)
 
     def _note_room(self, session: Session, op: str, args: Args, status: str) -> None:
         """Remember whether a job waits for room to store its outcome or a value, for `job_explain` and `status`."""

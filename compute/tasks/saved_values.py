@@ -42,6 +42,7 @@ from .job_metadata import JobMetadata
 
 if TYPE_CHECKING:
     from ...client import Client
+    from ...client.connection.queue_ref import QueueRef
     from ...client.tracing import Tracing
 
 # How long to retry saving a value during a broker outage. Giving up would make the job repeat finished work.
@@ -166,6 +167,7 @@ class SavedValues:
         self.ends_seen = 0  # How often the task has found `CurrentJob.ending` true.
         self._origin = origin
         self._job = job
+        self._queue: QueueRef | None = None  # The queue that answered the first read.
         self._comm, self._ranks_differ = comm, False
         self._is_new = not job.may_have_saved
         self._names: set[str] = set()  # The names of the values that this attempt of the job has saved.
@@ -222,10 +224,13 @@ class SavedValues:
             return None
         if (here := self._origin.saved_here) is not None and name in here:
             return here[name]
-        from ...client.large.stubs import saved_whole  # Imported late to keep startup fast.
+        from ...client.connection.queue_ref import QueueRef  # These are imported late to keep startup fast.
+        from ...client.large.stubs import saved_whole
+
+        queue = self._queue = self._queue or QueueRef(self._job.queue)
 
         def ask(client: Client) -> bytes | None:
-            return client._run(saved_whole(self._job.queue, self._job.offset, self._stored_name(name)))
+            return client._run(queue.tie(saved_whole(queue.name, self._job.offset, self._stored_name(name))))
 
         data = self._origin.read(ask)
         self.is_used |= data is not None

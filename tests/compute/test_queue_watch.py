@@ -3,11 +3,13 @@
 import pytest
 from kit.waiting import wait_until
 
-from penstock import task
+from penstock import NotFound, task
 from penstock.client.connection import operations
 from penstock.compute.pool.queue_source import QueueSource
 from penstock.compute.pool.queue_watch import QueueWatch
 from penstock.compute.pool.task_queues import prepare_queues
+from penstock.compute.tasks.job_metadata import JobMetadata
+from penstock.compute.tasks.saved_values import JobOrigin, SavedValues
 from penstock.peers.values import pack
 from penstock.testing import Broker
 
@@ -94,3 +96,14 @@ def test_a_queue_that_cannot_be_prepared_waits_with_one_warning(client, caplog):
     watch = QueueWatch({"new": None}, lambda info: operations.command("tasks_declare", queue=info.name))
     client._run(watch.check(["new", "new"]))
     assert ([*watch.missing], caplog.text.count("cannot be served")) == (["new"], 1)
+
+
+def test_a_running_job_does_not_go_on_to_read_the_steps_of_a_new_job(broker, client, source):
+    client.submit("recreated", {})
+    saved = SavedValues(origin := JobOrigin(tuple(broker.endpoints)), JobMetadata("recreated", 0, attempt=2))
+    assert saved.find("first") is None
+    recreate(client)
+    client.submit("recreated", {})
+    with pytest.raises(NotFound, match="deleted and created again"):
+        saved.find("second")
+    origin.close()
