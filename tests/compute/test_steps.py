@@ -19,7 +19,7 @@ from penstock.compute.tasks import saved_values
 from penstock.compute.tasks.current_job import Running
 from penstock.compute.tasks.job_metadata import JobMetadata
 from penstock.compute.tasks.saved_values import JobOrigin
-from penstock.peers.headers import AFTER
+from penstock.peers.headers import AFTER, PARENT_QUEUES
 from penstock.testing import Broker
 from penstock.testing.run_tasks import Ran
 
@@ -214,9 +214,9 @@ def test_errors_say_why_a_value_was_not_saved(broker: Broker) -> None:
 
 @pytest.mark.slow
 def test_the_results_of_parents_wait_for_the_broker(broker: Broker, caplog: pytest.LogCaptureFixture) -> None:
-    fetch.submit(broker.connect())
+    parent = fetch.submit(broker.connect())
     broker.run_tasks("work", fetch)
-    child = JobMetadata("work", 1, 1, {AFTER: [["work", 0, 1]]})
+    child = JobMetadata("work", 1, 1, {AFTER: [["work", 0, 1]], PARENT_QUEUES: [["work", parent._ref.incarnation]]})
     with (
         closing(JobOrigin(tuple(broker.endpoints))) as origin,
         Running(origin, [child]),
