@@ -116,7 +116,9 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
             InvalidArgument: The name or an option is invalid.
             LeaseLost: The hold has ended.
         """
-        return self._run(operations.create_queue(name, pack_options(options), exist_ok, lease_of(lease)))
+        return self._run(
+            operations.create_queue(name, pack_options(options), exist_ok, lease_of(lease), is_explicit=True)
+        )
 
     def create_topic(self, name: str, *, exist_ok: bool = False, **options: Unpack[TopicOptions]) -> TopicInfo:
         """Create a topic, and return its description.

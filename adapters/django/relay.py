@@ -21,7 +21,7 @@ from django.utils import timezone
 
 from ...client import Client, Job, default_client
 from ...client.connection.clock import monotonic
-from ...client.connection.operations import find_jobs
+from ...client.connection.operations import create_queue, find_jobs
 from ...client.connection.queue_ref import QueueRef
 from ...client.jobs.inputs import replaced
 from ...client.jobs.spec import JobSpec
@@ -30,6 +30,7 @@ from ...client.types.job_ids import Parent, parse_id
 from ...peers import values
 from ...peers.access import OUTBOX_TABLE
 from ...peers.errors import AlreadyExists, Conflict, NoQuorum, NotFound, PenstockError, SessionExpired, Timeout
+from ...peers.queue_options import pack_options
 from ...peers.values import ParentValue
 from .connections import close_stale_connections, is_allowed
 from .models import OutboxJob
@@ -115,7 +116,7 @@ def relay(row: OutboxJob) -> None:
         create = call.options.get("create", False)
         if create is not False:
             with suppress(AlreadyExists):
-                client.create_queue(row.queue, **({} if create is True else create))
+                client._run(create_queue(row.queue, pack_options({} if create is True else create), False, None))
         client.create_table(TABLE, exist_ok=True)
         found = _submit(client, row, call)
     OutboxJob.objects.using(row._state.db).filter(token=row.token).delete()

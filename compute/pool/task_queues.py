@@ -46,7 +46,7 @@ def prepare_queues(client: Client, tasks_of: Mapping[str, Tasks], code: PoolCode
     created_ms = {}
     for queue, tasks in tasks_of.items():
         try:
-            info = client.create_queue(queue, **_queue_options(tasks))
+            info = client._run(operations.create_queue(queue, pack_options(_queue_options(tasks)), False, None))
         except AlreadyExists:
             # The name is taken. This call accepts an existing queue, but raises if the name belongs to a topic.
             info = client.create_queue(queue, exist_ok=True)

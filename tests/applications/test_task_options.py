@@ -42,8 +42,7 @@ def attempts_and_minutes(broker, job):
 def test_a_job_gets_the_options_of_its_task_where_it_and_its_queue_say_nothing(
     broker, client, of_queue, of_job, expected
 ):
-    client.create_queue("reports", **of_queue)
-    assert attempts_and_minutes(broker, client.submit("reports", {}, **of_job)) == expected
+    assert attempts_and_minutes(broker, client.submit("reports", {}, create=of_queue, **of_job)) == expected
 
 
 def test_declared_options_survive_a_restart_and_hold_for_schedules_priorities_and_lost_leases(broker, client):

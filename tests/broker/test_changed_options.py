@@ -13,6 +13,7 @@ from penstock.peers import wire
 from penstock.peers.errors import InvalidArgument
 from penstock.peers.headers import TASK
 from penstock.peers.queue_options import changeable
+from penstock.testing import Broker
 
 from .test_restore import move
 
@@ -53,6 +54,13 @@ def test_a_set_option_overrides_the_task_until_it_is_unset(limit: int) -> None:
 def test_a_new_queue_overrides_tasks_unless_its_limit_came_from_one(limit: int, explicit: bool, expected: int) -> None:
     ana = with_queue(explicit, max_failures=limit)
     assert attempts(ana) == attempts(move(ana.world, World())) == expected
+
+
+def test_a_limit_given_to_create_queue_stays_set_if_a_task_declares_the_same() -> None:
+    with Broker() as broker, broker.connect() as client:
+        client.create_queue("q", max_failures=3)
+        client._run(operations.command("tasks_declare", queue="q", tasks=[["b", {"max_failures": 3}]]))
+        assert client.describe("q").overrides == ("max_failures",)
 
 
 def test_a_default_from_an_older_protocol_or_an_older_gateway_counts_as_unset(monkeypatch: pytest.MonkeyPatch) -> None:
