@@ -33,7 +33,7 @@ STEP_BYTES = 1 << 20  # The work of one turn, which takes about 2 ms. A larger e
 ROW_BYTES: Final = 4 << 10  # Looking up a row takes as long as thinning this many bytes.
 ITEM_BYTES: Final = 1 << 10  # The same for a range of offsets, or for a row that has been read already.
 QUIET_MS = 2_000  # An entry must be unchanged for this long, because consumers usually finish the rest of it soon.
-SCAN_PAUSE_MS: Final = 20  # The pause between two steps of the scan.
+SCAN_PAUSE_MS: Final = 10  # The pause between two steps of the scan.
 SHORT_BYTES: Final = 256 << 20  # With less room than this, thinning neither waits nor pauses.
 
 Work = Iterator[int]
@@ -125,7 +125,7 @@ class Thinning:
         left = self._run(self._examining, max(min(left, budget), budget // 2))
         if now_ms >= self._scan_ms or context.room_bytes < SHORT_BYTES:
             self._scan_ms = now_ms + SCAN_PAUSE_MS
-            self._run(self._scanning, min(left, STEP_BYTES))
+            self._run(self._scanning, min(left, STEP_BYTES // 2))
         self.is_busy = bool(self._noting or self._examining or self._scanning or self._due)
         return self._thinned
 

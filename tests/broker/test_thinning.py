@@ -5,6 +5,8 @@ import pytest
 from kit.world import Client, World
 
 from penstock.broker.node import node, thinning
+from penstock.broker.offline.backup import back_up
+from penstock.broker.offline.export import read_all
 from penstock.broker.queues.ranges import RangeSet
 from penstock.broker.requests import payload_reader
 from penstock.broker.requests.payload import bounds_of, thin_payload
@@ -244,6 +246,21 @@ def test_lmdb_reuses_the_freed_pages(tmp_path, durability):
         assert client.pull("jobs.dead", 200).bodies == [BODIES[7]] * 200
     finally:
         store.close()
+
+
+@pytest.mark.slow
+def test_a_thinned_directory_can_be_backed_up_checked_and_exported(tmp_path):
+    store = Store(tmp_path / "data", 4 << 20)
+    try:
+        leave_dead_letter(client := start(World(store)))
+        client.do("ack", lease=lease_batch(client, "other"), ranges=[[0, 19]])
+        settle(client)
+    finally:
+        store.close()
+    assert back_up(store.folder, tmp_path / "copy").damaged == []
+    assert BODIES[0] not in (tmp_path / "copy" / "data.mdb").read_bytes()
+    messages = {it["message"]: it["body"] for it in read_all(tmp_path / "copy", 4 << 20) if "message" in it}
+    assert messages == {"jobs.dead/0": BODIES[7], "other/19": BODIES[19]}
 
 
 def test_large_payloads_are_kept_only_while_they_are_being_delivered(client, monkeypatch):
