@@ -272,7 +272,7 @@ class CurrentJob:
 
         The key is unique to this job and step. It stays the same in every attempt, and after `Job.retry` unless you
         give `fresh`. In a study, it also stays the same when a later run continues the call. Raises `InvalidArgument`
-        if the name is empty or too long.
+        if the name is empty or too long. A queue that is deleted and created again repeats its keys.
         """
         check_name(name)
         self._saved.keep_first_id()

@@ -406,7 +406,7 @@ with penstock.Executor(queue=QUEUE, pickled_results=True) as executor:
 
 
 @pytest.mark.parametrize("old", ["client", "pool", "daemon"])
-@pytest.mark.parametrize("version", [THIRD, pytest.param(FOURTH, marks=pytest.mark.long), LAST])
+@pytest.mark.parametrize("version", [THIRD, FOURTH, LAST])
 def test_programs_work_if_one_side_is_of_an_earlier_release(desk, version, old):
     release = unpack_release(desk.directory / "release", version)
     desk.write(

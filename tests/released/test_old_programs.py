@@ -38,7 +38,7 @@ def test_a_client_that_knows_no_tuples_reads_lists_if_its_pool_is_told(tmp_path:
         play(daemon, unpack_release(tmp_path, PREVIEW), "reads_tuples.py")
 
 
-@pytest.mark.parametrize("version", [THIRD, pytest.param(FOURTH, marks=pytest.mark.long), LAST])
+@pytest.mark.parametrize("version", [THIRD, FOURTH, LAST])
 def test_this_client_works_with_a_daemon_of_an_earlier_release(version: str, tmp_path: Path) -> None:
     daemon = PrivateDaemon()
     daemon.program = unpack_release(tmp_path, version).program

@@ -69,7 +69,7 @@ class MixedCluster(Cluster):
 
 
 @pytest.fixture(
-    params=[LAST, THIRD, *(pytest.param(older, marks=pytest.mark.long) for older in (FOURTH, SECOND, FIRST))]
+    params=[LAST, FOURTH, THIRD, *(pytest.param(older, marks=pytest.mark.long) for older in (SECOND, FIRST))]
 )
 def old(request: pytest.FixtureRequest, tmp_path: Path) -> OldRelease:
     return unpack_release(tmp_path, request.param)
