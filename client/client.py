@@ -885,7 +885,8 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
     def job(self, job_id: str) -> Job:
         """Return the job with this id, such as `"forecast/42"`, without checking that it exists.
 
-        Any process can wait for a job in this way. Raises `InvalidArgument` if the id is malformed.
+        Any process can wait for a job in this way. The id means the queue that has this name when you first use the
+        handle. Raises `InvalidArgument` if the id is malformed.
         """
         return self._one_job(*parse_id(job_id))
 

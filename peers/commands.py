@@ -395,7 +395,8 @@ class ForgetJobs(NamedTuple):
 class EndOrphans(NamedTuple):
     """Cancel these waiting jobs of the batch at `first`, whose arguments are results from the deleted queue `parent`.
 
-    The other jobs of the batch stop waiting for that queue.
+    The other jobs of the batch stop waiting for that queue. If a new queue has replaced it before protocol 6, the
+    batch is also marked, because both queues have the empty incarnation.
     """
 
     queue: str

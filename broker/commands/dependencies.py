@@ -16,6 +16,7 @@ from typing import Any
 from ...peers import commands as cmd
 from ...peers.entry import Entry
 from ...peers.errors import InvalidArgument, NotFound
+from ...peers.incarnations import INCARNATIONS
 from ...peers.job_status import PARENT_FAILED, JobStatus
 from ...peers.queue_options import QUEUE
 from ...peers.version import LONG_LIFE_PROTOCOL
@@ -157,10 +158,16 @@ def forget_queue(state: State, queue: Queue) -> None:
 def end_orphans(state: State, entry: Entry, command: cmd.EndOrphans) -> Body:
     queue, reason = state.queue(command.queue), f"{PARENT_FAILED}: the queue {command.parent} was deleted"
     batch, child = queue.waiting_batches.values.get((command.first,)), (queue.id, command.first)
+    extent = queue.extents.at(command.first)
+    if command.parent not in state.queues.deleted_parents(properties := extent.properties or {}):
+        marks = {INCARNATIONS: (*properties.get(INCARNATIONS, ()), (command.parent, "deleted"))}
+        queue.extents.replace(extent, marked := extent._replace(properties=properties | marks))
+        state.children.remove(queue, extent)
+        state.children.add(queue, marked)
     # If the queue was deleted before protocol 6, the batch still counts its jobs as unfinished parents.
-    if batch is not None and not state.parent_ends and queue.groups[""].unfinished_between(command.first, batch.end):
+    if batch is not None and not state.parent_ends:
         left = 0
-        for reference, ranges in parents_in(queue.extents.at(command.first).properties).items():
+        for reference, ranges in parents_in(properties).items():
             awaited = parent.dependents.awaited.values if (parent := state.queues.get(reference[0])) else {}
             left += sum([it.left * it.times for jobs in ranges if (it := awaited.get((*jobs, *child)))])
         state.parent_ends.append(ParentEnd(*child, batch.left - left, False))

@@ -8,16 +8,18 @@ from typing import Final
 
 from ...peers import commands as cmd
 from ...peers.access import DEAD_SUFFIX
+from ...peers.entry import decode
 from ...peers.headers import FROM_PARENTS
 from ...peers.limits import CANCEL_MAX
 from ...peers.values import ParentValue
 from ...peers.version import LONG_LIFE_PROTOCOL
 from ..commands.cancel import waiting_ranges
-from ..queues.message_ranges import Extent
+from ..queues.message_ranges import Extent, parents_in
 from ..queues.queue import Queue
 from ..queues.ranges import RangeSet
-from ..requests.payload_reader import PayloadReader
+from ..requests.payload_reader import BYTES_OF_WORK, PayloadReader
 from ..state.state import State
+from .turn_context import TurnContext
 
 COMMANDS_MAX: Final = 32  # The most commands of each kind in one turn.
 WORK_MAX: Final = 2_000  # A turn takes no further batch of orphans after this many units of `State.work`.
@@ -30,19 +32,18 @@ def has_work(state: State) -> bool:
     )
 
 
-def due(state: State, payloads: PayloadReader) -> Iterator[cmd.Command]:
+def due(context: TurnContext) -> Iterator[cmd.Command]:
     """Yield a bounded number of commands. The caller must apply each command before taking the next one."""
-    children = state.children
+    state, children = context.state, context.state.children
     if children.look():
         yield from _forget_released(state)
     work_max = state.work + WORK_MAX
-    while children.orphans and state.protocol >= LONG_LIFE_PROTOCOL and state.work < work_max:
+    while children.orphans and state.protocol >= LONG_LIFE_PROTOCOL and state.work < work_max and not state.parent_ends:
         (queue_id, first), _ = children.orphans.popitem()
         state.work += WORK_MAX // COMMANDS_MAX
         queue = state.queues.with_id(queue_id)
-        # A dead letter stays for people to look at. Its job is ended if it is retried.
-        if queue is not None and not queue.deleted and not queue.name.endswith(DEAD_SUFFIX):
-            yield from _end_orphans(state, queue, queue.extents.at(first), payloads)
+        if queue is not None and not queue.deleted:
+            yield from _end_orphans(context, queue, queue.extents.at(first))
 
 
 def _forget_released(state: State) -> Iterator[cmd.Command]:
@@ -62,17 +63,39 @@ def _forget_released(state: State) -> Iterator[cmd.Command]:
             del released[queue_id]
 
 
-def _end_orphans(state: State, queue: Queue, batch: Extent, payloads: PayloadReader) -> Iterator[cmd.Command]:
-    """Yield commands that end the waiting jobs of a batch whose arguments are results from a deleted queue."""
-    for name in state.queues.deleted_parents(batch.properties):
-        if (other := state.queues.get(name)) is not None and other.paused and not other.next:
+def _end_orphans(context: TurnContext, queue: Queue, batch: Extent) -> Iterator[cmd.Command]:
+    """Yield a command for each deleted queue among the parents of a batch, if the command would change anything."""
+    state = context.state
+    for name, incarnation in parents_in(batch.properties):
+        other = state.queues.get(name)
+        is_unmarked = other is not None and other.incarnation == incarnation
+        if other is not None and is_unmarked:
+            if incarnation or other.created_ms <= _submitted_ms(context, batch):
+                continue
+        elif other is not None and other.paused and not other.next:
             continue  # An import creates all queues first, and each gets its incarnation together with its jobs.
-        jobs = RangeSet()
-        for first, end in waiting_ranges(state, queue, batch.first, batch.end):
-            bodies, headers = payloads.messages(batch.entry_index, batch.start + first - batch.first, end - first)
-            state.work += end - first
-            for offset, body, header in zip(range(first, end), bodies, headers or (), strict=False):
-                if header and FROM_PARENTS in header and ParentValue.is_in(body, name):
-                    jobs.add(offset, offset + 1)
-        if jobs or (batch.first,) in queue.waiting_batches.values:
-            yield cmd.EndOrphans(queue.name, batch.first, jobs.counted(), name)
+        # A dead letter stays for people to look at. Its job is ended if it is retried.
+        jobs = () if queue.name.endswith(DEAD_SUFFIX) else _taking_results(context.payload, queue, batch, name)
+        is_needed = jobs or is_unmarked or (batch.first,) in queue.waiting_batches.values
+        if is_needed and queue.groups[""].unfinished_between(batch.first, batch.end):
+            yield cmd.EndOrphans(queue.name, batch.first, jobs, name)
+
+
+def _submitted_ms(context: TurnContext, batch: Extent) -> int:
+    """Return when a batch was submitted or imported. All queues of its parents existed then. Raises CorruptEntry."""
+    index = batch.entry_index
+    entry = context.raft.log.recent(index) or decode(index, context.disk.raw_entry(index) or b"")
+    context.state.work += len(entry.payload) // BYTES_OF_WORK
+    return entry.stamp_ms
+
+
+def _taking_results(payloads: PayloadReader, queue: Queue, batch: Extent, parent: str) -> cmd.Ranges:
+    """Return the waiting jobs of a batch whose arguments are results from the queue `parent`."""
+    jobs = RangeSet()
+    for first, end in waiting_ranges(payloads.state, queue, batch.first, batch.end):
+        bodies, headers = payloads.messages(batch.entry_index, batch.start + first - batch.first, end - first)
+        payloads.state.work += end - first
+        for offset, body, header in zip(range(first, end), bodies, headers or (), strict=False):
+            if header and FROM_PARENTS in header and ParentValue.is_in(body, parent):
+                jobs.add(offset, offset + 1)
+    return jobs.counted()

@@ -380,7 +380,7 @@ class Node:
             context.propose(0, 0, promotion)
         due = self.housekeeping.due(context.now_ms, context.limits.session_timeout_ms, context.disk.spare_bytes)
         if child_care.has_work(context.state):
-            due = chain(child_care.due(context.state, context.payload), due)
+            due = chain(child_care.due(context), due)
         # The pools of a private broker end with it, and this run may be too short for their timeout.
         for command in chain(self.housekeeping.earlier_pools(), due) if self.around.files else due:
             if self.housekeeping.is_failed(command, context.now_ms):

@@ -38,6 +38,10 @@ class Extents:
     def append(self, extent: Extent) -> None:
         self._rows.put(number(extent.first), extent)
 
+    def replace(self, before: Extent, extent: Extent) -> None:
+        self._last = None
+        self._rows.put(number(extent.first), extent, before)
+
     def at(self, offset: int) -> Extent:
         """Return the `Extent` that says which log entry holds the message at `offset`. The message must still exist."""
         last = self._last

@@ -2,8 +2,7 @@
 
 Each type records something different about a range of offsets:
 
-- `Extent` says which log entry holds the messages. It never changes, and is deleted when the messages are no longer
-  needed.
+- `Extent` says which log entry holds the messages. It is deleted when the messages are no longer needed.
 - `Span` says how often the messages were delivered and have failed. A lease consists of spans.
 - `PendingRange` is a span that waits for its due time, its parents, its key or a consumer.
 - `Outcome` says how jobs finished. It outlives their messages.

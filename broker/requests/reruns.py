@@ -57,7 +57,7 @@ def rerun(args: Args, bounds: Bounds, payloads: PayloadReader) -> Proposal:
         )
     asked = {"queue": queue.name, "count": len(bodies), **(shared[0] or {})}
     if shared[1]:
-        for name in state.queues.deleted_parents(*shared):
+        for name in state.queues.deleted_parents(*shared) or _younger_queues(state, queue, first, shared[1]):
             raise NotFound(
                 f"job {queue.name}/{first} cannot run again, because the queue {name} of its parents was deleted",
                 "submit the jobs again",
@@ -69,6 +69,15 @@ def rerun(args: Args, bounds: Bounds, payloads: PayloadReader) -> Proposal:
             asked.pop(name, None)
     command, raw = append(asked, pack_payload(bodies, headers if any(headers) else None), bounds)
     return Proposal(cmd.Rerun(tuple(command), first, args["fresh"]), raw)
+
+
+def _younger_queues(state: State, queue: Queue, offset: int, parents: Any) -> list[str]:
+    """Return the queues that have replaced those of a finished job's parents before protocol 6."""
+    outcome = queue.outcomes.at(offset)
+    if outcome is None or outcome.submitted_ms < queue.created_ms:  # An imported job is older than all queues.
+        return []
+    queues = (state.queue(name) for name, _, _ in parents)
+    return [it.name for it in queues if not it.incarnation and it.created_ms > outcome.submitted_ms]
 
 
 def _messages(state: State, queue: Queue, first: int, count: int, payloads: PayloadReader) -> Iterator[Message | None]:

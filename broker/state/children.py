@@ -37,7 +37,7 @@ class Children:
 
     The index is empty until `look` is first called, and may lack older batches until `is_complete`. It leaves two kinds
     of work to `broker/node/child_care.py`. `released` has the forgotten jobs, by queue id, that have lost a child.
-    `orphans` has the batches that have lost the queue of a parent.
+    `orphans` has the batches that have lost the queue of a parent, or may have lost it before protocol 6.
     """
 
     def __init__(self, queues: Queues) -> None:
@@ -82,7 +82,9 @@ class Children:
                 for jobs in ranges:
                     family.counts[jobs] += 1
                     family.index.add(jobs)
-            if self._queues.find(name, incarnation) is None:
+            parent = self._queues.find(name, incarnation)
+            # A dead letter or retry is younger than its job, and an imported job is older than its queues.
+            if parent is None or (not incarnation and (parent.created_ms > extent.stamp_ms or extent.extra_headers)):
                 self.orphans[child] = None
 
     def remove(self, queue: Queue, extent: Extent) -> None:

@@ -168,7 +168,8 @@ def wait_for_submitted(client: Client, jobs: JobArray, options: Options, meanwhi
     try:
         wait_for(client, [jobs], jobs.id, options, meanwhile)
     except PenstockError as error:
-        error.hint = f"{go_on}; {error.hint}" if error.hint else go_on
+        if not isinstance(error, NotFound):  # The jobs of a deleted queue do not go on.
+            error.hint = f"{go_on}; {error.hint}" if error.hint else go_on
         raise
     except (KeyboardInterrupt, SystemExit):  # Ctrl-C or SIGTERM.
         output.note(go_on)

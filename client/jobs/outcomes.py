@@ -8,7 +8,7 @@ from typing import Any, TypeAlias
 from ...peers import values, wire
 from ...peers.errors import JobCancelled, JobFailed, NotFound, PenstockError
 from ...peers.headers import FROM_PARENTS
-from ...peers.job_status import JobStatus, status_in
+from ...peers.job_status import PARENT_FAILED, JobStatus, status_in
 from ...peers.large_values import MARK, MARK_AT
 from ..connection.steps import Steps
 from ..large.stubs import whole
@@ -116,9 +116,8 @@ class JobOutcome:
         if takes_results and isinstance(cause, JobFailed):
             cause.hint = f"job {self.id} needs the result of {first.name}"
             return cause
-        error = JobCancelled(
-            f"job {self.id} was cancelled", f"{self.reason}; it began in {first.name}: {cause.message}"
-        )
+        why = first.reason if first.reason.startswith(PARENT_FAILED) else cause.message
+        error = JobCancelled(f"job {self.id} was cancelled", f"{self.reason}; it began in {first.name}: {why}")
         error.__cause__ = cause
         return error
 

@@ -8,6 +8,7 @@ gap.
 
 from __future__ import annotations
 
+import logging
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -33,12 +34,14 @@ from ..messages.producer import BaseProducer, R
 from ..session.request import PatientRequest, Request
 from ..types.checks import is_frame, several
 from ..types.headers import Header, Headers, with_own, with_own_each
-from ..types.job_ids import Span
+from ..types.job_ids import Span, array_id
 from ..types.message_options import JobOptions, after_args
 from .completions import statuses
 from .idle import pool_command
 from .keeping import keep_together, keeps_arrays
 from .spec import OF_ARRAYS, OF_POOL, JobSpec, TaskLike, properties_of
+
+log = logging.getLogger("penstock")
 
 T = TypeVar("T")
 
@@ -133,11 +136,24 @@ def submit_many(
             yield from store(*sent)
         except PenstockError as error:
             refusal = refusal or error
-    if not is_declared:
+    is_gone = order.sent.repeated and (yield from _warn_if_deleted(order))
+    if not (is_declared or is_gone):
         yield from order.ref.tie(keep_together(producer._connection, producer.queue, order.spans))
     if refusal is not None:
         raise _with_stored_hint(order.stopped(refusal), len(packed))
     return order.ref, order.spans, order.cursor
+
+
+def _warn_if_deleted(order: InOrder) -> Steps[bool]:
+    """Warn if a repeated request has returned the ids of a deleted queue, and return whether it has."""
+    with suppress(PenstockError):  # The submission has succeeded, and the caller must learn that.
+        try:
+            yield from order.ref.ask()
+        except NotFound as error:
+            jobs = array_id(order.ref.name, order.spans)
+            log.warning("this key has submitted %s before, but %s: use another key to run again", jobs, error.message)
+            return True
+    return False
 
 
 def submit_one(producer: BaseProducer[R], spec: JobSpec, body: bytes) -> Steps[tuple[QueueRef, int, int]]:

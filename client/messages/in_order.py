@@ -79,6 +79,7 @@ class InOrder:
         else:
             self.spans.append((offset, count))
         self.count += count
+        self._repeated += count if answer is not None and answer.get("repeated") else 0
 
     def send(self, bodies: list[bytes], headers: Headers, args: Mapping[str, Any], may_cut: bool = True) -> Steps[None]:
         """Send a batch, and wait until it is stored. With `may_cut`, store as much as fits before raising QueueFull."""
@@ -111,7 +112,6 @@ class InOrder:
                 size = count  # an earlier call with the same `once` sent a smaller batch here, so retry with that size
                 continue
             self.add(offset, len(part), batch.answer)
-            self._repeated += len(part) if batch.answer.get("repeated") else 0
             index, size = index + len(part), 2 * len(part)
 
     def stopped(self, error: PenstockError) -> PenstockError:

@@ -8,11 +8,12 @@ from kit.world import Client, World
 from penstock.broker.node.turn_context import Limits
 from penstock.broker.state import children
 from penstock.peers import values, wire
-from penstock.peers.headers import AFTER, FROM_PARENTS
+from penstock.peers.headers import AFTER, FROM_PARENTS, PARENT_QUEUES
 from penstock.peers.raft.core import Raft
 
 from .test_access import Office
 from .test_pipelines import finish, statuses, submit
+from .test_restore import move
 
 ARGUMENT = values.ParentValue.of("load/0", -1, None, False)
 
@@ -143,6 +144,42 @@ def test_rule_37_children_from_before_the_upgrade_are_held_released_and_ended(mo
     finish(client, "other")
     assert client.do("job_forget", queue="other", offset=0).ok["held"] == 1
     assert statuses(client, report=2) == ["queued", "queued"]
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_queue_that_was_created_again_before_the_upgrade_is_told_by_its_age(monkeypatch, restarts):
+    monkeypatch.setattr(Raft, "common_protocol", lambda self, own: 5)
+    client = start()
+    submit(client, "load")
+    finish(client, "load")
+    for _ in range(3):
+        add_child(client, values.pack(ARGUMENT))
+    client.do(
+        "append", wire.pack_payload([b"x"]), queue="report", count=1, after=[["load", 1, 1]], on_failure="release"
+    )
+    finish(client, "report")
+    client.world.advance(10)
+    recreate(client)
+    finish(client, "report", "reject")
+    add_child(client, values.pack(ARGUMENT))
+    client = restart(client) if restarts else client
+    monkeypatch.undo()
+    client.world.advance(10)
+    client = restart(client)
+    assert client.do("job_rerun", queue="report", offset=0).status == "NotFound"
+    assert client.do("job_retry", queue="report", offset=1).ok
+    assert statuses(client, report=6) == ["done", "dead", "cancelled", "queued", "queued", "cancelled"]
+    assert client.pull("report").headers == [{PARENT_QUEUES: [["load", "deleted"]]}]
+
+
+def test_children_from_an_older_export_keep_their_parents_although_the_queues_are_younger(monkeypatch):
+    monkeypatch.setattr(Raft, "common_protocol", lambda self, own: 5)
+    client = start()
+    finish(client, "load")
+    add_child(client, values.pack(ARGUMENT))
+    monkeypatch.undo()
+    (target := World()).advance(1_000)
+    assert statuses(restart(move(client.world, target)), report=1) == ["queued"]
 
 
 @pytest.mark.parametrize("op", ["job_result", "call"])

@@ -145,7 +145,7 @@ def test_an_old_handle_is_refused_as_a_parent(client):
     assert client.submit("next", {}, after=old.id).id == "next/0"
 
 
-def test_a_repeated_request_is_skipped_and_only_its_handle_fails(client):
+def test_a_repeated_request_is_skipped_and_only_its_handle_fails(client, caplog):
     def submit():
         job = client.submit("work", "old", once="one")
         children = client.submit_many("next", [1, 2], after=job, on_failure="release", once="children")
@@ -155,6 +155,7 @@ def test_a_repeated_request_is_skipped_and_only_its_handle_fails(client):
     recreate(client)
     job, jobs, children = submit()
     assert (job.id, jobs.id, client.describe("work").next) == ("work/0", "work/1-2", 3)
+    assert caplog.text.count("before, but the queue work was deleted and created again") == 2
     assert (children.id, children.statuses()) == ("next/0-1", {"queued": 2})
     for method in (job.result, jobs.results):
         with pytest.raises(penstock.NotFound, match=RECREATED):
