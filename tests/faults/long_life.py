@@ -227,10 +227,11 @@ class Drill:
 
 
 def used_when_idle(endpoint, most):
-    """Return the bytes that a node uses, once it has stopped thinning."""
+    """Return the bytes that a node uses, once it has stopped thinning. It may still wait for an idle checkpoint."""
     with penstock.connect(endpoint, read_only=True) as client:
         for _ in range(10 * LIMIT_S):
-            if (used := client.status()["storage"]["used_bytes"]) <= most:
+            storage = client.status()["storage"]
+            if (used := storage["used_bytes"]) <= most and not storage["thinning"]:
                 break
             time.sleep(0.1)
     return used

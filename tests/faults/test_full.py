@@ -156,8 +156,8 @@ def test_a_daemon_runs_on_when_others_fill_its_disk_at_once_and_take_all_that_be
             fill_to_the_last_byte(disk / "another-file")
             for number in range(QUEUES):
                 client.create_queue(f"q{number}")
-            take(client, 5, first=0)
             assert not publishes(producer)
+            take(client, 5, first=0)  # The next checkpoint frees these messages, so a publish may succeed from now on.
             (disk / "another-file").unlink()
             wait_until(lambda: publishes(producer), "there is room again")
             take(client, taken - 5, first=5)
