@@ -13,16 +13,20 @@ from operator import call
 from typing import Any
 
 from .errors import InvalidArgument, shown
-from .limits import (
-    INTEGER_MAX,
+from .limits import INTEGER_MAX, OFFSET_MAX, RANGES_MAX, ROW_KEY_BYTES
+from .units import (
     MOMENT_MAX_MS,
-    OFFSET_MAX,
-    RANGES_MAX,
+    MOMENT_SECONDS,
     RATE_MAX,
     RATE_PERIOD_MAX_MS,
-    ROW_KEY_BYTES,
+    duration_ms,
+    duration_text,
+    moment_ms,
+    plain,
+    rate_of,
+    refusal,
+    size_bytes,
 )
-from .units import MOMENT_SECONDS, duration_ms, duration_text, moment_ms, plain, rate_of, refusal, size_bytes
 
 # The `.dead` suffixes do not count towards the length limit, so that even the longest name can have dead-letter queues.
 NAME_PATTERN = re.compile(r"[A-Za-z0-9._][A-Za-z0-9._-]{0,199}(?:\.dead){0,4}")

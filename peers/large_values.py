@@ -22,6 +22,7 @@ from .headers import VALUES
 from .units import size_text
 from .version import PROTOCOLS, RESULTS_PROTOCOL
 
+LARGE_BYTES: Final = 128 << 10  # A value of at least this size is stored only once if several calls use it.
 VALUES_REVISION: Final = PROTOCOLS[RESULTS_PROTOCOL].revision
 PART_BYTES: Final = 1 << 20  # The largest part of a value in one request, reply or log entry.
 # A pool gets bodies of up to this size inline, and sends results of up to this size inline. That is faster than parts.

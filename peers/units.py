@@ -15,12 +15,13 @@ from functools import lru_cache
 from typing import Final, TypeAlias
 
 from .errors import InvalidArgument, shown
-from .limits import MOMENT_MAX_MS, RATE_MAX, RATE_PERIOD_MAX_MS
 
 Duration: TypeAlias = float | str | timedelta
 Moment: TypeAlias = datetime | float | str
 # The limit for a duration. Anything longer is a mistake, and could overflow the protocol's integers.
 SECONDS_MAX = 1e12
+MOMENT_MAX_MS = 253_402_214_400_000  # 9999-12-31. Later times cannot be represented as dates in some time zones.
+RATE_MAX, RATE_PERIOD_MAX_MS = 10**9, 86_400_000  # The largest message count and the longest period of a rate limit.
 # The ranges of plausible Unix times. Other numbers mean something else: 1830 is a time of day, and 20271231 is a date.
 MOMENT_SECONDS: Final = range(10**8, 10**11)  # Starts in 1973.
 MOMENT_MS: Final = range(10**12, 10**13)  # Covers the years 2001 to 2286.

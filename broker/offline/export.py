@@ -24,13 +24,14 @@ from ...peers.errors import NotFound
 from ...peers.headers import RESERVED, SET_BY_CLIENTS
 from ...peers.incarnations import INCARNATIONS
 from ...peers.large_values import PART_BYTES
-from ...peers.limits import MOMENT_MAX_MS, RANGES_MAX
+from ...peers.limits import RANGES_MAX
 from ...peers.notices import NOTICES, OUTBOX, TRIED, WATCHES
 from ...peers.queue_options import OPTIONS, QUEUE, TABLE, options_of
 from ...peers.raft.core import Timing
 from ...peers.raft.messages import Members
 from ...peers.reuse import SAVED_VALUES
 from ...peers.runs import within
+from ...peers.units import MOMENT_MAX_MS
 from ...peers.values import unpack
 from ...peers.version import VERSION
 from ..commands.dependencies import resolve_dependencies

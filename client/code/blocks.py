@@ -18,6 +18,7 @@ from typing import Any, Final
 from ...peers import values
 from ...peers.headers import TASK
 from ...peers.job_status import JobStatus
+from ...peers.large_values import LARGE_BYTES
 from ..jobs.functions import VERSIONED_CALL
 from ..jobs.futures import Begun, FutureReader, JobFuture
 from ..jobs.loading import exception_of
@@ -25,7 +26,6 @@ from ..jobs.outcomes import JobOutcome
 from ..jobs.spec import JobSpec, PackedJob
 from ..types.job_errors import INITIALIZER_FAILED, kind_of
 from .calls import CallMaker, Prepared
-from .rows import LARGE_BYTES
 
 # With one of these options, each call needs a job of its own.
 OF_SINGLE_JOBS: Final = frozenset({"time_limit", "max_failures", "ttl", "ranks"})

@@ -27,6 +27,7 @@ from importlib import import_module
 from types import BuiltinFunctionType, CellType, CodeType, FunctionType, ModuleType, SimpleNamespace
 from typing import Any, Final, NamedTuple
 
+from ...peers.large_values import LARGE_BYTES
 from ..jobs.inputs import MISPLACED, Handle
 from ..jobs.spec import is_task
 from ..jobs.support import warn_once
@@ -35,7 +36,6 @@ from .constants import ATOMS, LOOK_UPS, global_generator, names_in_strings, refe
 from .imported import digest_of_imported, own_or_copy, version_of_part
 from .modules import attributes_of, codes_in
 from .reducers import Reduced
-from .rows import LARGE_BYTES
 from .state.contents import has_chosen_seed, is_generator, is_importable
 from .statements import CACHE, has_identity, home_of
 from .surroundings import imports_of

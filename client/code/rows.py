@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from ..connection.base_connection import BaseConnection
 
 ROW_BYTES: Final = 4 << 20
-LARGE_BYTES: Final = 128 << 10  # a value of at least this size is stored once in a table if several calls use it
 KEPT_DAYS: Final = 30
 KEPT_S: Final = KEPT_DAYS * 86_400
 

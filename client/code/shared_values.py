@@ -9,10 +9,9 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
-from ...peers.large_values import INLINE_BYTES, Buffer
+from ...peers.large_values import INLINE_BYTES, LARGE_BYTES, Buffer
 from ..connection.connection import Connection
 from ..large.files import STUDY_BYTES, Files, checksum_of, files_of, sample_of
-from . import rows
 from .bundle import digest_of
 from .kept import Kept
 
@@ -62,7 +61,7 @@ class SharedValues:
 
         def piece(data: Buffer) -> bytes | str:
             nonlocal inline_bytes
-            if len(data) < min(rows.LARGE_BYTES, quarter):
+            if len(data) < min(LARGE_BYTES, quarter):
                 return bytes(data)
             mark = sample_of(data) if files else digest_of(data)
             names = self._seen.pop(mark, None)

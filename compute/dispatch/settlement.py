@@ -29,7 +29,6 @@ KILL_AGAIN_S = 1.0
 WRONG_ARGUMENTS = "the job's arguments are wrong"
 UNKNOWN_TASK = "the pool has no task for the job"
 WRONG_NEEDS = "the task of the job cannot have what it needs"
-KILLED_WORLD = "the job ended the MPI world although it ran alone"
 
 
 @dataclass(slots=True)

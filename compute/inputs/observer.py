@@ -46,7 +46,6 @@ from ...client.reuse.inputs import (
 )
 from ...peers.system import system
 from ..process.audit import listen
-from ..process.job_meter import meter
 from .commands import used_by_command
 from .footprint import Footprint, Inputs
 from .origins import Origin, is_resource, is_users, origin_of
@@ -72,14 +71,15 @@ class Observer:
     """Watches this process from now on, which cannot be undone.
 
     `footprints` returns the footprints that an event belongs to. `compiled` collects the paths that `ctypes` loads.
+    `meter_thread` returns the native id of the thread that measures jobs, or 0. What that thread reads is no input.
     """
 
-    def __init__(self, footprints: Callable[[bool], Sequence[Footprint]]) -> None:
+    def __init__(self, footprints: Callable[[bool], Sequence[Footprint]], meter_thread: Callable[[], int]) -> None:
         self.compiled: set[str] = set()
         self.searched: set[str] = set()  # the names that `ctypes` has loaded without a directory
         self.resources: set[str] = set()  # the data files of libraries and of the system that have been opened
         self.opens = 0  # how many files the process has opened for reading
-        self._footprints = footprints
+        self._footprints, self._meter_thread = footprints, meter_thread
         # The program's values cover what a module reads on import, but only as the first MPI rank sees it.
         self._origins = (Origin.CALL, Origin.KEPT, *[Origin.IMPORT] * is_on_ranks())
         self._set: dict[str, tuple[str | None, str | None]] = {}  # what calls have set variables to, and from
@@ -144,7 +144,7 @@ class Observer:
     def _opened(self, frame: FrameType, name: Any, flags: int) -> None:
         access = flags & os.O_ACCMODE
         self.opens += access != os.O_WRONLY
-        is_measuring = get_native_id() == meter.thread_id or frame.f_globals is vars(system)
+        is_measuring = get_native_id() == self._meter_thread() or frame.f_globals is vars(system)
         if access != os.O_WRONLY and not is_measuring:
             for footprint in self._footprints(False):
                 footprint.explain(os.fsdecode(name))

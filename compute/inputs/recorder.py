@@ -12,7 +12,7 @@ import socket
 import sys
 import threading
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextvars import ContextVar
 from functools import lru_cache
 from itertools import islice
@@ -38,7 +38,6 @@ from ...client.reuse.inputs import (
 )
 from ...peers.reuse import DECLARES_FILES, VERSIONED
 from ...peers.system import system
-from ..process.job_meter import meter
 from .footprint import REREADS, Footprint, Inputs
 from .libraries import compiled_files, libraries_of
 from .objects import NUMBERS, Findings, user_state
@@ -93,7 +92,7 @@ class Recorder:
     the program to another directory. Paths that start with `private` belong to the pool.
     """
 
-    def __init__(self, private: str) -> None:
+    def __init__(self, private: str, meter_thread: Callable[[], int]) -> None:
         self.project, self.is_portable = "", False
         self._private = private
         self._open: list[Recording] = []
@@ -115,7 +114,8 @@ class Recorder:
         self._opens = 0  # how many files had been opened when the counters were read
         self._has_recorded = False  # whether the latest frame of jobs had a recorded call
         self._lock = threading.RLock()
-        self._observer = Observer(self._footprints)
+        self._meter_thread = meter_thread
+        self._observer = Observer(self._footprints, meter_thread)
 
     def open(self, key: str) -> Recording:
         """Start recording in this thread or coroutine."""
@@ -158,7 +158,7 @@ class Recorder:
             self._name(recording, given.strings, are_arguments=True)
         recording.began_s = now_s = time.perf_counter()
         if now_s - self._counted[0] > COUNTED_S or self._opens != self._observer.opens:
-            self._counted, self._opens = (now_s, _counters(is_start=True)), self._observer.opens
+            self._counted, self._opens = (now_s, _counters(self._meter_thread(), is_start=True)), self._observer.opens
         recording.modules, recording.counters, self._has_recorded = modules, self._counted[1], True
 
     def record(self, recording: Recording, is_final: bool = True) -> bytes:
@@ -256,7 +256,8 @@ class Recorder:
 
     def _explain_reads(self, recording: Recording) -> float:
         """Look for the sources of bytes that no known file explains. Return how many bytes the process has written."""
-        before, now = _without_meter(recording.counters), _without_meter(_counters(is_start=False))
+        before = _without_meter(recording.counters)
+        now = _without_meter(_counters(self._meter_thread(), is_start=False))
         self._counted, unexplained, written = (-math.inf, None), 0.0, math.inf
         # The counters belong to the process, so they say nothing about one of several concurrent calls.
         if before is not None and now is not None and recording.is_alone:
@@ -375,14 +376,14 @@ def _host() -> str:
     return socket.gethostname()
 
 
-def _counters(is_start: bool) -> Counters | None:
+def _counters(meter_thread: int, is_start: bool) -> Counters | None:
     """Return what the process and the meter's thread have read and written, or None if the system does not tell.
 
     The order of the two readings ensures that a sample of the meter between them cannot look like a read of the call.
     """
-    threads = (meter.thread_id, 0) if is_start else (0, meter.thread_id)
+    threads = (meter_thread, 0) if is_start else (0, meter_thread)
     counted = {thread: system.io_counters(thread) for thread in threads}
-    whole, own = counted[0], counted[meter.thread_id] if meter.thread_id else (0, 0, 0)
+    whole, own = counted[0], counted[meter_thread] if meter_thread else (0, 0, 0)
     return None if whole is None or own is None else (whole, own)
 
 

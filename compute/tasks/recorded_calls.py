@@ -32,6 +32,7 @@ from ...peers.large_values import InPieces
 from ...peers.limits import SAVED_BYTES
 from ...peers.log_lines import NOTE
 from ..inputs.origins import task_packages
+from ..process.job_meter import meter
 from .current_job import Running
 from .program_state import process_doubts
 from .programs import programs
@@ -53,7 +54,7 @@ def start_recorder(pool_directory: str) -> Recorder:
 
     with _lock:
         if not _recorders:
-            _recorders.append(Recorder(os.path.join(pool_directory, "")))
+            _recorders.append(Recorder(os.path.join(pool_directory, ""), lambda: meter.thread_id))
         return _recorders[0]
 
 

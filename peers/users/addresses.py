@@ -15,7 +15,8 @@ from typing import Any, NamedTuple
 import msgpack
 
 from ..errors import InvalidArgument
-from ..limits import INTEGER_MAX, MOMENT_MAX_MS
+from ..limits import INTEGER_MAX
+from ..units import MOMENT_MAX_MS
 
 ADDRESS_PREFIX, TOKEN_PREFIX = "penstock1:", "pstk1_"  # The fixed token prefix lets secret scanners find tokens.
 CRC_BYTES = 4

@@ -18,7 +18,7 @@ from ...peers import kinds, limits
 from ...peers.errors import shown
 from ...peers.kinds import Integer, Kind
 from ...peers.operations import NAME, NUMBER, OPERATIONS, OTHER_NAME, POSITION
-from ...peers.units import MOMENT_SECONDS, SECONDS_MAX
+from ...peers.units import MOMENT_SECONDS, RATE_MAX, RATE_PERIOD_MAX_MS, SECONDS_MAX
 from ..access import caller_of
 from ..errors import Malformed
 
@@ -166,7 +166,7 @@ def schema_of(kind: Kind) -> Schema:
         case kinds.MAP:
             return {"type": "object"}
         case kinds.Rate():
-            items = [Integer(1, limits.RATE_MAX), Integer(1, limits.RATE_PERIOD_MAX_MS)]
+            items = [Integer(1, RATE_MAX), Integer(1, RATE_PERIOD_MAX_MS)]
             return {"type": "array", "prefixItems": [*map(schema_of, items)], "minItems": 2, "maxItems": 2}
         case kinds.ListOf():
             return {"type": "array", "items": schema_of(kind.item), "minItems": kind.low, "maxItems": kind.high}

@@ -18,9 +18,9 @@ from typing import Any, Final
 
 import msgpack
 
+from ....peers.large_values import LARGE_BYTES
 from ...jobs.support import warn_once
 from ..modules import imports_in, loaded_modules, sources_of
-from ..rows import LARGE_BYTES
 from ..statements import (
     CALLED,
     MISSING,
