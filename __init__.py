@@ -21,30 +21,30 @@ import types as _types
 import typing as _typing
 
 from penstock import client as _client
-from penstock.peers.errors import AlreadyExists as AlreadyExists
-from penstock.peers.errors import Closed as Closed
-from penstock.peers.errors import CommandFailed as CommandFailed
-from penstock.peers.errors import Conflict as Conflict
-from penstock.peers.errors import Interrupted as Interrupted
-from penstock.peers.errors import InvalidArgument as InvalidArgument
-from penstock.peers.errors import JobCancelled as JobCancelled
-from penstock.peers.errors import JobFailed as JobFailed
-from penstock.peers.errors import LeaseLost as LeaseLost
-from penstock.peers.errors import LimitReached as LimitReached
-from penstock.peers.errors import NoQuorum as NoQuorum
-from penstock.peers.errors import NotFound as NotFound
-from penstock.peers.errors import NotPrimary as NotPrimary
-from penstock.peers.errors import PenstockError as PenstockError
-from penstock.peers.errors import PermissionDenied as PermissionDenied
-from penstock.peers.errors import ProtocolError as ProtocolError
-from penstock.peers.errors import QueueFull as QueueFull
-from penstock.peers.errors import SessionExpired as SessionExpired
-from penstock.peers.errors import StorageFull as StorageFull
-from penstock.peers.errors import Timeout as Timeout
-from penstock.peers.errors import TooLarge as TooLarge
-from penstock.peers.errors import Unauthenticated as Unauthenticated
-from penstock.peers.lazy_names import lazy_names as _lazy_names
-from penstock.peers.version import VERSION
+from penstock.common.errors import AlreadyExists as AlreadyExists
+from penstock.common.errors import Closed as Closed
+from penstock.common.errors import CommandFailed as CommandFailed
+from penstock.common.errors import Conflict as Conflict
+from penstock.common.errors import Interrupted as Interrupted
+from penstock.common.errors import InvalidArgument as InvalidArgument
+from penstock.common.errors import JobCancelled as JobCancelled
+from penstock.common.errors import JobFailed as JobFailed
+from penstock.common.errors import LeaseLost as LeaseLost
+from penstock.common.errors import LimitReached as LimitReached
+from penstock.common.errors import NoQuorum as NoQuorum
+from penstock.common.errors import NotFound as NotFound
+from penstock.common.errors import NotPrimary as NotPrimary
+from penstock.common.errors import PenstockError as PenstockError
+from penstock.common.errors import PermissionDenied as PermissionDenied
+from penstock.common.errors import ProtocolError as ProtocolError
+from penstock.common.errors import QueueFull as QueueFull
+from penstock.common.errors import SessionExpired as SessionExpired
+from penstock.common.errors import StorageFull as StorageFull
+from penstock.common.errors import Timeout as Timeout
+from penstock.common.errors import TooLarge as TooLarge
+from penstock.common.errors import Unauthenticated as Unauthenticated
+from penstock.common.lazy_names import lazy_names as _lazy_names
+from penstock.protocol.version import VERSION
 
 __version__ = VERSION
 
@@ -64,7 +64,7 @@ if _typing.TYPE_CHECKING:
     from penstock.compute.tasks.hooks import around_worker as around_worker
     from penstock.compute.tasks.retry_later import RetryLater as RetryLater
     from penstock.compute.tasks.task import task as task
-    from penstock.peers.job_needs import Room as Room
+    from penstock.protocol.job_needs import Room as Room
 else:
     _MODULES = {
         ".client": " ".join(_client.__all__),
@@ -74,7 +74,7 @@ else:
         ".compute.tasks.hooks": "around_job around_worker",
         ".compute.tasks.retry_later": "RetryLater",
         ".compute.tasks.task": "task",
-        ".peers.job_needs": "Room",
+        ".protocol.job_needs": "Room",
     }
     __getattr__, __dir__ = _lazy_names(globals(), _MODULES)
     __all__ = [

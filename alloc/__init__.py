@@ -16,6 +16,6 @@ it can die at any moment and another agent can continue. Slurm and PBS are calle
 | `check.py` | tests an allocator with one allocation |
 | `slurm.py`, `pbs.py` | the code specific to each batch manager; `manager.py` defines the interface |
 
-This package may import `client` and `peers`. `decisions.py`, `reasons.py`, `demand.py` and `allocation.py` use no
+Start reading at `agent.py`. `decisions.py`, `reasons.py`, `demand.py` and `allocation.py` use no
 clock, socket or process. They get everything as arguments, so tests can simulate years in seconds.
 """

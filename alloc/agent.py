@@ -20,7 +20,7 @@ from pathlib import Path
 
 from ..client import Client
 from ..client.tables.locks import Lock
-from ..peers.errors import Conflict, InvalidArgument, LeaseLost, PenstockError, SessionExpired
+from ..common.errors import Conflict, InvalidArgument, LeaseLost, PenstockError, SessionExpired
 from .allocation import FAILED, FAILED_START, REFUSED, UNKNOWN, WAITING, Allocation, Listed
 from .allocator import ACTIVE, ENDING, REMOVED
 from .credentials import connection_of, withdraw_token

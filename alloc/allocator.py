@@ -9,8 +9,8 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass, fields
 from typing import Any, Final
 
-from ..peers.errors import InvalidArgument
-from ..peers.units import duration_text
+from ..common.errors import InvalidArgument
+from ..common.units import duration_text
 
 NAME: Final = re.compile(r"[A-Za-z0-9][\w.-]{0,99}")
 ACTIVE, PAUSED, REMOVED, ENDING = "active", "paused", "removed", "ending"

@@ -11,7 +11,7 @@ from typing import Final
 
 from ..client import Client
 from ..client.types.info import Reason
-from ..peers.errors import PenstockError
+from ..common.errors import PenstockError
 from .allocation import ENDED, WAITING, Allocation, Listed
 from .credentials import connection_of, withdraw_token
 from .learned import AllocatorRecords

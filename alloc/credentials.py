@@ -7,8 +7,8 @@ from contextlib import suppress
 from typing import Final
 
 from ..client import Client
-from ..peers.errors import NotFound
-from ..peers.texts.ssh_addresses import is_ssh
+from ..common.errors import NotFound
+from ..common.text.ssh_addresses import is_ssh
 from .allocator import Allocator
 from .script import job_name
 

@@ -10,8 +10,8 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from ..client.types.demand import KindDemand
-from ..peers.job_needs import Needs, Room, ranks_for
-from ..peers.units import duration_text, size_text
+from ..common.units import duration_text, size_text
+from ..protocol.job_needs import Needs, Room, ranks_for
 from .allocator import Allocator
 
 HORIZON_S: Final = 600.0  # Request enough nodes to finish all waiting jobs within this many seconds.

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 
 from ..client.code.cluster import Nodes
 from ..client.types.demand import KindDemand
-from ..peers.job_needs import Needs
+from ..protocol.job_needs import Needs
 from .allocation import SUBMITTING, WAITING, Allocation
 from .allocator import Allocator
 from .decisions import missing_nodes

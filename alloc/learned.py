@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple
 
 from ..client.types.demand import KindDemand
 from ..client.types.info import PoolInfo
-from ..peers.units import moment_text
+from ..common.units import moment_text
 from .allocation import (
     CANCELLED,
     FAILED,

@@ -10,7 +10,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple, Protocol
 
-from ..peers.errors import PenstockError
+from ..common.errors import PenstockError
 from .allocation import Listed
 from .allocator import Allocator
 

@@ -6,7 +6,7 @@ import shutil
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from ..peers.errors import InvalidArgument
+from ..common.errors import InvalidArgument
 from .manager import Manager
 from .pbs import Pbs
 from .slurm import Slurm

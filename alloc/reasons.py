@@ -7,7 +7,7 @@ from typing import Any
 
 from ..client.types.demand import KindDemand
 from ..client.types.info import Reason
-from ..peers.units import age_text, moment_text
+from ..common.units import age_text, moment_text
 from .allocation import LOST_MS, STARTING, SUBMITTING, WAITING, WORKING
 from .allocator import ACTIVE, PAUSED
 from .decisions import missing_nodes

@@ -24,8 +24,8 @@ from ..client.tables.locks import Lock
 from ..client.tables.transaction import Transaction
 from ..client.types.demand import KindDemand
 from ..client.types.info import PoolInfo
-from ..peers.access import ALLOCATORS, is_protected
-from ..peers.errors import AlreadyExists, InvalidArgument, NotFound, shown
+from ..common.errors import AlreadyExists, InvalidArgument, NotFound, shown
+from ..protocol.access import ALLOCATORS, is_protected
 from .allocation import Allocation, Listed
 from .allocator import Allocator, checked_name
 from .learned import AllocatorRecords, Learned, Seen

@@ -7,7 +7,7 @@ import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from ..peers.units import duration_text
+from ..common.units import duration_text
 from .allocation import Allocation
 from .allocator import Allocator
 from .manager import PREFIX, Manager

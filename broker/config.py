@@ -11,9 +11,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from ..peers.kinds import FLAG, Bytes, Integer, Memory, Milliseconds, OneOf
-from ..peers.limits import NODE_MAX
 from ..peers.node_address import Address
+from ..protocol.kinds import FLAG, Bytes, Integer, Memory, Milliseconds, OneOf
+from ..protocol.limits import NODE_MAX
 from . import config_values as values
 
 AUTO = "auto"

@@ -11,10 +11,10 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, TypeVar
 
-from ..peers.errors import InvalidArgument
-from ..peers.kinds import Name
-from ..peers.texts.decoding import read_text
-from ..peers.texts.settings_files import expand_home, parse_toml
+from ..common.errors import InvalidArgument
+from ..common.text.decoding import read_text
+from ..common.text.settings_files import expand_home, parse_toml
+from ..protocol.kinds import Name
 from . import config_values as values
 from .config import Cluster, Compute, Config, Destination, Limits, Node, Notify, Peer, Pool, Security, Storage
 

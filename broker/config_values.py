@@ -1,4 +1,4 @@
-"""Readers for the types of daemon.toml values that `peers/kinds.py` does not cover: strings, endpoints and keys.
+"""Readers for the types of daemon.toml values that `protocol/kinds.py` does not cover: strings, endpoints and keys.
 
 Each reader takes a value and its key. If the value is invalid, it raises InvalidArgument with the key and a hint.
 """
@@ -10,8 +10,8 @@ import shlex
 from collections.abc import Callable
 from typing import Any
 
-from ..peers.errors import InvalidArgument
-from ..peers.texts.endpoints import EXAMPLE, parse, read_all, to_listen
+from ..common.errors import InvalidArgument
+from ..common.text.endpoints import EXAMPLE, parse, read_all, to_listen
 
 # Matches wildcard addresses, which can be listened on but not connected to.
 ANY_HOST = re.compile(r"tcp://(0\.0\.0\.0|\*|\[::\]):")

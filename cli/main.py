@@ -23,8 +23,8 @@ from typing import Final, NoReturn, TextIO
 
 import click
 
-from ..peers.errors import PenstockError
-from ..peers.version import VERSION
+from ..common.errors import PenstockError
+from ..protocol.version import VERSION
 from .common import output
 from .common.exit_codes import INTERRUPTED, OK, SIGNALLED, USAGE, PipeClosed, Refused, exit_code, print_error
 from .common.options import Root

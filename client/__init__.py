@@ -5,7 +5,7 @@ A name is imported when it is first used, so that a process does not pay for the
 
 import typing as _typing
 
-from ..peers.lazy_names import lazy_names as _lazy_names
+from ..common.lazy_names import lazy_names as _lazy_names
 
 # Type checkers and editors read these imports. A test checks that they match `_MODULES`.
 if _typing.TYPE_CHECKING:

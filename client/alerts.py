@@ -6,8 +6,8 @@ from collections import Counter
 from collections.abc import Container, Iterable, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from ..peers.queue_options import QUEUE
-from ..peers.units import age_text, count_text, size_text
+from ..common.units import age_text, count_text, size_text
+from ..protocol.queue_options import QUEUE
 from .types.queues import QueueInfo
 
 if TYPE_CHECKING:

@@ -8,8 +8,8 @@ from inspect import isawaitable
 from itertools import count
 from typing import Any, Unpack
 
-from ..peers.errors import PenstockError
-from ..peers.units import Duration, Moment
+from ..common.errors import PenstockError
+from ..common.units import Duration, Moment
 from .audit import AuditReading
 from .base_client import BaseClient
 from .client import Client

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-from ..peers.limits import ITEMS_MAX, OFFSET_MAX
-from ..peers.units import Moment
-from ..peers.users.audit import Report, Verifier
+from ..common.units import Moment
+from ..protocol.limits import ITEMS_MAX, OFFSET_MAX
+from ..protocol.users.audit import Report, Verifier
 from .connection.steps import Steps
 from .session.request import Request
 from .types.audit import AuditRecord

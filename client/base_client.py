@@ -10,12 +10,13 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
-from ..peers import values
-from ..peers.errors import InvalidArgument, NotFound, PenstockError
-from ..peers.headers import BUNDLED, COMMAND, VALUES
-from ..peers.large_values import MISSING
-from ..peers.transport.curve import raw
-from ..peers.units import Duration
+from ..common.errors import InvalidArgument, NotFound, PenstockError
+from ..common.sockets.curve import raw
+from ..common.units import Duration
+from ..protocol import values
+from ..protocol.headers import BUNDLED, COMMAND, VALUES
+from ..protocol.large_values import MISSING
+from ..protocol.markers import is_task
 from .code.program import Program, Wishes, delay_of
 from .connection import operations
 from .connection.base_connection import BaseConnection, Consistency
@@ -28,7 +29,7 @@ from .jobs.inputs import Handle, check_broker, contains, with_references
 from .jobs.job import BaseJob
 from .jobs.job_array import BaseJobArray
 from .jobs.schedules import BaseSchedules
-from .jobs.spec import JobSpec, is_task, job_for, spec_for, warn_of_partial
+from .jobs.spec import JobSpec, job_for, spec_for, warn_of_partial
 from .jobs.submit import SEVERAL_STEPS, Gather, PackedJobs, submit_many, submit_one, with_queue, with_starting_pool
 from .jobs.support import ARRAY, CALL, JOB
 from .large.stubs import least_spread, with_stubs

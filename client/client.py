@@ -12,10 +12,10 @@ from itertools import count
 from os import PathLike
 from typing import TYPE_CHECKING, Any, Unpack
 
-from ..peers.errors import PenstockError
-from ..peers.job_needs import Room
-from ..peers.queue_options import pack_options
-from ..peers.units import Duration, Moment
+from ..common.errors import PenstockError
+from ..common.units import Duration, Moment
+from ..protocol.job_needs import Room
+from ..protocol.queue_options import pack_options
 from .base_client import BaseClient
 from .connection import operations
 from .connection.base_connection import Consistency
@@ -60,7 +60,7 @@ from .types.queues import (
 from .users import Users
 
 if TYPE_CHECKING:
-    from ..peers.users.audit import Report
+    from ..protocol.users.audit import Report
     from .audit import AuditReading
     from .tables.fold import FoldTransaction
     from .types.audit import AuditRecord

@@ -19,10 +19,12 @@ from operator import index, length_hint
 from types import FunctionType, TracebackType
 from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack
 
-from ..peers import values
-from ..peers.errors import Closed, InvalidArgument, PenstockError, shown
-from ..peers.headers import FUNCTION, PICKLED
-from ..peers.units import Duration
+from ..common.errors import Closed, InvalidArgument, PenstockError, shown
+from ..common.units import Duration
+from ..common.warnings import warn_once
+from ..protocol import values
+from ..protocol.headers import FUNCTION, PICKLED
+from ..protocol.markers import is_task
 from .client import Client
 from .code.blocks import OF_SINGLE_JOBS, Blocks
 from .code.calls import CallMaker, CallOptions, Prepared
@@ -42,9 +44,9 @@ from .jobs import namesakes
 from .jobs.functions import FUNCTIONS_QUEUE
 from .jobs.futures import Begun, FutureReader, JobFuture, as_future
 from .jobs.inputs import Handle, check_broker, contains, with_references
-from .jobs.spec import Arguments, JobSpec, Reuse, is_task, spec_for, warn_of_partial, with_context, with_lists
+from .jobs.spec import Arguments, JobSpec, Reuse, spec_for, warn_of_partial, with_context, with_lists
 from .jobs.submit import with_queue
-from .jobs.support import EXECUTOR, LOCAL, warn_once
+from .jobs.support import EXECUTOR, LOCAL
 from .reuse.options import NO_REUSE, check_version, keeping, reuse_ms_of
 
 # The reading thread would otherwise import these on first use, perhaps while the program exits after Ctrl-C. Defining a

@@ -9,9 +9,9 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from ..peers import wire
-from ..peers.errors import InvalidArgument
-from ..peers.units import Duration, duration_ms
+from ..common.errors import InvalidArgument
+from ..common.units import Duration, duration_ms
+from ..protocol import wire
 from .connection.async_methods import Opening, like
 from .trace_choice import chosen_tracing
 
@@ -133,7 +133,7 @@ def _checked(retry_for: Duration, read_only: bool, name: str | None) -> tuple[di
 
     Raises InvalidArgument, or LimitReached if this process has too few file descriptors left for a client.
     """
-    from ..peers.transport.open_files import check_free_files
+    from ..common.sockets.open_files import check_free_files
     from .connection.base_connection import FILES
 
     check_free_files(FILES)

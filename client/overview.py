@@ -9,8 +9,8 @@ from collections.abc import Callable, Iterable, Mapping
 from fnmatch import translate
 from typing import Any, NamedTuple, TypeVar
 
-from ..peers.access import DEAD_SUFFIX
-from ..peers.queue_options import QUEUE
+from ..protocol.access import DEAD_SUFFIX
+from ..protocol.queue_options import QUEUE
 from .connection.async_methods import AsyncMethods, awaited
 from .connection.base_connection import BaseConnection
 from .connection.steps import Steps

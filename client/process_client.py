@@ -16,7 +16,7 @@ from contextlib import AbstractContextManager, ExitStack
 from inspect import signature
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 
-from ..peers.errors import InvalidArgument, PenstockError
+from ..common.errors import InvalidArgument, PenstockError
 from .base_client import BaseClient
 from .client import Client
 from .connection.forks import after_fork_in_child, notice_fork

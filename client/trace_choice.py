@@ -7,8 +7,8 @@ import os
 from functools import cache
 from typing import TYPE_CHECKING
 
-from ..peers.errors import InvalidArgument, NotFound, shown
-from ..peers.installation import install_hint
+from ..common.errors import InvalidArgument, NotFound, shown
+from ..common.installation import install_hint
 
 if TYPE_CHECKING:
     from .tracing import Tracing

@@ -35,10 +35,10 @@ from opentelemetry.trace import Link, Span, SpanKind, Status, StatusCode
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 from opentelemetry.util.types import AttributeValue
 
-from ..peers import wire
-from ..peers.errors import PenstockError
-from ..peers.headers import ONLY_TASK, TASK, client_header
-from ..peers.version import VERSION
+from ..common.errors import PenstockError
+from ..protocol import wire
+from ..protocol.headers import ONLY_TASK, TASK, client_header
+from ..protocol.version import VERSION
 from .types.headers import TRACE, TRACE_STATE, Header, Headers, trace_id
 
 P = ParamSpec("P")

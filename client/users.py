@@ -8,12 +8,12 @@ from concurrent.futures import Future
 from threading import Thread
 from typing import TYPE_CHECKING, Any
 
-from ..peers.access import PASSWORD, TOKEN
-from ..peers.errors import InvalidArgument, NotFound
-from ..peers.transport.curve import new_keys, raw
-from ..peers.units import Duration, duration_ms
-from ..peers.users.addresses import Token
-from ..peers.users.passwords import check_password, password_keys
+from ..common.errors import InvalidArgument, NotFound
+from ..common.sockets.curve import new_keys, raw
+from ..common.units import Duration, duration_ms
+from ..protocol.access import PASSWORD, TOKEN
+from ..protocol.users.addresses import Token
+from ..protocol.users.passwords import check_password, password_keys
 from .connection import operations
 from .connection.async_methods import AsyncMethods, awaited
 from .connection.base_connection import BaseConnection

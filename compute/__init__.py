@@ -11,7 +11,7 @@
 | `process/` | all pool processes | operating system helpers, such as exiting with the parent process |
 | `forecast/` | - | the tasks of the demo |
 
-Each directory imports only from the directories below it in the table, and from `client/` and `peers/`. `dispatch/` and
+Each directory imports only from the directories below it in the table. `dispatch/` and
 `rank/` do not import from each other. Start reading at `pool/supervisor.py`, then `rank/rank.py`. docs/jobs/pools.md
 describes pools for users.
 """

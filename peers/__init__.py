@@ -1,9 +1,14 @@
-"""The code that clients and broker nodes share. This directory imports from no other directory.
+"""Replication between nodes: elections, the log and replica sync. No client imports this directory.
 
-* The client protocol: `operations`, `message_options` and `queue_options`, with `kinds`, `limits`, `headers`,
-`job_status` and `errors`.
-* The replicated log: `commands` and `entry`.
-* Encoding and parsing: `wire`, `received`, `values` and `units`.
-* `raft/` decides which log entries are committed, and `transport/` connects the nodes.
-* Users: `access` defines their rights, and `users/` has addresses, passwords and audit records.
+`commands.py` and `entry.py` define the entries of the log. `raft/` elects the primary and decides which entries are
+committed, and `transport/` connects the nodes.
+
+Start reading at `raft/core.py`.
 """
+
+import typing as _typing
+
+from ..common.lazy_names import lazy_names as _lazy_names
+
+if not _typing.TYPE_CHECKING:  # Old paths such as `penstock.peers.errors` also work as attributes.
+    __getattr__, __dir__ = _lazy_names(globals(), {})

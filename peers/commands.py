@@ -10,8 +10,8 @@ docs/internals/decisions/0039-upgrades.md.
 
 from typing import Any, NamedTuple, TypeAlias
 
-from .limits import OFFSET_MAX
-from .runs import RunFields
+from ..protocol.limits import OFFSET_MAX
+from ..protocol.runs import RunFields
 
 Ranges = tuple[tuple[int, int], ...]  # Ranges of offsets, each as (first, count).
 # The job kinds of a batch of messages. A job kind is a task with its resource needs, written as a `JobKind.text`. That
@@ -121,7 +121,7 @@ class AppendMessages(NamedTuple):
     count: int  # type: ignore[assignment]  # hides tuple.count, which nobody calls
     size: int  # The size of the payload in bytes.
     plain: bool  # Whether the payload has no headers.
-    # The batch's options, such as priority and delay. See peers/message_options.py.
+    # The batch's options, such as priority and delay. See protocol/message_options.py.
     properties: dict[str, Any] | None = None
     keys: tuple[str | None, ...] | None = None  # The key of each message, if the queue or topic is ordered by key.
     kinds: JobKinds = ()
@@ -439,7 +439,7 @@ class SkipEntries(NamedTuple):
 
 
 class SetProtocol(NamedTuple):
-    """Switch to this protocol version (see `peers/version.py`), which all nodes support."""
+    """Switch to this protocol version (see `protocol/version.py`), which all nodes support."""
 
     protocol: int
 

@@ -9,8 +9,8 @@ from typing import Any, NamedTuple
 import msgpack
 from msgpack import Packer
 
+from ..protocol.users.audit import Act
 from .commands import CODES, KINDS, WITH_LATE_FIELD, Command, Noop
-from .users.audit import Act
 
 _CHECK = struct.Struct(">I")
 _FRONT = struct.Struct(">QQI")  # A log entry's fixed header: the term, stamp_ms, and the length of the msgpack part.

@@ -32,12 +32,12 @@ import zmq
 from ..broker.node.turn_context import Limits
 from ..client import Client, connect
 from ..client.process_client import defaults
+from ..common.errors import InvalidArgument, PenstockError, Timeout
+from ..common.units import Duration, duration_ms
 from ..compute.dispatch.putting_back import PuttingBack
 from ..compute.pool.task_queues import declare_tasks
 from ..compute.tasks.task import Task
-from ..peers.errors import InvalidArgument, PenstockError, Timeout
-from ..peers.reuse import TESTING_WORKER
-from ..peers.units import Duration, duration_ms
+from ..protocol.reuse import TESTING_WORKER
 from .node_thread import NodeThread
 from .nodes import NEVER_MS
 from .run_tasks import Ran, ReadySource, Tasks, Worker, origin_of, tasks_for, test_loop

@@ -16,9 +16,9 @@ import zmq
 
 from ..broker.node.outbox import Frames, Message
 from ..client.connection.clock import monotonic
-from ..peers import wire
-from ..peers.errors import ProtocolError
-from ..peers.limits import WAIT_MAX_MS
+from ..common.errors import ProtocolError
+from ..protocol import wire
+from ..protocol.limits import WAIT_MAX_MS
 
 FRAME_MAX = 1 << 30
 RECEIVED_MAX = 10_000  # The most requests that one call of `receive` reads.

@@ -18,8 +18,8 @@ from ..broker.node.outbox import Message
 from ..broker.node.turn_context import Limits
 from ..client.connection.clock import monotonic
 from ..client.connection.polling import new_poll, new_wakeup, watch
-from ..peers.errors import Closed, InvalidArgument, PenstockError
-from ..peers.limits import WAIT_MAX_MS
+from ..common.errors import Closed, InvalidArgument, PenstockError
+from ..protocol.limits import WAIT_MAX_MS
 from .client_socket import ClientSocket
 from .memory_disk import MemoryDisk
 from .nodes import Nodes

@@ -21,7 +21,7 @@ from ..broker.storage.recovery import load_state_machine, recover
 from ..peers.node_address import Address
 from ..peers.raft.core import Timing
 from ..peers.raft.messages import Members, RaftMessage, TimeoutNow
-from ..peers.version import VERSION
+from ..protocol.version import VERSION
 from .memory_disk import MemoryDisk
 
 NEVER_MS = 100 * 365 * 86_400_000

@@ -20,6 +20,7 @@ from typing import Any, NamedTuple, Self
 
 from ..client import Client, Message
 from ..client.large.parts import PAYLOAD_BYTES
+from ..common.errors import InvalidArgument, LeaseLost
 from ..compute.dispatch.job_source import JobSpec
 from ..compute.dispatch.putting_back import PutBack, PuttingBack
 from ..compute.dispatch.settlement import UNKNOWN_TASK, reason_of_final
@@ -45,10 +46,9 @@ from ..compute.tasks.task_module import (
     serves,
     unknown_task,
 )
-from ..peers.errors import InvalidArgument, LeaseLost
-from ..peers.headers import BUNDLED, ONLY_TASK, pool_option, without_suffix
-from ..peers.large_values import INLINE_BYTES
-from ..peers.log_lines import NOTE
+from ..protocol.headers import BUNDLED, ONLY_TASK, pool_option, without_suffix
+from ..protocol.large_values import INLINE_BYTES
+from ..protocol.log_lines import NOTE
 from .hooks import hooks_for, namespace_of
 from .lone_comm import LoneComm
 

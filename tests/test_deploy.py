@@ -9,7 +9,7 @@ import yaml
 
 from penstock.broker.config_file import load
 from penstock.cli.main import run
-from penstock.peers.version import VERSION
+from penstock.protocol.version import VERSION
 
 ROOT = Path(__file__).parents[1]
 STEPS = {"FROM", "WORKDIR", "COPY", "RUN", "ENV", "USER", "VOLUME", "EXPOSE", "HEALTHCHECK", "ENTRYPOINT", "CMD"}

@@ -75,7 +75,7 @@ def strings(path: Path) -> list[str]:
         return [path.read_text()]
     nodes = [*ast.walk(ast.parse(path.read_text()))]
     inside = {id(node.value) for node in nodes if isinstance(node, ast.Expr)}
-    if OPEN & {*path.relative_to(ROOT).parts[:-1], path.name if path.parent in (ROOT, ROOT / "peers") else ""}:
+    if OPEN & {*path.relative_to(ROOT).parts[:-1], path.name if path.parent in (ROOT, ROOT / "common") else ""}:
         inside = set()
     return [
         node.value

@@ -2,5 +2,6 @@
 
 The web server is a separate process and an ordinary client of the broker. It keeps no state, and has only the rights of
 its callers. `api` serves programs and `console` serves people. Both get the caller's broker connection from `access`.
-This package may import `client` and `peers`.
+
+Start reading at `app.py`.
 """

@@ -22,7 +22,7 @@ from starlette.responses import RedirectResponse
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from ..client.async_client import AsyncClient
-from ..peers.errors import PenstockError, PermissionDenied, TooLarge, Unauthenticated
+from ..common.errors import PenstockError, PermissionDenied, TooLarge, Unauthenticated
 from .callers import LOG_IN, USE_LINK, Callers, Credential
 from .callers import Caller as _Caller
 from .errors import Malformed, Misdirected, Problem, TooSlow

@@ -18,8 +18,8 @@ from starlette.middleware.cors import CORSMiddleware
 from starlette.requests import ClientDisconnect
 from starlette.routing import Match
 
-from ..peers.errors import Closed, PenstockError, Unauthenticated
-from ..peers.version import VERSION
+from ..common.errors import Closed, PenstockError, Unauthenticated
+from ..protocol.version import VERSION
 from . import health
 from .access import Access
 from .api import openapi

@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Final
 
-from ..peers.errors import LimitReached, Unauthenticated
+from ..common.errors import LimitReached, Unauthenticated
 
 AT_ONCE: Final = 2  # The most passwords to check at once. Each check takes half a second of CPU time and 128 MiB.
 WAITING_MAX: Final = 20  # The most password checks from one host that may be queued.

@@ -14,9 +14,9 @@ from ..client.async_client import AsyncClient
 from ..client.connection.closing import log
 from ..client.login.keys import log_in
 from ..client.overview import AsyncOverview, QueueCounts
-from ..peers.errors import InvalidArgument, LimitReached, Unauthenticated, shown
-from ..peers.operations import OTHER_NAME
-from ..peers.users.addresses import TOKEN_PREFIX, Token
+from ..common.errors import InvalidArgument, LimitReached, Unauthenticated, shown
+from ..protocol.operations import OTHER_NAME
+from ..protocol.users.addresses import TOKEN_PREFIX, Token
 from .attempts import Attempts, Line, Refusals
 from .cluster import Cluster
 from .settings import Settings

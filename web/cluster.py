@@ -10,8 +10,8 @@ from ..client.async_client import AsyncClient
 from ..client.connection.closing import log
 from ..client.connection.credentials import mechanism_of
 from ..client.login.keys import published_address
-from ..peers.errors import PenstockError, Timeout
-from ..peers.users.addresses import Address
+from ..common.errors import PenstockError, Timeout
+from ..protocol.users.addresses import Address
 
 T = TypeVar("T")
 

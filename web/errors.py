@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from http import HTTPStatus
 from typing import Any, Final
 
-from ..peers import errors
-from ..peers.errors import InvalidArgument, PenstockError
+from ..common import errors
+from ..common.errors import InvalidArgument, PenstockError
 
 PROBLEM: Final = "application/problem+json"
 RETRY_AFTER_S: Final = 1

@@ -11,8 +11,8 @@ from fastapi.responses import JSONResponse, PlainTextResponse
 
 from ..client import connect_async
 from ..client.health import READY_S, problems_in
-from ..peers.errors import NotFound, PenstockError
-from ..peers.texts.ssh_addresses import is_ssh
+from ..common.errors import NotFound, PenstockError
+from ..common.text.ssh_addresses import is_ssh
 from .cluster import Cluster
 from .settings import Settings
 

@@ -10,7 +10,7 @@ import math
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final, TypeVar
 
-from ..peers.limits import INTEGER_MAX
+from ..protocol.limits import INTEGER_MAX
 
 T = TypeVar("T")
 

@@ -15,9 +15,9 @@ from typing import Any, Final
 
 from ..client.stats import report
 from ..client.stats.summary import Distribution, Summary
-from ..peers.errors import visible
-from ..peers.job_status import JobStatus
-from ..peers.units import age_text, size_text
+from ..common.errors import visible
+from ..common.units import age_text, size_text
+from ..protocol.job_status import JobStatus
 
 STATIC: Final = Path(__file__).parent / "static"
 NONE: Final = "\N{EN DASH}"

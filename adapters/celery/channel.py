@@ -18,9 +18,9 @@ from kombu.utils.uuid import uuid
 
 from ...client import Consumer
 from ...client.jobs.submit import check_revision
-from ...peers.errors import InvalidArgument, NotFound, PermissionDenied, ProtocolError
-from ...peers.limits import TENANT_MAX
-from ...peers.message_options import Tenant
+from ...common.errors import InvalidArgument, NotFound, PermissionDenied, ProtocolError
+from ...protocol.limits import TENANT_MAX
+from ...protocol.message_options import Tenant
 from .patience import limit, patience_s
 from .publisher import Publisher
 from .puller import Arrival, Puller, Window

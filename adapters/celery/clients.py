@@ -20,7 +20,7 @@ from kombu.utils.url import parse_url
 from ...client import Client, Producer, connect
 from ...client.connection.forks import after_fork_in_child
 from ...client.connection.operations import ask
-from ...peers.errors import InvalidArgument
+from ...common.errors import InvalidArgument
 from .patience import left_s, limit, obey_limits
 from .sent import SentTasks
 

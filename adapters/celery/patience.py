@@ -16,7 +16,7 @@ from kombu.exceptions import OperationalError
 
 from ...client import Client
 from ...client.connection.steps import Deadline, Steps, within
-from ...peers.errors import NoQuorum, Timeout
+from ...common.errors import NoQuorum, Timeout
 
 UNANSWERED: Final = (NoQuorum, Timeout)
 

@@ -15,9 +15,9 @@ from weakref import WeakKeyDictionary
 from kombu.pools import producers
 
 from ...client import Client, Receipt
-from ...peers import values
-from ...peers.errors import NotFound, PenstockError, Timeout
-from ...peers.limits import SENDS_MAX
+from ...common.errors import NotFound, PenstockError, Timeout
+from ...protocol import values
+from ...protocol.limits import SENDS_MAX
 from .clients import await_broker, producer_of, sent_by
 from .patience import as_operational_error, patience_s
 

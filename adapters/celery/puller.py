@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 
 from ...client import Client, Message
 from ...client.connection.wakeup import Wakeup
-from ...peers.errors import NoQuorum, PenstockError, Timeout
+from ...common.errors import NoQuorum, PenstockError, Timeout
 
 PULL_MAX: Final = 100  # The most messages to buffer in this process for the application.
 # Seconds to wait for a message before checking that the connection's temporary queues still exist.

@@ -11,7 +11,7 @@ from typing import Final
 
 from kombu.transport import TRANSPORT_ALIASES
 
-from ...peers import values
+from ...protocol import values
 
 TRANSPORT_ALIASES["penstock"] = "penstock.adapters.celery.transport:Transport"
 

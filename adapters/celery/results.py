@@ -20,9 +20,9 @@ from kombu.utils.encoding import bytes_to_str
 from kombu.utils.url import sanitize_url
 
 from ...client import Client, Table
-from ...peers.errors import Conflict, PenstockError, PermissionDenied
-from ...peers.job_status import JobStatus
-from ...peers.limits import CHANGES_MAX, ROWS_MAX, VALUE_MAX
+from ...common.errors import Conflict, PenstockError, PermissionDenied
+from ...protocol.job_status import JobStatus
+from ...protocol.limits import CHANGES_MAX, ROWS_MAX, VALUE_MAX
 from .clients import Target, all_sent, client_of_any
 from .patience import Unreachable, as_operational_error, limit, patience_s
 from .waiting import Callbacks, Waiting

@@ -13,7 +13,7 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from ...client import Client, Hold, QueueInfo
-from ...peers.errors import NotFound
+from ...common.errors import NotFound
 from .clients import Target
 
 BINDINGS: Final = "kombu.bindings"  # The name of the table that holds the bindings.

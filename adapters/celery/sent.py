@@ -18,7 +18,7 @@ from ...client.connection.queue_ref import QueueRef
 from ...client.jobs.completions import OutcomeStream
 from ...client.jobs.outcomes import JobOutcome
 from ...client.messages.receipt import Receipt
-from ...peers.errors import NotFound
+from ...common.errors import NotFound
 
 # The total size of the remembered messages, enough for about ten thousand. The oldest are forgotten first.
 KEPT_BYTES: Final = 16 << 20

@@ -9,8 +9,8 @@ from typing import Any, Final
 
 from kombu.transport import virtual
 
-from ...peers.errors import Closed, NoQuorum, NotFound, PenstockError, SessionExpired, Timeout
-from ...peers.version import VERSION
+from ...common.errors import Closed, NoQuorum, NotFound, PenstockError, SessionExpired, Timeout
+from ...protocol.version import VERSION
 from .channel import Channel
 from .clients import PORT, Target, await_broker, client_of, probe
 from .patience import limit, patience_s

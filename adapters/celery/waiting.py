@@ -20,7 +20,7 @@ from ...client import Table
 from ...client.connection.steps import Deadline, Steps
 from ...client.session.request import Request
 from ...client.tables.rows import PackedRow, checked_key, read_rows, rows_of
-from ...peers.limits import ROWS_MAX
+from ...protocol.limits import ROWS_MAX
 from .patience import Unreachable, as_operational_error, limit
 
 INTERVAL_S: Final = 0.5  # Seconds between calls of `on_interval` while the application waits for a result.

@@ -23,16 +23,16 @@ from ...client.connection.operations import job_message
 from ...client.jobs.spec import JobSpec, with_context
 from ...client.large.stubs import saved_whole, whole
 from ...client.types.job_ids import Parent, parse_id
+from ...common.errors import Interrupted, InvalidArgument, NotFound, PenstockError
 from ...compute.tasks.current_job import current_job, mark_returned, running_call
 from ...compute.tasks.parameters import Parameters, signature_of
 from ...compute.tasks.result_error import unsendable
 from ...compute.tasks.retry_later import OtherVersion
 from ...compute.tasks.task import Task as PoolTask
 from ...compute.tasks.task_mistakes import QUEUE
-from ...peers.errors import Interrupted, InvalidArgument, NotFound, PenstockError
-from ...peers.job_status import JobStatus
-from ...peers.values import unpack
-from ...peers.wire import unpack_payload
+from ...protocol.job_status import JobStatus
+from ...protocol.values import unpack
+from ...protocol.wire import unpack_payload
 from .discovery import framework_task
 from .event_loop import await_in_request, can_query, in_request, run_in
 from .framework import BaseTaskBackend, InvalidTask, TaskResultDoesNotExist, base, normalize_json, signals

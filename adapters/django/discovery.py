@@ -11,8 +11,8 @@ from django.conf import settings
 from django.utils.module_loading import autodiscover_modules
 
 from ...client.code.modules import attributes_of
+from ...common.errors import InvalidArgument
 from ...compute.tasks.task import Task
-from ...peers.errors import InvalidArgument
 
 _of_framework: dict[str, Any] = {}  # Caches the tasks of Django's framework by their dotted path.
 

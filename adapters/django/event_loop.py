@@ -16,8 +16,8 @@ from typing import Any, Final, TypeVar, cast
 from asgiref.sync import AsyncToSync, SyncToAsync, async_to_sync, sync_to_async
 from django.db import connections
 
+from ...common.errors import Timeout
 from ...compute.tasks.current_job import cancellable
-from ...peers.errors import Timeout
 from .tenants import chosen_tenants, warn_of_outer_schema, with_tenants
 
 T = TypeVar("T")

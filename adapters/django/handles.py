@@ -15,9 +15,9 @@ from ...client.jobs.inputs import Handle, Source
 from ...client.jobs.outcomes import Unpacker
 from ...client.process_client import defaults
 from ...client.types.job_ids import array_id
-from ...peers.errors import InvalidArgument, NotFound, Timeout
-from ...peers.job_status import JobStatus
-from ...peers.units import Duration
+from ...common.errors import InvalidArgument, NotFound, Timeout
+from ...common.units import Duration
+from ...protocol.job_status import JobStatus
 from .event_loop import await_in_request, in_request, is_in_loop
 from .models import OutboxJob
 from .relay import STAND_IN, job_of

@@ -27,11 +27,11 @@ from ...client.jobs.inputs import replaced
 from ...client.jobs.spec import JobSpec
 from ...client.tables.rows import get_rows
 from ...client.types.job_ids import Parent, parse_id
-from ...peers import values
-from ...peers.access import OUTBOX_TABLE
-from ...peers.errors import AlreadyExists, Conflict, NoQuorum, NotFound, PenstockError, SessionExpired, Timeout
-from ...peers.queue_options import pack_options
-from ...peers.values import ParentValue
+from ...common.errors import AlreadyExists, Conflict, NoQuorum, NotFound, PenstockError, SessionExpired, Timeout
+from ...protocol import values
+from ...protocol.access import OUTBOX_TABLE
+from ...protocol.queue_options import pack_options
+from ...protocol.values import ParentValue
 from .connections import close_stale_connections, is_allowed
 from .models import OutboxJob
 

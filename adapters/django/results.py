@@ -13,7 +13,7 @@ from django.conf import settings
 from ...client import JobDetails, default_client
 from ...client.jobs.inputs import Handle, Source
 from ...client.types.job_ids import Parent, parse_array_id
-from ...peers.job_status import IN_HAND, UNFINISHED, JobStatus
+from ...protocol.job_status import IN_HAND, UNFINISHED, JobStatus
 from .framework import base
 
 _FAILURES: Final = ("nacked", "rejected", "expired")  # The entries in a job's history that represent a failed attempt.

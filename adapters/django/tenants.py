@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 from django.conf import settings
 from django.db import connections
 
-from ...client.jobs.support import warn_once
+from ...common.warnings import warn_once
 
 T = TypeVar("T")
 

@@ -16,7 +16,7 @@ from ... import testing
 from ...client import set_default_client
 from ...compute.tasks.task import Task
 from ...compute.tasks.task_module import serves
-from ...peers.access import DEAD_SUFFIX
+from ...protocol.access import DEAD_SUFFIX
 from .connections import using
 from .project import project_tasks
 from .relay import databases, has_outbox, sweep

@@ -8,7 +8,7 @@ import zmq
 
 import penstock
 from penstock.cli.local.private_daemon import PrivateDaemon
-from penstock.peers import values, wire
+from penstock.protocol import values, wire
 
 from .measure import WAIT_S, Metrics, Sizes, client_cpu
 

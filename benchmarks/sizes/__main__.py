@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from penstock.peers.transport.open_files import raise_file_limit
+from penstock.common.sockets.open_files import raise_file_limit
 
 from . import study
 from .growth import JOBS, growth

@@ -13,7 +13,7 @@ from typing import Final
 import penstock
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.cli.local.processes import PENSTOCK
-from penstock.peers.runs import ALONE, Run
+from penstock.protocol.runs import ALONE, Run
 
 from .loads import NAME, PATIENCE_S, Figures, expect
 

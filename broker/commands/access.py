@@ -9,8 +9,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 
+from ...common.errors import AlreadyExists, InvalidArgument, LimitReached, NotFound
 from ...peers import commands as cmd
-from ...peers.access import (
+from ...peers.entry import Entry
+from ...protocol.access import (
     ADMIN,
     FIRST_RIGHTS,
     ISSUE,
@@ -24,9 +26,7 @@ from ...peers.access import (
     Grant,
     rights_on,
 )
-from ...peers.entry import Entry
-from ...peers.errors import AlreadyExists, InvalidArgument, LimitReached, NotFound
-from ...peers.version import RIGHTS_PROTOCOL, TASKS_PROTOCOL
+from ...protocol.version import RIGHTS_PROTOCOL, TASKS_PROTOCOL
 from ..state.access import NODE_USER, AccessTable, Key, User
 from ..state.sessions import Body
 from ..state.state import State

@@ -5,12 +5,12 @@ This module also handles holds (leases without messages), because a queue can be
 
 from __future__ import annotations
 
+from ...common.errors import AlreadyExists, InvalidArgument, LeaseLost, LimitReached
 from ...peers import commands as cmd
-from ...peers.access import DEAD_SUFFIX
 from ...peers.entry import Entry
-from ...peers.errors import AlreadyExists, InvalidArgument, LeaseLost, LimitReached
-from ...peers.queue_options import BY_USER, OPTIONS, QUEUE, RETRY_OPTIONS, TABLE, Options, check_options
-from ...peers.version import LONG_LIFE_PROTOCOL
+from ...protocol.access import DEAD_SUFFIX
+from ...protocol.queue_options import BY_USER, OPTIONS, QUEUE, RETRY_OPTIONS, TABLE, Options, check_options
+from ...protocol.version import LONG_LIFE_PROTOCOL
 from ..queues.queue import Queue
 from ..state.queue_info import queue_info, table_info
 from ..state.sessions import Body

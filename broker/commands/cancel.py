@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from ...common.errors import InvalidArgument, NotFound
 from ...peers import commands as cmd
 from ...peers.entry import Entry
-from ...peers.errors import InvalidArgument, NotFound
-from ...peers.job_status import JobStatus
+from ...protocol.job_status import JobStatus
 from ..queues.message_ranges import Span
 from ..queues.queue import Queue
 from ..queues.ranges import RangeSet

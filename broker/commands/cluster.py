@@ -7,8 +7,8 @@ from collections.abc import Collection, Iterator
 from ...peers import commands as cmd
 from ...peers.entry import Entry
 from ...peers.node_address import Address
-from ...peers.queue_options import QUEUE
-from ...peers.version import PROTOCOLS, STEPS_PROTOCOL
+from ...protocol.queue_options import QUEUE
+from ...protocol.version import PROTOCOLS, STEPS_PROTOCOL
 from ..queues.queue import Queue
 from ..state.sessions import Body
 from ..state.state import State

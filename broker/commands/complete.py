@@ -6,13 +6,13 @@ from collections import Counter
 from itertools import islice
 from typing import Any, TypeAlias
 
+from ...common.errors import InvalidArgument
 from ...peers import commands as cmd
 from ...peers.entry import Entry
-from ...peers.errors import InvalidArgument
-from ...peers.headers import JOB, STATUS
-from ...peers.job_status import JobStatus
-from ...peers.queue_options import QUEUE, Options
-from ...peers.runs import within
+from ...protocol.headers import JOB, STATUS
+from ...protocol.job_status import JobStatus
+from ...protocol.queue_options import QUEUE, Options
+from ...protocol.runs import within
 from ..queues.consumer_group import Group
 from ..queues.leases import Lease
 from ..queues.message_ranges import Span

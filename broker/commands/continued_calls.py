@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from ...peers.headers import FIRST_JOB
-from ...peers.job_status import JobStatus
-from ...peers.reuse import CONTINUE, OTHER_CODE, SAVED_VALUES
+from ...protocol.headers import FIRST_JOB
+from ...protocol.job_status import JobStatus
+from ...protocol.reuse import CONTINUE, OTHER_CODE, SAVED_VALUES
 from ..queues.job_records import with_saved
 from ..queues.message_ranges import SavedValues, Span
 from ..queues.queue import Queue

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from typing import Any
 
-from ...peers.access import DEAD_SUFFIX
-from ...peers.headers import ATTEMPT, ERROR, FAILURES, ORIGIN_GROUP, ORIGIN_OFFSET, ORIGIN_QUEUE, REASON
-from ...peers.job_status import JobStatus
-from ...peers.limits import REASON_KEPT_MAX
-from ...peers.queue_options import QUEUE, Options
-from ...peers.version import RESULTS_PROTOCOL
+from ...protocol.access import DEAD_SUFFIX
+from ...protocol.headers import ATTEMPT, ERROR, FAILURES, ORIGIN_GROUP, ORIGIN_OFFSET, ORIGIN_QUEUE, REASON
+from ...protocol.job_status import JobStatus
+from ...protocol.limits import REASON_KEPT_MAX
+from ...protocol.queue_options import QUEUE, Options
+from ...protocol.version import RESULTS_PROTOCOL
 from ..queues.consumer_group import Group
 from ..queues.kind_index import UNKNOWN
 from ..queues.message_ranges import Extent, Span, shared_properties

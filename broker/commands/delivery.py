@@ -5,12 +5,12 @@ from __future__ import annotations
 from itertools import islice
 from typing import Any
 
+from ...common.errors import LeaseLost
 from ...peers import commands as cmd
 from ...peers.entry import Entry
-from ...peers.errors import LeaseLost
-from ...peers.queue_options import QUEUE
-from ...peers.version import TASKS_PROTOCOL
-from ...peers.wire import unpack_payload
+from ...protocol.queue_options import QUEUE
+from ...protocol.version import TASKS_PROTOCOL
+from ...protocol.wire import unpack_payload
 from ..queues import job_records
 from ..queues.consumer_group import Group, Piece
 from ..queues.fair_shares import FairShares

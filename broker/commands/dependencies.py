@@ -13,13 +13,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from ...common.errors import InvalidArgument, NotFound
 from ...peers import commands as cmd
 from ...peers.entry import Entry
-from ...peers.errors import InvalidArgument, NotFound
-from ...peers.incarnations import INCARNATIONS
-from ...peers.job_status import PARENT_FAILED, JobStatus
-from ...peers.queue_options import QUEUE
-from ...peers.version import LONG_LIFE_PROTOCOL
+from ...protocol.incarnations import INCARNATIONS
+from ...protocol.job_status import PARENT_FAILED, JobStatus
+from ...protocol.queue_options import QUEUE
+from ...protocol.version import LONG_LIFE_PROTOCOL
 from ..queues.consumer_group import Group
 from ..queues.dependents import ParentEnd, WaitingBatch, cause_of
 from ..queues.message_ranges import AWAITING_PARENTS, READY, Outcome, PendingRange, parents_in

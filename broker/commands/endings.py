@@ -13,11 +13,11 @@ from typing import Any, NamedTuple
 
 from ...peers import commands as cmd
 from ...peers.entry import Entry
-from ...peers.job_status import JobStatus
-from ...peers.limits import OWNER_MAX, REASON_KEPT_MAX, REASON_LISTED_MAX
-from ...peers.queue_options import DROP_OLDEST, QUEUE
-from ...peers.runs import within
-from ...peers.version import LONG_LIFE_PROTOCOL, RESULTS_PROTOCOL, TASKS_PROTOCOL
+from ...protocol.job_status import JobStatus
+from ...protocol.limits import OWNER_MAX, REASON_KEPT_MAX, REASON_LISTED_MAX
+from ...protocol.queue_options import DROP_OLDEST, QUEUE
+from ...protocol.runs import within
+from ...protocol.version import LONG_LIFE_PROTOCOL, RESULTS_PROTOCOL, TASKS_PROTOCOL
 from ..queues import job_records
 from ..queues.consumer_group import Group
 from ..queues.leases import Lease

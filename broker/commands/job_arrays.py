@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import islice
 
+from ...common.errors import InvalidArgument, LimitReached, NotFound
 from ...peers import commands as cmd
 from ...peers.entry import Entry
-from ...peers.errors import InvalidArgument, LimitReached, NotFound
-from ...peers.job_status import JobStatus
-from ...peers.limits import ARRAYS_OF_JOB_MAX, RANGES_MAX
-from ...peers.queue_options import QUEUE
-from ...peers.version import RESULTS_PROTOCOL
+from ...protocol.job_status import JobStatus
+from ...protocol.limits import ARRAYS_OF_JOB_MAX, RANGES_MAX
+from ...protocol.queue_options import QUEUE
+from ...protocol.version import RESULTS_PROTOCOL
 from ..queues.job_arrays import Range
 from ..queues.queue import Queue
 from ..queues.ranges import RangeSet

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
+from ...common.errors import InvalidArgument, LeaseLost, LimitReached, NotFound
 from ...peers import commands as cmd
 from ...peers.entry import Entry
-from ...peers.errors import InvalidArgument, LeaseLost, LimitReached, NotFound
-from ...peers.limits import SAVED_MAX
-from ...peers.notices import NOTICES
-from ...peers.queue_options import QUEUE, Options
-from ...peers.reuse import SAVED_VALUES
-from ...peers.runs import Run
-from ...peers.version import RESULTS_PROTOCOL
-from ...peers.wire import unpack_payload
+from ...protocol.limits import SAVED_MAX
+from ...protocol.notices import NOTICES
+from ...protocol.queue_options import QUEUE, Options
+from ...protocol.reuse import SAVED_VALUES
+from ...protocol.runs import Run
+from ...protocol.version import RESULTS_PROTOCOL
+from ...protocol.wire import unpack_payload
 from ..queues import job_records
 from ..queues.message_ranges import SavedValues
 from ..queues.queue import Queue

@@ -9,8 +9,8 @@ from msgpack import packb
 
 from ...peers import commands as cmd
 from ...peers.entry import Entry
-from ...peers.large_values import inline_size, listed_in
-from ...peers.wire import Headers, unpack_payload
+from ...protocol.large_values import inline_size, listed_in
+from ...protocol.wire import Headers, unpack_payload
 from ..state.sessions import Body
 from ..state.state import State
 

@@ -5,13 +5,13 @@ from __future__ import annotations
 from heapq import merge
 from typing import Any
 
+from ...common.errors import InvalidArgument
 from ...peers import commands as cmd
-from ...peers.access import DEAD_SUFFIX
 from ...peers.entry import Entry
-from ...peers.errors import InvalidArgument
-from ...peers.headers import ORIGIN_OFFSET, ORIGIN_QUEUE
-from ...peers.job_status import JobStatus
-from ...peers.queue_options import DROP_OLDEST, QUEUE
+from ...protocol.access import DEAD_SUFFIX
+from ...protocol.headers import ORIGIN_OFFSET, ORIGIN_QUEUE
+from ...protocol.job_status import JobStatus
+from ...protocol.queue_options import DROP_OLDEST, QUEUE
 from ..queues.job_records import with_retry, with_saved
 from ..queues.message_ranges import NEVER, READY, Extent, PendingRange, SavedValues
 from ..queues.queue import Queue

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ...peers import commands as cmd
 from ...peers.entry import Entry
-from ...peers.limits import OWNER_MAX
+from ...protocol.limits import OWNER_MAX
 from ..state.pool_history import LOST, RESIZED, Period
 from ..state.sessions import Body
 from ..state.state import State

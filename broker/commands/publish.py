@@ -5,13 +5,13 @@ from __future__ import annotations
 from itertools import groupby
 from typing import Any, NamedTuple
 
+from ...common.errors import AlreadyExists, InvalidArgument
 from ...peers import commands as cmd
 from ...peers.entry import Entry
-from ...peers.errors import AlreadyExists, InvalidArgument
-from ...peers.incarnations import INCARNATION, INCARNATIONS
-from ...peers.queue_options import DROP_OLDEST, QUEUE
-from ...peers.reuse import SAVED_VALUES
-from ...peers.version import RESULTS_PROTOCOL
+from ...protocol.incarnations import INCARNATION, INCARNATIONS
+from ...protocol.queue_options import DROP_OLDEST, QUEUE
+from ...protocol.reuse import SAVED_VALUES
+from ...protocol.version import RESULTS_PROTOCOL
 from ..queues.message_ids import KnownId
 from ..queues.message_ranges import AWAITING_PARENTS, NEVER, READY, Extent, PendingRange, Span
 from ..queues.queue import Queue

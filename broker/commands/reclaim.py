@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 from ...peers import commands as cmd
 from ...peers.entry import Entry
-from ...peers.limits import OWNER_MAX
+from ...protocol.limits import OWNER_MAX
 from ..queues.job_records import EXPIRED
 from ..queues.leases import Lease
 from ..queues.message_ranges import JobRecord, Span

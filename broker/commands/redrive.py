@@ -9,12 +9,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import NamedTuple
 
+from ...common.errors import InvalidArgument, NotFound, PenstockError
 from ...peers import commands as cmd
 from ...peers.entry import Entry
-from ...peers.errors import InvalidArgument, NotFound, PenstockError
-from ...peers.headers import ATTEMPT, FAILURES, ORIGIN_GROUP, ORIGIN_OFFSET, ORIGIN_QUEUE
-from ...peers.job_status import UNFINISHED, JobStatus
-from ...peers.queue_options import QUEUE
+from ...protocol.headers import ATTEMPT, FAILURES, ORIGIN_GROUP, ORIGIN_OFFSET, ORIGIN_QUEUE
+from ...protocol.job_status import UNFINISHED, JobStatus
+from ...protocol.queue_options import QUEUE
 from ..queues.message_ranges import NEVER, READY, Extent, PendingRange, Span
 from ..queues.queue import Queue
 from ..state.job_status import Jobs, job_queue

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from ...common.errors import AlreadyExists
 from ...peers import commands as cmd
 from ...peers.entry import Entry
-from ...peers.errors import AlreadyExists
 from ..queues.queue import Queue
 from ..queues.submitters import user_of
 from ..state.job_status import job_queue

@@ -6,10 +6,10 @@ letter, and its copy continues as after an ordinary retry.
 
 from __future__ import annotations
 
+from ...common.errors import InvalidArgument, NotFound
 from ...peers import commands as cmd
 from ...peers.entry import Entry
-from ...peers.errors import InvalidArgument, NotFound
-from ...peers.job_status import UNFINISHED, JobStatus
+from ...protocol.job_status import UNFINISHED, JobStatus
 from ..queues.job_records import with_retry, with_saved
 from ..queues.message_ranges import SavedValues
 from ..queues.queue import Queue

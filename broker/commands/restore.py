@@ -12,16 +12,16 @@ from collections.abc import Iterable, Mapping
 from itertools import accumulate
 from typing import Any, TypeAlias
 
+from ...common.errors import AlreadyExists, InvalidArgument
 from ...peers import commands as cmd
 from ...peers.entry import Entry
-from ...peers.errors import AlreadyExists, InvalidArgument
-from ...peers.headers import ORIGIN_GROUP, ORIGIN_OFFSET, ORIGIN_QUEUE
-from ...peers.job_needs import JobKind
-from ...peers.job_status import JobStatus
-from ...peers.queue_options import QUEUE
-from ...peers.runs import within
-from ...peers.version import LONG_LIFE_PROTOCOL
-from ...peers.wire import unpack_payload
+from ...protocol.headers import ORIGIN_GROUP, ORIGIN_OFFSET, ORIGIN_QUEUE
+from ...protocol.job_needs import JobKind
+from ...protocol.job_status import JobStatus
+from ...protocol.queue_options import QUEUE
+from ...protocol.runs import within
+from ...protocol.version import LONG_LIFE_PROTOCOL
+from ...protocol.wire import unpack_payload
 from ..queues.consumer_group import Group
 from ..queues.message_ids import KnownId
 from ..queues.message_ranges import (

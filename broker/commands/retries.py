@@ -9,10 +9,10 @@ import zlib
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
-from ...peers.job_status import JobStatus
-from ...peers.limits import INTERRUPTIONS_MAX
-from ...peers.queue_options import Options
-from ...peers.units import duration_text
+from ...common.units import duration_text
+from ...protocol.job_status import JobStatus
+from ...protocol.limits import INTERRUPTIONS_MAX
+from ...protocol.queue_options import Options
 from ..queues.consumer_group import Group, Piece
 from ..queues.job_records import INTERRUPTED, with_interruption
 from ..queues.message_ranges import NEVER, READY, JobRecord, PendingRange, Span

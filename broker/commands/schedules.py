@@ -7,13 +7,13 @@ schedule is waiting for that due time. So each due time fires once, even if a ne
 
 from __future__ import annotations
 
+from ...common.errors import AlreadyExists, InvalidArgument, NotFound, QueueFull
 from ...peers import commands as cmd
-from ...peers.access import PUSH, rights_on
 from ...peers.entry import Entry
-from ...peers.errors import AlreadyExists, InvalidArgument, NotFound, QueueFull
-from ...peers.headers import DUE, SCHEDULE
-from ...peers.queue_options import QUEUE
-from ...peers.version import LONG_LIFE_PROTOCOL, RIGHTS_PROTOCOL
+from ...protocol.access import PUSH, rights_on
+from ...protocol.headers import DUE, SCHEDULE
+from ...protocol.queue_options import QUEUE
+from ...protocol.version import LONG_LIFE_PROTOCOL, RIGHTS_PROTOCOL
 from ..queues.submitters import submitter_of
 from ..state.access import AccessTable
 from ..state.schedules import STOPPED_LISTED_MAX, Run, Schedule, Timing

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from collections import Counter
 
+from ...common.errors import ERRORS, SessionExpired
 from ...peers import commands as cmd
 from ...peers.entry import Entry
-from ...peers.errors import ERRORS, SessionExpired
 from ..queues.consumer_group import Group
 from ..queues.job_records import EXPIRED
 from ..queues.leases import Lease

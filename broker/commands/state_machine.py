@@ -14,9 +14,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from ...common.errors import InternalError, PenstockError, SessionExpired
 from ...peers import commands as cmd
 from ...peers.entry import Entry
-from ...peers.errors import InternalError, PenstockError, SessionExpired
 from ..rows.row_store import CheckpointReader
 from ..state.once import keep_answer, repeated_answer
 from ..state.sessions import Answer, Body, refusal

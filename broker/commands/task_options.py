@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from ...common.errors import LimitReached
 from ...peers import commands as cmd
 from ...peers.entry import Entry
-from ...peers.errors import LimitReached
-from ...peers.job_needs import kind_of
-from ...peers.limits import WANTED_MAX
-from ...peers.queue_options import OPTIONS
+from ...protocol.job_needs import kind_of
+from ...protocol.limits import WANTED_MAX
+from ...protocol.queue_options import OPTIONS
 from ..queues.queue import Queue
 from ..state.job_status import job_queue
 from ..state.sessions import Body

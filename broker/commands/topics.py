@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from ...common.errors import AlreadyExists, InvalidArgument
 from ...peers import commands as cmd
 from ...peers.entry import Entry
-from ...peers.errors import AlreadyExists, InvalidArgument
-from ...peers.operations import EARLIEST, LATEST, TIME
-from ...peers.queue_options import TOPIC
+from ...protocol.operations import EARLIEST, LATEST, TIME
+from ...protocol.queue_options import TOPIC
 from ..queues.consumer_group import Group
 from ..queues.queue import Queue
 from ..state.queue_info import group_info

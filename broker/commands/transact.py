@@ -12,12 +12,12 @@ from typing import Final, NamedTuple
 
 import msgpack
 
+from ...common.errors import AlreadyExists, Conflict, InvalidArgument, LeaseLost, PenstockError
 from ...peers import commands as cmd
 from ...peers.entry import Entry
-from ...peers.errors import AlreadyExists, Conflict, InvalidArgument, LeaseLost, PenstockError
-from ...peers.limits import INTEGER_MAX
-from ...peers.queue_options import QUEUE
-from ...peers.wire import unpack_payload
+from ...protocol.limits import INTEGER_MAX
+from ...protocol.queue_options import QUEUE
+from ...protocol.wire import unpack_payload
 from ..state.sessions import Body
 from ..state.state import State
 from ..tables.table import Row, Table, size_of

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from ...common.errors import InvalidArgument
 from ...peers import commands as cmd
 from ...peers.entry import Entry
-from ...peers.errors import InvalidArgument
-from ...peers.large_values import missing
+from ...protocol.large_values import missing
 from ..state.sessions import Body
 from ..state.state import State
 from ..state.values import Value

@@ -10,8 +10,8 @@ from __future__ import annotations
 import time
 from collections.abc import Mapping
 
-from ...peers.system import system
-from ...peers.transport.kernel_socket import NO_SOCKET, KernelSocket
+from ...common.sockets.kernel_socket import NO_SOCKET, KernelSocket
+from ...common.system import system
 
 REQUEST_BYTES = 300  # The memory that libzmq needs for each request, in addition to its content.
 BACKLOG_MS = 100  # The minimum time between two checks of how much unprocessed data clients have sent.

@@ -13,13 +13,13 @@ import logging
 import os
 import secrets
 
+from ...common.errors import InvalidArgument
+from ...common.sockets.curve import raw
+from ...common.text.decoding import read_text
 from ...peers import commands as cmd
-from ...peers.access import PASSWORD
-from ...peers.errors import InvalidArgument
-from ...peers.texts.decoding import read_text
-from ...peers.transport.curve import raw
-from ...peers.users.addresses import ADDRESS_FILE, LOGIN_FILE, Address
-from ...peers.users.passwords import check_password, password_keys
+from ...protocol.access import PASSWORD
+from ...protocol.users.addresses import ADDRESS_FILE, LOGIN_FILE, Address
+from ...protocol.users.passwords import check_password, password_keys
 from ..node.client_connections import nodes_for_clients
 from ..node.node import Node
 from ..state.access import AccessTable

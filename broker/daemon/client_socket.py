@@ -21,9 +21,9 @@ from typing import NamedTuple
 import zmq
 from zmq import zmq_poll
 
-from ...peers.texts.endpoints import parse
-from ...peers.transport.curve import KeyPair, raw
-from ...peers.transport.listening import CannotListen, bind
+from ...common.sockets.curve import KeyPair, raw
+from ...common.sockets.listening import CannotListen, bind
+from ...common.text.endpoints import parse
 from ..config import Limits
 from ..node.outbox import Frames, Message
 from ..node.turn_context import READERS, Counters

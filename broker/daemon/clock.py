@@ -5,8 +5,8 @@ from __future__ import annotations
 import logging
 import time
 
-from ...peers.system import system
-from ...peers.units import duration_text
+from ...common.system import system
+from ...common.units import duration_text
 from ..node.turn_context import TurnContext
 
 CHECK_MS = 500  # The interval between checks of the wall clock.

@@ -35,10 +35,10 @@ from heapq import heappop, heappush
 
 import zmq
 
-from ...peers.access import PASSWORD
-from ...peers.transport.curve import NO_ROOM
-from ...peers.transport.kernel_socket import KernelSocket
-from ...peers.transport.monitor import socket_event
+from ...common.sockets.curve import NO_ROOM
+from ...common.sockets.kernel_socket import KernelSocket
+from ...common.sockets.monitor import socket_event
+from ...protocol.access import PASSWORD
 from ..node.limit_checks import RESERVED
 from ..node.turn_context import READERS, Counters
 from ..state.access import Caller

@@ -20,10 +20,10 @@ import signal
 import time
 from pathlib import Path
 
+from ...common.sockets.open_files import raise_file_limit
+from ...common.units import duration_text
 from ...peers.entry import CorruptEntry
-from ...peers.transport.open_files import raise_file_limit
-from ...peers.units import duration_text
-from ...peers.users.addresses import ADDRESS_FILE
+from ...protocol.users.addresses import ADDRESS_FILE
 from ..commands.state_machine import StateMachine
 from ..config import Config
 from ..node.node import Turn

@@ -7,8 +7,8 @@ import socket
 from pathlib import Path
 from typing import Final
 
-from ...peers.transport.curve import KeyPair, make_keys, read_keys
-from ...peers.users.addresses import Address
+from ...common.sockets.curve import KeyPair, make_keys, read_keys
+from ...protocol.users.addresses import Address
 from ..config import Config, key_path
 from ..config_values import ANY_HOST
 from ..state.state import State

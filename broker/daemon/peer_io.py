@@ -18,7 +18,7 @@ import logging
 import zlib
 from collections.abc import Collection, Iterable, Mapping
 
-from ...peers.errors import InvalidArgument
+from ...common.errors import InvalidArgument
 from ...peers.node_address import Address
 from ...peers.raft.messages import RaftMessage
 from ...peers.transport.codec import PeerMessage

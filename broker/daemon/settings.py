@@ -6,7 +6,7 @@ import logging
 from dataclasses import replace
 from zoneinfo import ZoneInfo
 
-from ...peers.errors import InvalidArgument
+from ...common.errors import InvalidArgument
 from ..config import Config, reloadable
 from ..config_file import load
 from ..node.turn_context import Limits

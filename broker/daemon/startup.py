@@ -10,14 +10,14 @@ from random import SystemRandom
 
 import zmq
 
+from ...common.sockets.machine import network_id
 from ...peers.entry import CorruptEntry, HardState
 from ...peers.raft.core import Timing
 from ...peers.transport.entry_cache import EntryCache
-from ...peers.transport.machine import network_id
 from ...peers.transport.messages import DiskReport
 from ...peers.transport.node_identity import NodeIdentities
 from ...peers.transport.transport import PeerAddress, PeerTransport
-from ...peers.version import VERSION
+from ...protocol.version import VERSION
 from ..config import Config
 from ..node.node import Node
 from ..node.turn_context import Counters, Surroundings

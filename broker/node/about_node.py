@@ -6,7 +6,7 @@ from collections.abc import Callable
 from itertools import islice
 from typing import Any
 
-from ...peers.errors import NoQuorum, NotPrimary, PenstockError
+from ...common.errors import NoQuorum, NotPrimary, PenstockError
 from ..requests import membership
 from ..state.schedules import STOPPED_LISTED_MAX
 from .blocking_requests import BlockingRequests

@@ -14,11 +14,11 @@ from collections import Counter
 from collections.abc import Mapping
 from typing import Any
 
+from ...common.errors import PermissionDenied, Unauthenticated
 from ...peers import commands as cmd
-from ...peers.access import ADMINS, HOLDER, PASSWORD, TOKEN
-from ...peers.errors import PermissionDenied, Unauthenticated
-from ...peers.operations import MESSAGE, OPERATIONS
-from ...peers.users.audit import CONNECT, FURTHER, HANDSHAKE, Act, fingerprint, kept
+from ...protocol.access import ADMINS, HOLDER, PASSWORD, TOKEN
+from ...protocol.operations import MESSAGE, OPERATIONS
+from ...protocol.users.audit import CONNECT, FURTHER, HANDSHAKE, Act, fingerprint, kept
 from ..requests.permissions import OWN
 from ..state.access import Caller
 from .client_connections import ClientConnections

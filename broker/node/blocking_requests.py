@@ -19,11 +19,11 @@ from contextlib import suppress
 from heapq import heapify, heappop, heapreplace
 from typing import Any
 
+from ...common.errors import InternalError, InvalidArgument, LimitReached
 from ...peers import commands as cmd
-from ...peers.access import ANYONE, EVERYTHING, SEE, Rule
-from ...peers.errors import InternalError, InvalidArgument, LimitReached
-from ...peers.incarnations import INCARNATION
-from ...peers.queue_options import QUEUE
+from ...protocol.access import ANYONE, EVERYTHING, SEE, Rule
+from ...protocol.incarnations import INCARNATION
+from ...protocol.queue_options import QUEUE
 from ..queues.kind_index import Wanted
 from ..requests import reads
 from ..requests.job_explain import Consumers

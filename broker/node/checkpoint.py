@@ -15,7 +15,7 @@ import msgpack
 from ...peers.entry import Entry, HardState
 from ...peers.node_address import Address
 from ...peers.raft.messages import Members
-from ...peers.version import PROTOCOLS
+from ...protocol.version import PROTOCOLS
 from ..commands.state_machine import StateMachine
 from ..earlier_rows import full_lease, full_meta, full_session, has_counts
 from ..queues.dependents import ParentEnd

@@ -7,12 +7,12 @@ from itertools import islice
 from typing import Final
 
 from ...peers import commands as cmd
-from ...peers.access import DEAD_SUFFIX
 from ...peers.entry import decode
-from ...peers.headers import FROM_PARENTS
-from ...peers.limits import CANCEL_MAX
-from ...peers.values import ParentValue
-from ...peers.version import LONG_LIFE_PROTOCOL
+from ...protocol.access import DEAD_SUFFIX
+from ...protocol.headers import FROM_PARENTS
+from ...protocol.limits import CANCEL_MAX
+from ...protocol.values import ParentValue
+from ...protocol.version import LONG_LIFE_PROTOCOL
 from ..commands.cancel import waiting_ranges
 from ..queues.message_ranges import Extent, parents_in
 from ..queues.queue import Queue

@@ -16,14 +16,14 @@ from dataclasses import dataclass
 from random import Random
 from typing import Any
 
+from ...common.errors import NotFound, ProtocolError, SessionExpired, Unauthenticated, shown
+from ...common.sockets.curve import raw
 from ...peers import commands as cmd
-from ...peers import wire
-from ...peers.access import ANYONE, TOKEN, Rule
-from ...peers.errors import NotFound, ProtocolError, SessionExpired, Unauthenticated, shown
-from ...peers.operations import OPERATIONS
 from ...peers.raft.core import Raft
-from ...peers.transport.curve import raw
-from ...peers.version import PROTOCOLS
+from ...protocol import wire
+from ...protocol.access import ANYONE, TOKEN, Rule
+from ...protocol.operations import OPERATIONS
+from ...protocol.version import PROTOCOLS
 from ..state.access import NODE_CALLER, NODE_USER, AccessTable, Caller, Key
 from ..state.sessions import WINDOW, Session
 from ..state.state import State

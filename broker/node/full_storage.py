@@ -14,9 +14,9 @@ from __future__ import annotations
 
 from typing import Final
 
+from ...common.errors import StorageFull
+from ...common.units import size_text
 from ...peers import commands as cmd
-from ...peers.errors import StorageFull
-from ...peers.units import size_text
 from ..state.state import State
 from .turn_context import ACK_ROOM_BYTES, TurnContext
 

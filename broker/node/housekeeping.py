@@ -17,8 +17,8 @@ from itertools import islice
 
 from ...peers import commands as cmd
 from ...peers.commands import Command
-from ...peers.job_status import JobStatus
-from ...peers.queue_options import TOPIC
+from ...protocol.job_status import JobStatus
+from ...protocol.queue_options import TOPIC
 from ..commands.topics import past_retention
 from ..queues.message_ranges import Outcome
 from ..queues.queue import Queue

@@ -11,7 +11,7 @@ from types import TracebackType
 from typing import NamedTuple
 from zlib import crc32
 
-from ...peers.errors import InternalError, PenstockError
+from ...common.errors import InternalError, PenstockError
 from ...peers.raft.log import SafetyViolation
 
 

@@ -13,11 +13,11 @@ from contextlib import suppress
 from operator import itemgetter
 from typing import Any, NamedTuple
 
+from ...common.errors import InternalError, InvalidArgument, NotFound, ProtocolError
 from ...peers import commands as cmd
-from ...peers.errors import InternalError, InvalidArgument, NotFound, ProtocolError
-from ...peers.job_needs import Room, rounded_down
-from ...peers.limits import ANSWER_BYTES, DELIVERED_MAX, RANGES_MAX
-from ...peers.queue_options import QUEUE
+from ...protocol.job_needs import Room, rounded_down
+from ...protocol.limits import ANSWER_BYTES, DELIVERED_MAX, RANGES_MAX
+from ...protocol.queue_options import QUEUE
 from ..commands.delivery import pieces_of
 from ..commands.retries import is_isolated
 from ..queues.consumer_group import Group, Piece

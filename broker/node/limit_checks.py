@@ -14,8 +14,8 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping
 from typing import Any, Protocol
 
+from ...common.errors import LimitReached
 from ...peers import commands as cmd
-from ...peers.errors import LimitReached
 from ..state.access import NODE_USER, Caller
 from ..state.state import State
 from .turn_context import Limits

@@ -12,7 +12,7 @@ from bisect import bisect_left
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from ...peers.queue_options import QUEUE
+from ...protocol.queue_options import QUEUE
 from ..queues.extents import EXTENTS
 from ..queues.message_ranges import Extent, Outcome
 from ..queues.outcomes import STEPS

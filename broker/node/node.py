@@ -26,15 +26,15 @@ from functools import partial
 from itertools import chain
 from random import Random
 
+from ...common.errors import InternalError
 from ...peers import commands as cmd
-from ...peers import wire
-from ...peers.access import NODE
-from ...peers.errors import InternalError
 from ...peers.node_address import Address
 from ...peers.raft.core import APPLY_BYTES, Raft
 from ...peers.raft.messages import AppendEntries, RaftMessage
-from ...peers.users.audit import FIRST_USER, Act
-from ...peers.version import PROTOCOL
+from ...protocol import wire
+from ...protocol.access import NODE
+from ...protocol.users.audit import FIRST_USER, Act
+from ...protocol.version import PROTOCOL
 from ..commands.state_machine import StateMachine
 from ..requests import membership
 from ..requests.cron import Calendar

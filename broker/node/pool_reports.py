@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
-from ...peers.access import SEE
-from ...peers.headers import pool_option
-from ...peers.limits import WANTED_MAX
-from ...peers.operations import WORKER
+from ...protocol.access import SEE
+from ...protocol.headers import pool_option
+from ...protocol.limits import WANTED_MAX
+from ...protocol.operations import WORKER
 from ..state.access import Caller
 from ..state.state import State
 

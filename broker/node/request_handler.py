@@ -19,16 +19,16 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any
 
+from ...common.errors import InternalError, NoQuorum, PermissionDenied, ProtocolError, shown
 from ...peers import commands as cmd
-from ...peers import wire
-from ...peers.access import ANYONE, HOLDER, NODE
-from ...peers.errors import InternalError, NoQuorum, PermissionDenied, ProtocolError, shown
-from ...peers.incarnations import INCARNATIONS, TASK_CLIENT
-from ...peers.large_values import NEEDLE
-from ...peers.limits import OWNER_MAX
-from ...peers.operations import OPERATIONS, Operation, take_once
 from ...peers.raft.core import Raft
-from ...peers.version import RESULTS_PROTOCOL, TASKS_PROTOCOL
+from ...protocol import wire
+from ...protocol.access import ANYONE, HOLDER, NODE
+from ...protocol.incarnations import INCARNATIONS, TASK_CLIENT
+from ...protocol.large_values import NEEDLE
+from ...protocol.limits import OWNER_MAX
+from ...protocol.operations import OPERATIONS, Operation, take_once
+from ...protocol.version import RESULTS_PROTOCOL, TASKS_PROTOCOL
 from ..requests import free_ids, job_explain, key_rights, membership, named_values, notices, permissions, reads
 from ..requests.imports import IMPORTS
 from ..requests.kept_messages import with_arguments

@@ -13,11 +13,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from ...common.errors import PenstockError
 from ...peers import commands as cmd
-from ...peers.errors import PenstockError
-from ...peers.queue_options import QUEUE
-from ...peers.version import LONG_LIFE_PROTOCOL
-from ...peers.wire import unpack_payload
+from ...protocol.queue_options import QUEUE
+from ...protocol.version import LONG_LIFE_PROTOCOL
+from ...protocol.wire import unpack_payload
 from ..commands.measure import shares_of, weights_of
 from ..commands.move import oldest_ready
 from ..commands.redrive import letters_of

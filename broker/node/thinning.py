@@ -18,7 +18,7 @@ from heapq import heappop, heappush
 from typing import Final
 
 from ...peers.entry import CorruptEntry, Entry, encode_thinned, payload_of, payload_start
-from ...peers.version import LONG_LIFE_PROTOCOL
+from ...protocol.version import LONG_LIFE_PROTOCOL
 from ..queues.extents import EXTENTS
 from ..queues.outcomes import STEPS
 from ..queues.ranges import RangeSet

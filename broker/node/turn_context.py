@@ -11,13 +11,13 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
+from ...common.errors import PenstockError, StorageFull
 from ...peers import commands as cmd
-from ...peers import wire
 from ...peers.entry import Entry
-from ...peers.errors import PenstockError, StorageFull
 from ...peers.node_address import Address
 from ...peers.raft.core import Raft
-from ...peers.users.audit import Act
+from ...protocol import wire
+from ...protocol.users.audit import Act
 from .. import config
 from ..commands.state_machine import title_of
 from ..requests.membership import Disks

@@ -10,7 +10,7 @@ import lmdb
 import msgpack
 
 from ...peers.entry import CorruptEntry, decode
-from ...peers.users.audit import Report, Verifier
+from ...protocol.users.audit import Report, Verifier
 from ..rows.cells import AUDIT
 from ..rows.row_store import END, READ_MAX
 from ..state.audit import Record

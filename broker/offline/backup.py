@@ -11,9 +11,9 @@ from typing import NamedTuple
 
 import lmdb
 
-from ...peers.durable_file import make_folder, sync_folder, writing_durably
-from ...peers.large_values import DIRECTORY
-from ...peers.users.addresses import ADDRESS_FILE
+from ...common.durable_file import make_folder, sync_folder, writing_durably
+from ...protocol.large_values import DIRECTORY
+from ...protocol.users.addresses import ADDRESS_FILE
 from ..daemon.node_keys import BACKUP_ADDRESS
 from ..storage.data_file import RefusedBySystem, Unreadable, run_in_child
 from ..storage.data_folder import StartError, check_data, list_damage, refuse_other_host

@@ -8,7 +8,7 @@ from pathlib import Path
 import lmdb
 import msgpack
 
-from ...peers.durable_file import sync_folder
+from ...common.durable_file import sync_folder
 from ..storage.data_file import SPARE_BYTES, Unreadable, check_readable, run_in_child
 from ..storage.data_folder import DATA, INCOMING, FolderLock, StartError, check_data, list_damage
 from ..storage.rows import put, refuse_unknown, unseal

@@ -18,22 +18,22 @@ from secrets import token_hex
 from tempfile import TemporaryDirectory
 from typing import Any, Final, TypeAlias
 
-from ...peers.access import ROLES
+from ...common.errors import NotFound
+from ...common.units import MOMENT_MAX_MS
 from ...peers.entry import CorruptEntry
-from ...peers.errors import NotFound
-from ...peers.headers import RESERVED, SET_BY_CLIENTS
-from ...peers.incarnations import INCARNATIONS
-from ...peers.large_values import PART_BYTES
-from ...peers.limits import RANGES_MAX
-from ...peers.notices import NOTICES, OUTBOX, TRIED, WATCHES
-from ...peers.queue_options import OPTIONS, QUEUE, TABLE, options_of
 from ...peers.raft.core import Timing
 from ...peers.raft.messages import Members
-from ...peers.reuse import SAVED_VALUES
-from ...peers.runs import within
-from ...peers.units import MOMENT_MAX_MS
-from ...peers.values import unpack
-from ...peers.version import VERSION
+from ...protocol.access import ROLES
+from ...protocol.headers import RESERVED, SET_BY_CLIENTS
+from ...protocol.incarnations import INCARNATIONS
+from ...protocol.large_values import PART_BYTES
+from ...protocol.limits import RANGES_MAX
+from ...protocol.notices import NOTICES, OUTBOX, TRIED, WATCHES
+from ...protocol.queue_options import OPTIONS, QUEUE, TABLE, options_of
+from ...protocol.reuse import SAVED_VALUES
+from ...protocol.runs import within
+from ...protocol.values import unpack
+from ...protocol.version import VERSION
 from ..commands.dependencies import resolve_dependencies
 from ..queues.consumer_group import Group
 from ..queues.message_ranges import AWAITING_PARENTS, NEVER, READY, Extent, Outcome, PendingRange

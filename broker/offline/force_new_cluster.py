@@ -13,12 +13,12 @@ from typing import Any, NamedTuple
 
 import msgpack
 
-from ...peers.access import NODE
+from ...common.errors import InvalidArgument
 from ...peers.commands import SetMembers
 from ...peers.entry import CorruptEntry, Entry, HardState
-from ...peers.errors import InvalidArgument
 from ...peers.raft.messages import Members
-from ...peers.users.audit import FORCE_NEW, Act
+from ...protocol.access import NODE
+from ...protocol.users.audit import FORCE_NEW, Act
 from ..config import Config
 from ..node.checkpoint import Writes, unpack_consensus
 from ..storage.data_folder import StartError, check_data

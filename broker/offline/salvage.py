@@ -22,13 +22,13 @@ from typing import Any, NamedTuple
 
 import msgpack
 
+from ...common.durable_file import write_durably
+from ...common.errors import InvalidArgument
 from ...peers.commands import AppendMessages, Call, DiscardEntries, Noop
-from ...peers.durable_file import write_durably
 from ...peers.entry import CorruptEntry, Entry, HardState, decode, encode
-from ...peers.errors import InvalidArgument
-from ...peers.headers import LOST
-from ...peers.queue_options import TOPIC
-from ...peers.wire import pack_payload
+from ...protocol.headers import LOST
+from ...protocol.queue_options import TOPIC
+from ...protocol.wire import pack_payload
 from ..config import Config
 from ..node.checkpoint import Writes
 from ..queues.message_ranges import Extent

@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import NamedTuple
 
-from ...peers.job_status import JobStatus
+from ...protocol.job_status import JobStatus
 from ..rows.cells import AWAITED, Key, PersistentMap
 from ..rows.row_store import RowStore
 from .range_index import Range, RangeIndex

@@ -16,9 +16,9 @@ from collections.abc import Iterable, Iterator, Sequence
 from heapq import heapify, heappop, heappush, nlargest
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from ...peers.job_needs import kind_of
-from ...peers.queue_options import BY_USER
-from ...peers.runs import Run, RunFields
+from ...protocol.job_needs import kind_of
+from ...protocol.queue_options import BY_USER
+from ...protocol.runs import Run, RunFields
 from .kind_index import Numbers
 from .message_ranges import READY, PendingRange, Span
 from .wall_clock import MOMENT

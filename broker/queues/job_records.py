@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import msgpack
 
-from ...peers.limits import ERROR_KEPT_MAX, LINES_BYTES_MAX, LINES_MAX
+from ...protocol.limits import ERROR_KEPT_MAX, LINES_BYTES_MAX, LINES_MAX
 from ..earlier_rows import has_retried
 from ..rows.row_store import Ranges, RowKind, RowStore, fields_of, number
 from .message_ranges import Failure, JobRecord, SavedValues, StoredRun

@@ -1,6 +1,6 @@
 """An index of the kinds of jobs in a queue, which lets a pull ask for certain kinds only.
 
-A *kind* is a task together with the resources that its jobs need (`peers/job_needs.py`). Its name here is
+A *kind* is a task together with the resources that its jobs need (`protocol/job_needs.py`). Its name here is
 `JobKind.text`, which is usually just the task name. Almost always, all messages of a queue have the same kind. Then
 `names` has that one name, and nothing else is stored.
 
@@ -20,9 +20,9 @@ from collections.abc import Set as AbstractSet
 from functools import lru_cache
 from typing import Final, NamedTuple, TypeAlias
 
+from ...common.errors import InvalidArgument
 from ...peers.commands import JobKinds
-from ...peers.errors import InvalidArgument
-from ...peers.job_needs import Room, is_large, kind_of, with_round_memory
+from ...protocol.job_needs import Room, is_large, kind_of, with_round_memory
 from ..rows.cells import JOB_KINDS, PersistentMap
 from ..rows.row_store import RowStore
 from .ranges import RangeSet

@@ -15,8 +15,8 @@ from __future__ import annotations
 
 from typing import Any, Final, NamedTuple
 
-from ...peers.incarnations import INCARNATIONS
-from ...peers.runs import RunFields
+from ...protocol.incarnations import INCARNATIONS
+from ...protocol.runs import RunFields
 
 
 class Extent(NamedTuple):

@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgpack
 
-from ...peers.limits import OFFSET_MAX
+from ...protocol.limits import OFFSET_MAX
 from ..earlier_rows import acked_in, has_counts
 from ..rows.row_store import Ranges, RowKind, Rows, RowStore, fields_of, number
 from .message_ranges import Outcome

@@ -14,8 +14,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from ...peers.errors import QueueFull
-from ...peers.queue_options import OPTIONS, QUEUE, RETRY_OPTIONS, Options
+from ...common.errors import QueueFull
+from ...protocol.queue_options import OPTIONS, QUEUE, RETRY_OPTIONS, Options
 from ..rows.cells import AWAITED, JOB_KINDS, PENDING, WAITING_BATCH, PersistentMap
 from ..rows.row_store import END, RowStore
 from .consumer_group import Group
@@ -95,7 +95,7 @@ class Queue:
     ) -> None:
         self.store = store
         self.id = id
-        self.incarnation = ""  # See `peers/incarnations.py`.
+        self.incarnation = ""  # See `protocol/incarnations.py`.
         self.name = name
         self.kind = kind
         self.options = options

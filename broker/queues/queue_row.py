@@ -6,7 +6,7 @@ from typing import Any, NamedTuple
 import msgpack
 
 from ...peers.commands import JobKinds
-from ...peers.queue_options import NEW_OPTIONS, OPTIONS, QUEUE, Options, options_of
+from ...protocol.queue_options import NEW_OPTIONS, OPTIONS, QUEUE, Options, options_of
 from ..rows.row_store import RowStore, number
 from .consumer_group import Group
 from .key_order import KeyOrder

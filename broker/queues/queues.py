@@ -10,9 +10,9 @@ from collections.abc import Iterator, Mapping
 from itertools import islice
 from typing import Any, final
 
-from ...peers.incarnations import INCARNATIONS
-from ...peers.job_status import JobStatus
-from ...peers.queue_options import TOPIC, Options
+from ...protocol.incarnations import INCARNATIONS
+from ...protocol.job_status import JobStatus
+from ...protocol.queue_options import TOPIC, Options
 from ..earlier_rows import has_counts
 from ..rows.row_store import RowStore
 from .extents import Extents

@@ -23,7 +23,7 @@ from typing import Any, NamedTuple, TypeAlias
 import msgpack
 
 from ...peers.commands import JobKinds
-from ...peers.job_needs import kind_of
+from ...protocol.job_needs import kind_of
 from ..rows.cells import SUBMITTERS, read_cells
 from ..rows.row_store import RowStore
 

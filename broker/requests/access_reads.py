@@ -6,10 +6,10 @@ import json
 from itertools import islice
 from typing import Any
 
-from ...peers.access import PASSWORD, ROLES, Grants, Scope
-from ...peers.errors import InvalidArgument, shown
-from ...peers.operations import OPERATIONS
-from ...peers.users.audit import OTHER_OPS
+from ...common.errors import InvalidArgument, shown
+from ...protocol.access import PASSWORD, ROLES, Grants, Scope
+from ...protocol.operations import OPERATIONS
+from ...protocol.users.audit import OTHER_OPS
 from ..commands.access import table_of, user_info, user_of
 from ..state.access import AccessTable, Caller
 from ..state.state import State

@@ -11,7 +11,7 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from cronsim import CronSim, CronSimError
 
-from ...peers.errors import InvalidArgument, shown
+from ...common.errors import InvalidArgument, shown
 from ..state.schedules import Timing
 
 ALIASES = {

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from ...peers.job_needs import JobKind, kind_of
+from ...protocol.job_needs import JobKind, kind_of
 from ..queues.queue import Queue
 from ..state.access import Caller
 from ..state.job_status import job_queue

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from ...peers import commands as cmd
-from ...peers.queue_options import QUEUE
+from ...protocol.queue_options import QUEUE
 from ..commands.publish import holder_of
 from ..state.state import State
 from .proposals import check_protocol

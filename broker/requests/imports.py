@@ -8,19 +8,19 @@ from typing import Any, Final
 
 from msgpack import packb, unpackb
 
+from ...common.errors import InvalidArgument, TooLarge, shown
 from ...peers import commands as cmd
-from ...peers.bundles import DECLARED_CODE
-from ...peers.errors import InvalidArgument, TooLarge, shown
-from ...peers.headers import ARGUMENTS, OPTIONS, SOME_ARGUMENTS
-from ...peers.incarnations import INCARNATION, INCARNATIONS
-from ...peers.job_status import JobStatus
-from ...peers.kinds import Integer, Text
-from ...peers.limits import DIGESTS_MAX, PARENTS_MAX
-from ...peers.message_options import OF_TASKS
-from ...peers.operations import INCARNATIONS_KIND, OPERATIONS
-from ...peers.reuse import SAVED_VALUES
-from ...peers.version import LONG_LIFE_PROTOCOL, RESULTS_PROTOCOL, TASKS_PROTOCOL
-from ...peers.wire import pack_payload
+from ...protocol.bundles import DECLARED_CODE
+from ...protocol.headers import ARGUMENTS, OPTIONS, SOME_ARGUMENTS
+from ...protocol.incarnations import INCARNATION, INCARNATIONS
+from ...protocol.job_status import JobStatus
+from ...protocol.kinds import Integer, Text
+from ...protocol.limits import DIGESTS_MAX, PARENTS_MAX
+from ...protocol.message_options import OF_TASKS
+from ...protocol.operations import INCARNATIONS_KIND, OPERATIONS
+from ...protocol.reuse import SAVED_VALUES
+from ...protocol.version import LONG_LIFE_PROTOCOL, RESULTS_PROTOCOL, TASKS_PROTOCOL
+from ...protocol.wire import pack_payload
 from ..commands.publish import KEPT
 from ..state.job_status import job_queue
 from ..state.once import check_answer

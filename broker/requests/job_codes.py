@@ -14,9 +14,9 @@ from typing import Any, Final
 
 from msgpack import packb, unpackb
 
-from ...peers.bundles import DECLARED_CODE, code_of_owner, reference_in
-from ...peers.headers import BUNDLE, CODE
-from ...peers.job_status import JobStatus
+from ...protocol.bundles import DECLARED_CODE, code_of_owner, reference_in
+from ...protocol.headers import BUNDLE, CODE
+from ...protocol.job_status import JobStatus
 from ..queues.message_ranges import Extent, Outcome
 from ..queues.queue import Queue
 from ..state.access import Caller

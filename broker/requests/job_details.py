@@ -8,7 +8,7 @@ from typing import Any
 
 from msgpack import unpackb
 
-from ...peers.headers import (
+from ...protocol.headers import (
     AFTER,
     KEY,
     NEEDS,
@@ -19,12 +19,12 @@ from ...peers.headers import (
     TIME_LIMIT,
     client_header,
 )
-from ...peers.incarnations import INCARNATIONS
-from ...peers.job_status import PARENT_FAILED, JobStatus
-from ...peers.large_values import inline_size, is_stub
-from ...peers.limits import ERROR_KEPT_MAX
-from ...peers.message_options import OF_TASKS
-from ...peers.wire import pack_payload
+from ...protocol.incarnations import INCARNATIONS
+from ...protocol.job_status import PARENT_FAILED, JobStatus
+from ...protocol.large_values import inline_size, is_stub
+from ...protocol.limits import ERROR_KEPT_MAX
+from ...protocol.message_options import OF_TASKS
+from ...protocol.wire import pack_payload
 from ..commands.endings import holder_of
 from ..queues.dependents import cause_of
 from ..queues.message_ranges import Extent, JobRecord, Outcome

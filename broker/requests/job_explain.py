@@ -7,12 +7,12 @@ from collections.abc import Set as AbstractSet
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
+from ...common.units import moment_text, size_text
 from ...peers.commands import JobKinds, Ranges
-from ...peers.headers import CALL, pool_option, without_suffix
-from ...peers.job_needs import JobKind, Room, kind_of
-from ...peers.job_status import IN_HAND, UNFINISHED, JobStatus, status_in
-from ...peers.units import moment_text, size_text
-from ...peers.version import TASKS_PROTOCOL
+from ...protocol.headers import CALL, pool_option, without_suffix
+from ...protocol.job_needs import JobKind, Room, kind_of
+from ...protocol.job_status import IN_HAND, UNFINISHED, JobStatus, status_in
+from ...protocol.version import TASKS_PROTOCOL
 from ..commands.endings import holder_of
 from ..commands.retries import is_isolated
 from ..queues.job_records import INTERRUPTED

@@ -10,10 +10,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
-from ...peers.errors import TooLarge
-from ...peers.large_values import MARK, inline_size
-from ...peers.limits import ANSWER_BYTES, OFFSET_MAX, REASON_LISTED_MAX
-from ...peers.wire import pack_payload, unpack_payload
+from ...common.errors import TooLarge
+from ...protocol.large_values import MARK, inline_size
+from ...protocol.limits import ANSWER_BYTES, OFFSET_MAX, REASON_LISTED_MAX
+from ...protocol.wire import pack_payload, unpack_payload
 from ..queues.message_ranges import Outcome
 from ..queues.queue import Queue
 from ..queues.ranges import RangeSet

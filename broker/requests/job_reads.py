@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final
 
-from ...peers.errors import NotFound
-from ...peers.job_status import JobStatus
-from ...peers.limits import RANGES_MAX, REASON_LISTED_MAX
+from ...common.errors import NotFound
+from ...protocol.job_status import JobStatus
+from ...protocol.limits import RANGES_MAX, REASON_LISTED_MAX
 from ..commands.publish import holder_of
 from ..queues.outcomes import BLOCK
 from ..state.access import Caller

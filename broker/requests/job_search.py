@@ -21,11 +21,11 @@ from typing import Any, Final
 
 from msgpack import unpackb
 
-from ...peers.job_status import RETRIED, SEARCHED, UNFINISHED, JobStatus
-from ...peers.large_values import MARK, inline_size, is_stub
-from ...peers.limits import REASON_LISTED_MAX
-from ...peers.operations import NEWEST
-from ...peers.wire import pack_payload, unpack_payload
+from ...protocol.job_status import RETRIED, SEARCHED, UNFINISHED, JobStatus
+from ...protocol.large_values import MARK, inline_size, is_stub
+from ...protocol.limits import REASON_LISTED_MAX
+from ...protocol.operations import NEWEST
+from ...protocol.wire import pack_payload, unpack_payload
 from ..commands.endings import holder_of
 from ..queues.message_ranges import Extent, JobRecord, Outcome
 from ..queues.outcomes import BLOCK

@@ -24,11 +24,11 @@ from typing import Any, Final, NamedTuple
 import msgpack
 from msgpack import packb, unpackb
 
-from ...peers.bundles import code_of_owner
 from ...peers.commands import Complete
-from ...peers.headers import ARGUMENTS, CALL, LABELS, OPTIONS, PICKLED, SOME_ARGUMENTS, VALUES
-from ...peers.large_values import Ref, ids_in, inline_size, is_stub, listed_in, pieces_of
-from ...peers.queue_options import QUEUE
+from ...protocol.bundles import code_of_owner
+from ...protocol.headers import ARGUMENTS, CALL, LABELS, OPTIONS, PICKLED, SOME_ARGUMENTS, VALUES
+from ...protocol.large_values import Ref, ids_in, inline_size, is_stub, listed_in, pieces_of
+from ...protocol.queue_options import QUEUE
 from ..commands.endings import holder_of
 from ..queues.message_ranges import Extent, Outcome, shared_properties
 from ..queues.queue import Queue

@@ -7,9 +7,9 @@ revoking a stolen token leaves the thief with nothing.
 
 from __future__ import annotations
 
-from ...peers.access import ADMIN, EVERYTHING, LOGIN, PASSWORD, TOKEN, Grant, rights_on
-from ...peers.errors import AlreadyExists, InvalidArgument, PermissionDenied
-from ...peers.units import moment_text
+from ...common.errors import AlreadyExists, InvalidArgument, PermissionDenied
+from ...common.units import moment_text
+from ...protocol.access import ADMIN, EVERYTHING, LOGIN, PASSWORD, TOKEN, Grant, rights_on
 from ..state.access import AccessTable, Caller
 from ..state.state import State
 from .proposals import Args

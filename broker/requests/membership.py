@@ -8,12 +8,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from ...common.errors import InvalidArgument, NotFound
+from ...common.text.endpoints import to_connect
 from ...peers import commands as cmd
-from ...peers.errors import InvalidArgument, NotFound
 from ...peers.node_address import Address
 from ...peers.raft.core import Raft
 from ...peers.raft.messages import Members
-from ...peers.texts.endpoints import to_connect
 from ..config_values import PUBLIC_KEY
 from ..state.state import State
 from .proposals import Args, Proposal

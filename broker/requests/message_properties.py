@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from ...common.errors import InvalidArgument, shown
 from ...peers.commands import JobKinds
-from ...peers.errors import InvalidArgument, shown
-from ...peers.headers import (
+from ...protocol.headers import (
     AFTER,
     KEY,
     NEEDS,
@@ -23,8 +23,8 @@ from ...peers.headers import (
     TIME_LIMIT,
     fits,
 )
-from ...peers.job_needs import text_of
-from ...peers.message_options import PROPERTIES
+from ...protocol.job_needs import text_of
+from ...protocol.message_options import PROPERTIES
 
 Range = tuple[str, int, int]  # A range of jobs, as (queue, first offset, count).
 NAMES = tuple(option.name for option in PROPERTIES.values())

@@ -9,12 +9,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
+from ...common.errors import InvalidArgument, LeaseLost, LimitReached, StorageFull, TooLarge, shown
+from ...common.units import size_text
 from ...peers import commands as cmd
 from ...peers.commands import Command, JobKinds
-from ...peers.errors import InvalidArgument, LeaseLost, LimitReached, StorageFull, TooLarge, shown
-from ...peers.headers import VALUES
-from ...peers.job_needs import marked_large
-from ...peers.large_values import (
+from ...protocol.headers import VALUES
+from ...protocol.job_needs import marked_large
+from ...protocol.large_values import (
     FILES,
     ID,
     PART_BYTES,
@@ -27,9 +28,8 @@ from ...peers.large_values import (
     size_of,
     too_large,
 )
-from ...peers.units import size_text
-from ...peers.version import RESULTS_PROTOCOL
-from ...peers.wire import Headers, pack_payload, unpack_payload
+from ...protocol.version import RESULTS_PROTOCOL
+from ...protocol.wire import Headers, pack_payload, unpack_payload
 from ..state.access import Caller
 from ..state.job_status import job_queue
 from ..state.state import State

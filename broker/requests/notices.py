@@ -9,12 +9,12 @@ from typing import Any, Final
 
 from msgpack import packb, unpackb
 
+from ...common.errors import LimitReached, NotFound, TooLarge
 from ...peers import commands as cmd
-from ...peers.access import SEE
-from ...peers.errors import LimitReached, NotFound, TooLarge
-from ...peers.notices import NOTICES, OUTBOX, RANGES_MAX, TRIED, WATCHES, check_destination
-from ...peers.version import TASKS_PROTOCOL
-from ...peers.wire import pack_payload
+from ...protocol.access import SEE
+from ...protocol.notices import NOTICES, OUTBOX, RANGES_MAX, TRIED, WATCHES, check_destination
+from ...protocol.version import TASKS_PROTOCOL
+from ...protocol.wire import pack_payload
 from ..state.access import Caller
 from ..state.job_status import job_queue
 from ..state.state import State

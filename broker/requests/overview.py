@@ -19,8 +19,8 @@ from collections.abc import Iterable
 from random import Random
 from typing import Any, Final, NamedTuple
 
-from ...peers.access import SEE
-from ...peers.errors import InvalidArgument, shown
+from ...common.errors import InvalidArgument, shown
+from ...protocol.access import SEE
 from ..state.access import Caller
 from ..state.queue_info import Figures, figures_of, stored_figures
 from ..state.state import State

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 import msgpack
 
-from ...peers.headers import OPTIONS
+from ...protocol.headers import OPTIONS
 from ..queues.ranges import RangeSet
 
 NIL = b"\xc0"

@@ -9,13 +9,13 @@ from typing import Any, Final, NamedTuple
 
 from msgpack import packb
 
-from ...peers.errors import NotFound
-from ...peers.headers import PARENT_QUEUES, TENANT
-from ...peers.incarnations import INCARNATIONS
-from ...peers.large_values import FILES, MARK, Ref, inline_size, is_stub, missing, name_of, pieces_of, refs_in
-from ...peers.limits import ANSWER_BYTES
+from ...common.errors import NotFound
 from ...peers.raft.core import Raft
-from ...peers.wire import Headers, pack_payload, unpack_payload
+from ...protocol.headers import PARENT_QUEUES, TENANT
+from ...protocol.incarnations import INCARNATIONS
+from ...protocol.large_values import FILES, MARK, Ref, inline_size, is_stub, missing, name_of, pieces_of, refs_in
+from ...protocol.limits import ANSWER_BYTES
+from ...protocol.wire import Headers, pack_payload, unpack_payload
 from ..queues.consumer_group import Piece
 from ..state.headers import headers_at
 from ..state.state import State

@@ -1,6 +1,6 @@
 """Decides whether a caller may make a request. These checks run only if there are users.
 
-`check` applies the operation's rule (`peers/operations.py`) to each queue and topic that the request names. If the
+`check` applies the operation's rule (`protocol/operations.py`) to each queue and topic that the request names. If the
 caller lacks the right, the rule may still allow access to the caller's own jobs or groups: the functions in `OWN` say
 whether a request concerns only those. `OTHERS` holds the checks for operations that are not about a queue.
 
@@ -14,7 +14,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from itertools import islice
 
-from ...peers.access import (
+from ...common.errors import AlreadyExists, NotFound, PermissionDenied
+from ...protocol.access import (
     ADMIN,
     EVERYTHING,
     MANAGE,
@@ -29,13 +30,12 @@ from ...peers.access import (
     TABLE_SUFFIX,
     Rule,
 )
-from ...peers.bundles import TABLE_OPTIONS
-from ...peers.errors import AlreadyExists, NotFound, PermissionDenied
-from ...peers.message_options import PROPERTIES
-from ...peers.notices import NOTICES
-from ...peers.operations import LEASE_OPS, OPERATIONS, NamedQueue
-from ...peers.queue_options import TABLE
-from ...peers.version import RIGHTS_PROTOCOL
+from ...protocol.bundles import TABLE_OPTIONS
+from ...protocol.message_options import PROPERTIES
+from ...protocol.notices import NOTICES
+from ...protocol.operations import LEASE_OPS, OPERATIONS, NamedQueue
+from ...protocol.queue_options import TABLE
+from ...protocol.version import RIGHTS_PROTOCOL
 from ..commands.delivery import lost
 from ..commands.publish import holder_of
 from ..commands.schedules import schedule_of

@@ -1,7 +1,7 @@
 """Builds the commands for requests that need more than their arguments copied.
 
-`peers/operations.py` has already checked the arguments, and most operations need nothing else. This module handles the
-operations whose command depends on the payload, on configured limits, or on a combination of arguments.
+`protocol/operations.py` has already checked the arguments, and most operations need nothing else. This module handles
+the operations whose command depends on the payload, on configured limits, or on a combination of arguments.
 """
 
 from __future__ import annotations
@@ -12,12 +12,12 @@ from itertools import pairwise
 from operator import itemgetter
 from typing import Any, NamedTuple
 
+from ...common.errors import InvalidArgument, TooLarge, shown
 from ...peers import commands as cmd
-from ...peers.bundles import DECLARED_CODE
 from ...peers.commands import Command, JobKinds
-from ...peers.errors import InvalidArgument, TooLarge, shown
-from ...peers.kinds import Kind
-from ...peers.limits import (
+from ...protocol.bundles import DECLARED_CODE
+from ...protocol.kinds import Kind
+from ...protocol.limits import (
     CHANGES_MAX,
     DIGESTS_MAX,
     LINES_BYTES_MAX,
@@ -27,13 +27,13 @@ from ...peers.limits import (
     RECLAIM_MAX,
     SAVED_BYTES,
 )
-from ...peers.message_options import OF_TASKS
-from ...peers.notices import NOTICES
-from ...peers.operations import EARLIEST, LATEST, OPERATIONS
-from ...peers.queue_options import NEW_OPTIONS, OPTIONS, QUEUE, changeable, check_options
-from ...peers.reuse import CONTINUE, SAVED_VALUES
-from ...peers.version import LONG_LIFE_PROTOCOL, PROTOCOLS, RESULTS_PROTOCOL, RIGHTS_PROTOCOL, TASKS_PROTOCOL
-from ...peers.wire import Headers, pack_payload, unpack_payload
+from ...protocol.message_options import OF_TASKS
+from ...protocol.notices import NOTICES
+from ...protocol.operations import EARLIEST, LATEST, OPERATIONS
+from ...protocol.queue_options import NEW_OPTIONS, OPTIONS, QUEUE, changeable, check_options
+from ...protocol.reuse import CONTINUE, SAVED_VALUES
+from ...protocol.version import LONG_LIFE_PROTOCOL, PROTOCOLS, RESULTS_PROTOCOL, RIGHTS_PROTOCOL, TASKS_PROTOCOL
+from ...protocol.wire import Headers, pack_payload, unpack_payload
 from ..queues.queue import Queue
 from ..state.job_status import job_queue
 from ..state.state import State

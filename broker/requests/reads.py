@@ -1,6 +1,6 @@
 """Read-only requests, which are answered from the state and the log.
 
-`peers/operations.py` has already checked `args`, and `permissions.py` has checked the operation's rule. `caller` is
+`protocol/operations.py` has already checked `args`, and `permissions.py` has checked the operation's rule. `caller` is
 None if there are no users. Replies that cover several queues, or the jobs of several users, omit whatever the caller
 may not see.
 """
@@ -11,11 +11,11 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from ...peers.access import SEE
-from ...peers.limits import ANSWER_BYTES, ITEMS_MAX, RANGES_MAX
-from ...peers.operations import OFFSET
-from ...peers.queue_options import QUEUE, TABLE
-from ...peers.version import TASKS_PROTOCOL
+from ...protocol.access import SEE
+from ...protocol.limits import ANSWER_BYTES, ITEMS_MAX, RANGES_MAX
+from ...protocol.operations import OFFSET
+from ...protocol.queue_options import QUEUE, TABLE
+from ...protocol.version import TASKS_PROTOCOL
 from ..commands.delivery import RANGE_WORK
 from ..commands.schedules import schedule_of
 from ..commands.topics import start_offset, topic_of

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from ...peers.access import SEE
-from ...peers.incarnations import INCARNATION, INCARNATIONS, deleted
-from ...peers.operations import INCARNATIONS_KIND
-from ...peers.queue_options import QUEUE, TOPIC
-from ...peers.wire import Request
+from ...protocol.access import SEE
+from ...protocol.incarnations import INCARNATION, INCARNATIONS, deleted
+from ...protocol.operations import INCARNATIONS_KIND
+from ...protocol.queue_options import QUEUE, TOPIC
+from ...protocol.wire import Request
 from ..queues.message_ranges import parents_in
 from ..state.access import Caller
 from ..state.state import State

@@ -7,14 +7,14 @@ from typing import Any, Final
 
 from msgpack import unpackb
 
+from ...common.errors import InvalidArgument, NotFound
 from ...peers import commands as cmd
-from ...peers.errors import InvalidArgument, NotFound
-from ...peers.headers import AFTER, NEEDS, TIME_LIMIT, client_header
-from ...peers.job_needs import Needs
-from ...peers.job_status import JobStatus
-from ...peers.limits import PARENTS_MAX
-from ...peers.version import TASKS_PROTOCOL
-from ...peers.wire import pack_payload
+from ...protocol.headers import AFTER, NEEDS, TIME_LIMIT, client_header
+from ...protocol.job_needs import Needs
+from ...protocol.job_status import JobStatus
+from ...protocol.limits import PARENTS_MAX
+from ...protocol.version import TASKS_PROTOCOL
+from ...protocol.wire import pack_payload
 from ..commands.rerun import check_rerun
 from ..queues.message_ranges import shared_properties
 from ..queues.queue import Queue

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from ...peers.bundles import code_of_owner
-from ...peers.errors import InvalidArgument
-from ...peers.headers import NEEDS, TIME_LIMIT, client_header
-from ...peers.job_needs import kind_of
-from ...peers.job_status import JobStatus
-from ...peers.reuse import FOUND_MAX, INPUTS, OTHER_CODE, TESTING_WORKER, Stored
+from ...common.errors import InvalidArgument
+from ...protocol.bundles import code_of_owner
+from ...protocol.headers import NEEDS, TIME_LIMIT, client_header
+from ...protocol.job_needs import kind_of
+from ...protocol.job_status import JobStatus
+from ...protocol.reuse import FOUND_MAX, INPUTS, OTHER_CODE, TESTING_WORKER, Stored
 from ..commands.continued_calls import left_by
 from ..commands.publish import holder_of
 from ..queues.message_ranges import Outcome

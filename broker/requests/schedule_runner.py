@@ -8,10 +8,10 @@ from typing import Any
 
 from msgpack import packb, unpackb
 
+from ...common.errors import InvalidArgument, shown
 from ...peers import commands as cmd
 from ...peers.commands import Command
-from ...peers.errors import InvalidArgument, shown
-from ...peers.message_options import PROPERTIES
+from ...protocol.message_options import PROPERTIES
 from ..commands.schedules import check, lost_right, may_run
 from ..queues.queue import RateLimiter
 from ..state.schedules import NEVER_MS, Schedule, Timing

@@ -7,9 +7,9 @@ from typing import Any, Final
 
 from msgpack import packb
 
-from ...peers import received
-from ...peers.errors import ProtocolError
-from ...peers.limits import NESTING_MAX
+from ...common.errors import ProtocolError
+from ...protocol import received
+from ...protocol.limits import NESTING_MAX
 
 NUMBER: Final = re.compile(r"[-+]?(\d{1,19}|\d{1,30}\.\d{0,30}|\.\d{1,30})([eE][-+]?\d{1,3})?", re.ASCII)
 DECODED_MAX: Final = 64 << 10  # Larger bodies are not decoded, so the numbers in them are not found.

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final
 
-from ...peers.access import SEE
-from ...peers.job_status import JobStatus
-from ...peers.limits import REASON_LISTED_MAX
+from ...protocol.access import SEE
+from ...protocol.job_status import JobStatus
+from ...protocol.limits import REASON_LISTED_MAX
 from ..queues.message_ranges import JobRecord, Outcome
 from ..queues.outcomes import BLOCK
 from ..queues.submitters import user_of

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from ...peers.errors import TooLarge
-from ...peers.limits import ANSWER_BYTES
-from ...peers.wire import pack_payload
+from ...common.errors import TooLarge
+from ...protocol.limits import ANSWER_BYTES
+from ...protocol.wire import pack_payload
 from ..state.access import Caller
 from ..state.once import known_answer
 from ..state.state import State

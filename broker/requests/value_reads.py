@@ -7,10 +7,10 @@ from itertools import islice
 
 from msgpack import packb, unpackb
 
-from ...peers.access import PULL, PUSH, READ, TABLE_SUFFIX
-from ...peers.errors import NotFound
-from ...peers.large_values import PART_BYTES, ids_in, listed_in
-from ...peers.wire import pack_payload
+from ...common.errors import NotFound
+from ...protocol.access import PULL, PUSH, READ, TABLE_SUFFIX
+from ...protocol.large_values import PART_BYTES, ids_in, listed_in
+from ...protocol.wire import pack_payload
 from ..queues.queue import Queue
 from ..state.access import Caller
 from ..state.job_status import job_queue

@@ -12,7 +12,7 @@ from heapq import heapify, heapreplace
 from typing import Any, NamedTuple
 from zlib import crc32
 
-from ...peers.access import ADMIN, EVERYTHING, ISSUE, LOGIN, NODE, PASSWORD, ROLES, Grant, Grants, Scope, rights_on
+from ...protocol.access import ADMIN, EVERYTHING, ISSUE, LOGIN, NODE, PASSWORD, ROLES, Grant, Grants, Scope, rights_on
 
 REMEMBERED_MAX = 1_000  # The most queue names for which a caller's rights are cached. Clients can ask about any name.
 FORMER_KEYS_MAX = 20_000  # The most removed keys, of all users together, whose owners are remembered.

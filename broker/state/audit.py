@@ -1,4 +1,4 @@
-"""The audit log, which records who changed what. `peers/users/audit.py` defines the record format.
+"""The audit log, which records who changed what. `protocol/users/audit.py` defines the record format.
 
 Commands add their records while they are applied, so a change and its record are atomic, and all nodes have the same
 records. Old records are deleted as new ones arrive. The retention limits are constants, because nodes with different
@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
-from ...peers.users.audit import CONNECT, NONE_BEFORE, Act, hash_of, line_of
+from ...protocol.users.audit import CONNECT, NONE_BEFORE, Act, hash_of, line_of
 from ..rows.cells import AUDIT
 from ..rows.row_store import RowKind, Rows, RowStore, fields_of, number
 

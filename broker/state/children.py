@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Final
 
-from ...peers.queue_options import TOPIC
+from ...protocol.queue_options import TOPIC
 from ..queues.dependents import Child
 from ..queues.message_ranges import Extent, parents_in
 from ..queues.queue import Queue

@@ -13,7 +13,7 @@ from functools import lru_cache
 from operator import itemgetter
 from typing import Any, NamedTuple
 
-from ...peers.errors import InvalidArgument, shown
+from ...common.errors import InvalidArgument, shown
 
 KEPT = 50_000  # The minimum number of recent events that are kept.
 # The event buffer may grow this far beyond KEPT before it is trimmed, because dropping events one at a time is slow.

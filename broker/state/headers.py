@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from ...peers.headers import DUE, FIRST_JOB, JOB, ORIGIN_OFFSET, ORIGIN_QUEUE, SCHEDULE
+from ...protocol.headers import DUE, FIRST_JOB, JOB, ORIGIN_OFFSET, ORIGIN_QUEUE, SCHEDULE
 
 LASTING = (SCHEDULE, DUE, FIRST_JOB)
 

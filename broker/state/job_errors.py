@@ -6,8 +6,8 @@ from collections import Counter
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from ...peers.headers import ERROR, ORIGIN_QUEUE, REASON
-from ...peers.job_status import kind_of_error
+from ...protocol.headers import ERROR, ORIGIN_QUEUE, REASON
+from ...protocol.job_status import kind_of_error
 from ..queues.queue import Queue
 from .queue_info import dead_letter_name
 from .state import State

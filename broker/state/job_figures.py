@@ -13,9 +13,9 @@ from itertools import pairwise
 from math import ceil, inf, log
 from typing import Any, Final
 
-from ...peers.access import DEAD_SUFFIX
 from ...peers.commands import JobKinds
-from ...peers.queue_options import QUEUE
+from ...protocol.access import DEAD_SUFFIX
+from ...protocol.queue_options import QUEUE
 from ..queues.kind_index import KINDS_MAX
 from ..queues.queue import Queue
 

@@ -10,8 +10,8 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from ...peers.job_status import JobStatus, began_ms
-from ...peers.runs import ESTIMATED, Run, within
+from ...protocol.job_status import JobStatus, began_ms
+from ...protocol.runs import ESTIMATED, Run, within
 from ..queues.job_records import EXPIRED, INTERRUPTED, NACKED, REJECTED
 from ..queues.message_ranges import JobRecord, Outcome, StoredRun
 from .job_status import Jobs

@@ -9,9 +9,9 @@ from itertools import islice, takewhile
 from operator import itemgetter
 from typing import Any
 
-from ...peers.errors import InvalidArgument
-from ...peers.job_status import ENDED, RETRIED, JobStatus
-from ...peers.queue_options import QUEUE
+from ...common.errors import InvalidArgument
+from ...protocol.job_status import ENDED, RETRIED, JobStatus
+from ...protocol.queue_options import QUEUE
 from ..queues.consumer_group import Group, delivery_order
 from ..queues.kind_index import Numbers
 from ..queues.leases import Lease

@@ -14,10 +14,10 @@ from zlib import crc32
 
 import msgpack
 
+from ...common.errors import InvalidArgument, shown
 from ...peers.commands import CODES
 from ...peers.entry import Entry
-from ...peers.errors import InvalidArgument, shown
-from ...peers.queue_options import Options
+from ...protocol.queue_options import Options
 from ..earlier_rows import Fields, full_answer
 from ..tables.table import ONCE, Row, Table
 from .sessions import Answer, Body

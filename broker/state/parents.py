@@ -7,8 +7,8 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 from itertools import islice
 from typing import Final
 
-from ...peers.job_status import PARENT_FAILED, JobStatus
-from ...peers.queue_options import TOPIC
+from ...protocol.job_status import PARENT_FAILED, JobStatus
+from ...protocol.queue_options import TOPIC
 from ..queues.message_ranges import Outcome
 from ..queues.outcomes import BLOCK
 from ..queues.queue import Queue

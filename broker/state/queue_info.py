@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from ...peers.access import DEAD_SUFFIX
-from ...peers.queue_options import QUEUE, TABLE, options_of
-from ...peers.version import LONG_LIFE_PROTOCOL
+from ...protocol.access import DEAD_SUFFIX
+from ...protocol.queue_options import QUEUE, TABLE, options_of
+from ...protocol.version import LONG_LIFE_PROTOCOL
 from ..queues.consumer_group import Group
 from ..queues.extents import Extents
 from ..queues.queue import Queue

@@ -16,7 +16,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from ...peers.errors import PenstockError, ProtocolError, to_body
+from ...common.errors import PenstockError, ProtocolError, to_body
 from ..queues.submitters import submitter_of
 from ..rows.row_store import number
 

@@ -20,13 +20,13 @@ from itertools import islice, takewhile
 from operator import attrgetter
 from typing import Any, NamedTuple
 
+from ...common.errors import InvalidArgument, NotFound
 from ...peers.commands import JobKinds, Runs
-from ...peers.errors import InvalidArgument, NotFound
-from ...peers.job_status import JobStatus
-from ...peers.large_values import is_stub
 from ...peers.node_address import Address
-from ...peers.queue_options import QUEUE, Options
-from ...peers.version import LONG_LIFE_PROTOCOL, RESULTS_PROTOCOL, STEPS_PROTOCOL, TASKS_PROTOCOL
+from ...protocol.job_status import JobStatus
+from ...protocol.large_values import is_stub
+from ...protocol.queue_options import QUEUE, Options
+from ...protocol.version import LONG_LIFE_PROTOCOL, RESULTS_PROTOCOL, STEPS_PROTOCOL, TASKS_PROTOCOL
 from ..queues.consumer_group import Group
 from ..queues.dependents import ParentEnd
 from ..queues.fair_shares import FairShares
@@ -97,7 +97,7 @@ class State(Meter):
         self.applied = 0  # The index of the last applied log entry.
         self.stamp_ms = 0  # The log time of the last applied entry.
         self.clock = WallClock()
-        self.protocol = 1  # The protocol version that all nodes support; see peers/version.py.
+        self.protocol = 1  # The protocol version that all nodes support; see protocol/version.py.
         self.next_queue_id = 1  # Tables take their ids from this counter too.
         self.queues = Queues(self.rows, self.clock)
         # The queues, by id, that have more data to delete than one command can handle. Later `Sweep` commands delete

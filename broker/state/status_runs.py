@@ -12,7 +12,7 @@ from heapq import merge
 from operator import itemgetter
 from typing import Final, NamedTuple
 
-from ...peers.job_status import IN_HAND, RETRIED, JobStatus
+from ...protocol.job_status import IN_HAND, RETRIED, JobStatus
 from ..queues.message_ranges import JobRecord, Outcome
 from ..queues.outcomes import BLOCK
 from .job_runs import attempts_of, estimated

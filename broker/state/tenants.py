@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from ...peers.errors import LimitReached
-from ...peers.limits import TENANTS_MAX
-from ...peers.queue_options import BY_TENANT
+from ...common.errors import LimitReached
+from ...protocol.limits import TENANTS_MAX
+from ...protocol.queue_options import BY_TENANT
 from ..queues.fair_shares import FairShares, Key
 from ..queues.queue import Queue
 from .state import State

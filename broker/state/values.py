@@ -1,4 +1,4 @@
-"""The large values that jobs name (`peers/large_values.py`), and who needs each of them.
+"""The large values that jobs name (`protocol/large_values.py`), and who needs each of them.
 
 A value consists of parts, and each part stays in the log entry that has added it. A log entry that names a value
 *holds* it for as long as the entry itself is needed. So dead letters, moved jobs, outcomes and schedules keep their

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Protocol
 
-from ...peers.durable_file import write_durably
+from ...common.durable_file import write_durably
 from ...peers.entry import CorruptEntry, Entry, decode, verify
 from ...peers.raft.log import RaftLog
 

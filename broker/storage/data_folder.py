@@ -15,8 +15,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-from ...peers.durable_file import make_folder, sync_folder
-from ...peers.errors import PenstockError
+from ...common.durable_file import make_folder, sync_folder
+from ...common.errors import PenstockError
 from .disk_reserve import FILE as RESERVE
 from .disk_reserve import FULL, DiskReserve
 from .owning_host import HOST, HostRecord, other_owner

@@ -13,7 +13,7 @@ import os
 import tempfile
 from pathlib import Path
 
-from ...peers.system import system
+from ...common.system import system
 
 FILE = "reserve"
 FULL = (errno.ENOSPC, errno.EDQUOT)

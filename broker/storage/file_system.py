@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import NamedTuple
 
-from ...peers.system import system
+from ...common.system import system
 
 NETWORK = {
     "nfs", "nfs4", "cifs", "smb3", "lustre", "gpfs", "beegfs", "ceph", "panfs", "afs", "wekafs", "pvfs2", "gfs2",

@@ -19,8 +19,8 @@ from pathlib import Path
 from shlex import quote
 from typing import Any, Final
 
-from ...peers.durable_file import sync_folder
-from ...peers.system import system
+from ...common.durable_file import sync_folder
+from ...common.system import system
 from .data_folder import DATA, JOURNAL, StartError
 from .journal import BLOCK_BYTES, JOURNAL_BYTES, RUN_BYTES, Journal, Journaled, read
 from .rows import INDEX, RUN, put, unseal

@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 from pathlib import Path
 
-from ...peers.durable_file import write_durably
+from ...common.durable_file import write_durably
 from .disk_reserve import FULL
 
 logger = logging.getLogger("penstock.daemon")

@@ -13,8 +13,8 @@ import socket
 from pathlib import Path
 from typing import NamedTuple
 
-from ...peers.durable_file import sync_folder
-from ...peers.system import system
+from ...common.durable_file import sync_folder
+from ...common.system import system
 from .batch_jobs import has_ended, own_job
 from .file_system import file_system_of
 

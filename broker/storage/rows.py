@@ -11,7 +11,7 @@ import msgpack
 
 from ...peers.entry import HardState, verify
 from ...peers.transport.messages import DiskReport
-from ...peers.version import PROTOCOL, PROTOCOLS
+from ...protocol.version import PROTOCOL, PROTOCOLS
 from ..earlier_rows import full_meta
 from .data_folder import StartError
 

@@ -12,7 +12,7 @@ import logging
 import os
 from pathlib import Path
 
-from ...peers.system import system
+from ...common.system import system
 
 # The disk space that is always preallocated after the data file's last page, unless a sixtieth of the disk is less.
 AHEAD_BYTES = 16 << 20

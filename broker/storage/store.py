@@ -28,8 +28,8 @@ from typing import Any
 import lmdb
 import msgpack
 
+from ...common.durable_file import sync_folder
 from ...peers.commands import SaveValue, SetProtocol, Transact
-from ...peers.durable_file import sync_folder
 from ...peers.entry import CorruptEntry, Entry, decode, encode, payload_of
 from ...peers.raft.log import LOGGED_BYTES
 from ...peers.transport.messages import DiskReport

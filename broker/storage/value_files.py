@@ -8,8 +8,8 @@ import shutil
 from contextlib import suppress
 from pathlib import Path
 
-from ...peers.durable_file import make_folder, writing_durably
-from ...peers.large_values import DIRECTORY, DRAFT, FILES, name_of
+from ...common.durable_file import make_folder, writing_durably
+from ...protocol.large_values import DIRECTORY, DRAFT, FILES, name_of
 from ..state.values import Values
 
 logger = logging.getLogger("penstock.store")

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
-from ...peers.errors import QueueFull
-from ...peers.queue_options import TABLE, Options, options_of
+from ...common.errors import QueueFull
+from ...protocol.queue_options import TABLE, Options, options_of
 from ..rows.cells import ROW, ROW_EXPIRY
 from ..rows.row_store import END, READ_MAX, RowKind, Rows, RowStore, fields_of
 

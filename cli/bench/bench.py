@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from ...peers.errors import InvalidArgument
-from ...peers.system import system
+from ...common.errors import InvalidArgument
+from ...common.system import system
 from ..common import options as kinds
 from ..common import output
 from ..common.options import Command, Options

@@ -21,13 +21,13 @@ from time import monotonic
 from typing import Any, Final
 
 from ...client import Client, connect
+from ...common.errors import NotFound
 from ...compute.pool.config import PoolConfig
 from ...compute.pool.launcher import command_of, environment, start_mpi
 from ...compute.pool.pool import PoolProcess, spawn_pool
 from ...compute.process.child_end import ChildEnd
 from ...compute.process.lone_mpi import ON_THIS_HOST
-from ...peers import values
-from ...peers.errors import NotFound
+from ...protocol import values
 from ..common.exit_codes import Refused
 from . import clients as work
 from .cases import PATIENCE_S, Case, Row, Setting

@@ -11,7 +11,7 @@ from multiprocessing.synchronize import Barrier
 from time import monotonic
 from typing import Any, Final
 
-from ...peers.errors import Timeout
+from ...common.errors import Timeout
 from ..common.exit_codes import Refused
 from ..local.processes import end_with_parent
 

@@ -12,8 +12,8 @@ from typing import Any, Final
 from ...client import Client, connect
 from ...client.connection.connection import Connection
 from ...client.session.request import Request
-from ...peers import wire
-from ...peers.headers import TASK
+from ...protocol import wire
+from ...protocol.headers import TASK
 from ..common.exit_codes import Refused
 from ..local.private_daemon import PrivateDaemon
 from . import clients as work

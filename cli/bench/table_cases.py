@@ -22,7 +22,7 @@ from ...broker.node.checkpoint_policy import ROWS_MAX
 from ...client import connect
 from ...client.connection.connection import Connection
 from ...client.session.request import Request
-from ...peers import values, wire
+from ...protocol import values, wire
 from ..common.exit_codes import Refused
 from ..local.private_daemon import PrivateDaemon
 from .cases import PATIENCE_S, Row, Setting, rss_anon_bytes

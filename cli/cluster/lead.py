@@ -20,9 +20,9 @@ from ...alloc.manager import ManagerFailed, Node, run_program
 from ...client import Client
 from ...client.code.cluster import Nodes
 from ...client.jobs.functions import FUNCTIONS_QUEUE
+from ...common.errors import PenstockError
 from ...compute.process.lone_mpi import HOLDS_NO_CPUS, OF_A_RANK, is_in_step
-from ...peers.errors import PenstockError
-from ...peers.job_needs import Room
+from ...protocol.job_needs import Room
 from .node_pool import GRACE_S, REACH_S, UNREACHABLE, run_node_pool
 from .run import NAME, RETIRE, STOP, TABLE, Run, exports_of, last_lines, write_private
 from .setup import mark_variables

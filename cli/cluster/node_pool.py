@@ -14,13 +14,13 @@ from pathlib import Path
 from typing import Final, NoReturn
 
 from ...client.jobs.functions import EVERYTHING
+from ...common.errors import PenstockError
+from ...common.system import system
 from ...compute.pool.config import PoolConfig, resources_of
 from ...compute.pool.forked_workers import fork_workers
 from ...compute.pool.pool import run_and_tell
 from ...compute.pool.supervisor import Supervisor
 from ...compute.process import program_runner
-from ...peers.errors import PenstockError
-from ...peers.system import system
 from .run import NAME, RETIRE, STOP, TABLE, Run
 from .setup import path_after_setup
 

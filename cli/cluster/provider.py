@@ -41,7 +41,7 @@ from ...client.code.cluster import Nodes
 from ...client.jobs.functions import FUNCTIONS_QUEUE
 from ...client.types.demand import KindDemand
 from ...client.types.info import PoolInfo
-from ...peers.job_needs import Room
+from ...protocol.job_needs import Room
 from . import lead
 from .left_over import cancel, cancel_left_over, remember
 from .node_logs import NodeLogs

@@ -24,12 +24,12 @@ from ...client.code.node_setup import digest_of_setup
 from ...client.code.study import LOGS, READERS_KEY
 from ...client.code.variables import SETUP
 from ...client.login.keys import KEY_FILE
+from ...common.errors import InvalidArgument
+from ...common.sockets.curve import new_keys
+from ...common.text.endpoints import ANY_PORT, Endpoint, parse, to_listen
 from ...compute.process.resources import gpus_of, memory_of
-from ...peers.errors import InvalidArgument
-from ...peers.job_needs import Room
-from ...peers.texts.endpoints import ANY_PORT, Endpoint, parse, to_listen
-from ...peers.transport.curve import new_keys
-from ...peers.users.addresses import Address, Token
+from ...protocol.job_needs import Room
+from ...protocol.users.addresses import Address, Token
 from .setup import run_setup
 
 # The table through which the processes of a run talk. A pool writes its room to `ready/ID` and to `ready/TAG` of its

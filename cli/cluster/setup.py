@@ -28,8 +28,8 @@ from ...client.code.variables import (
     digest_of_variable,
 )
 from ...client.reuse.inputs import LINK, LISTED, READ, Record, state_of, text_in
+from ...common.errors import InvalidArgument
 from ...compute.inputs.origins import is_data
-from ...peers.errors import InvalidArgument
 
 _SOURCED: Final = "PENSTOCK_SOURCED"  # Each of its lines has a working directory, a tab, and a file that bash has run.
 _ASSIGNS: Final = re.compile(r"""\s*(export\s+)?(\w+=[\w$/:.,+~{}"'-]*(\s+|$))*""")

@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from ...peers.access import ALLOCATORS, Grant
-from ...peers.errors import InvalidArgument, NotFound
-from ...peers.texts.decoding import read_text
-from ...peers.texts.settings_files import expand_home, parse_toml
+from ...common.errors import InvalidArgument, NotFound
+from ...common.text.decoding import read_text
+from ...common.text.settings_files import expand_home, parse_toml
+from ...protocol.access import ALLOCATORS, Grant
 from ..common import output
 from ..common.exit_codes import OK, SIGNALLED, stop_by_signal
 from ..common.options import TASKS_HELP, Command, CommandGroup, Options, complete_names, confirm, duration, memory
@@ -429,7 +429,7 @@ def agent(options: Options, once: bool, every: float, table: str) -> int:
     and the rest stand by. The agent waits for an unreachable broker unless you pass --timeout or --once.
     """
     from ...alloc.agent import connected, run_agent
-    from ...peers.stderr_log import log_to_stderr
+    from ...common.stderr_log import log_to_stderr
 
     log_to_stderr("info", "agent")
     stopping = threading.Event()

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from ...peers.errors import InvalidArgument
+from ...common.errors import InvalidArgument
 from ..common import output
 from ..common.exit_codes import FAILED, OK
 from ..common.options import CommandGroup, Options
@@ -17,7 +17,7 @@ from ..common.positions import moment
 
 if TYPE_CHECKING:
     from ...client.types.audit import AuditRecord
-    from ...peers.users.audit import Report
+    from ...protocol.users.audit import Report
 
 COLUMNS: Final = ("number", "time", "user", "key", "address", "op", "args", "outcome", "count", "fingerprint")
 
@@ -170,7 +170,7 @@ def _proven(report: Report, is_file: bool) -> str:
 
 def _report(options: Options, file: Path | None, data: Path | None, hashes: tuple[str, ...]) -> Report:
     if file is not None:
-        from ...peers.users.audit import Verifier
+        from ...protocol.users.audit import Verifier
 
         verifier = Verifier()
         with file.open(encoding="utf-8", errors="replace") as lines:

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from ...peers.errors import Closed, NoQuorum, NotFound, PenstockError, Timeout
-from ...peers.users.addresses import ADDRESS_FILE
+from ...common.errors import Closed, NoQuorum, NotFound, PenstockError, Timeout
+from ...protocol.users.addresses import ADDRESS_FILE
 from ..common import output
 from ..common.exit_codes import NO_PRIMARY, OK, Refused
 from ..common.options import CommandGroup, Options, confirm

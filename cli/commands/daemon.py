@@ -25,11 +25,11 @@ from click.core import ParameterSource
 
 from ...broker import config_file
 from ...broker.config import Config, Pool, key_path
-from ...peers.errors import InvalidArgument, NotFound, PenstockError, PermissionDenied
-from ...peers.headers import COMMAND, pool_option
-from ...peers.stderr_log import log_to_stderr
-from ...peers.system import system
-from ...peers.users.addresses import ADDRESS_FILE, LOGIN_FILE
+from ...common.errors import InvalidArgument, NotFound, PenstockError, PermissionDenied
+from ...common.stderr_log import log_to_stderr
+from ...common.system import system
+from ...protocol.headers import COMMAND, pool_option
+from ...protocol.users.addresses import ADDRESS_FILE, LOGIN_FILE
 from ..common import output
 from ..common.exit_codes import FAILED, OK, Refused
 from ..common.options import DEFAULT_ENDPOINT, DEMO_TASKS, TASKS_HELP, Command, Options

@@ -8,7 +8,7 @@ from pathlib import Path
 import click
 
 from ...broker.config import Config
-from ...peers.errors import InvalidArgument
+from ...common.errors import InvalidArgument
 from ..common import output
 from ..common.exit_codes import FAILED, OK, SIGNALLED
 from ..common.options import Command, Options, confirm
@@ -102,8 +102,8 @@ def backup(options: Options, folder: Path, with_key: bool, config: str | None, d
     from ...broker.config import key_path
     from ...broker.daemon.node_keys import is_key_of
     from ...broker.offline.backup import back_up  # Imported late, so that --help does not load lmdb.
-    from ...peers.transport.curve import read_keys
-    from ...peers.users.addresses import ADDRESS_FILE
+    from ...common.sockets.curve import read_keys
+    from ...protocol.users.addresses import ADDRESS_FILE
 
     source, settings = of_existing_data(config, data)
     directory, key = Path(settings.node.data), key_path(settings, source).absolute()

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 import click
 
-from ...peers.errors import NoQuorum, Timeout
+from ...common.errors import NoQuorum, Timeout
 from ..common import output
 from ..common.exit_codes import OK, SIGNALLED, stop_by_signal
 from ..common.options import Command, Options

@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from ...peers.operations import STARTS
+from ...protocol.operations import STARTS
 from ..common import output
 from ..common.options import CommandGroup, Options, ReadCommand, complete_names, confirm
 from ..common.positions import start_at

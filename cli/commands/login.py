@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ...peers.errors import InvalidArgument, NotFound, PenstockError, Unauthenticated
+from ...common.errors import InvalidArgument, NotFound, PenstockError, Unauthenticated
 from ..common import output
 from ..common.options import Command, CommandGroup, Options
 from ..common.other_words import earlier
@@ -20,7 +20,7 @@ from .daemon import config_option, data_folder, data_option, of_existing_data
 
 if TYPE_CHECKING:
     from ...client.login.contexts import Contexts
-    from ...peers.users.addresses import Address, Token
+    from ...protocol.users.addresses import Address, Token
 
 COLUMNS = ("context", "user", "kind", "expires", "current", "nodes")
 
@@ -55,7 +55,7 @@ def login(options: Options, target: str | None, context: str | None, from_stdin:
     from ...client.login.discovery import is_published
     from ...client.login.far_address import address_of
     from ...client.login.keys import log_in, present
-    from ...peers.users.addresses import TOKEN_PREFIX, Token
+    from ...protocol.users.addresses import TOKEN_PREFIX, Token
 
     text, published = _pasted() if target == "-" else target, ""
     if text is not None and text.startswith(TOKEN_PREFIX):
@@ -208,7 +208,7 @@ def address(options: Options, config: str | None, data: str | None) -> None:
     need only the new ADDRESS, without --user or a password.
     """
     from ...client.login.keys import published_address, resolve  # Imported late to keep startup fast.
-    from ...peers.users.addresses import ADDRESS_FILE
+    from ...protocol.users.addresses import ADDRESS_FILE
 
     _, settings = of_existing_data(config, data)
     file = Path(settings.node.data) / ADDRESS_FILE

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ...peers.errors import InvalidArgument
-from ...peers.headers import KEY
-from ...peers.texts.decoding import byte_lines, is_wide, read_bytes
+from ...common.errors import InvalidArgument
+from ...common.text.decoding import byte_lines, is_wide, read_bytes
+from ...protocol.headers import KEY
 from ..common import output
 from ..common.exit_codes import SIGNALLED, stop_by_signal
 from ..common.flags import given

@@ -15,8 +15,8 @@ import click
 
 from ...client.jobs.commands import COMMANDS_QUEUE
 from ...client.jobs.functions import FUNCTIONS_QUEUE
-from ...peers.errors import InvalidArgument, NotFound, PenstockError
-from ...peers.users.addresses import ADDRESS_PREFIX, Address
+from ...common.errors import InvalidArgument, NotFound, PenstockError
+from ...protocol.users.addresses import ADDRESS_PREFIX, Address
 from ..common import output
 from ..common.exit_codes import FAILED, NO_PRIMARY, OK, SIGNALLED
 from ..common.options import DEMO_TASKS, TASKS_HELP, CommandGroup, Options, duration

@@ -10,8 +10,8 @@ import click
 
 from ...client.connection import operations
 from ...client.types.demand import KindDemand
-from ...peers.errors import InvalidArgument
-from ...peers.queue_options import QUEUE, TABLE, TOPIC, pack_options
+from ...common.errors import InvalidArgument
+from ...protocol.queue_options import QUEUE, TABLE, TOPIC, pack_options
 from ..common import output
 from ..common.flags import given, queue_flags
 from ..common.options import CommandGroup, Options, ReadCommand, complete_names, confirm

@@ -8,9 +8,9 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 import click
 
-from ...peers.errors import InvalidArgument, ProtocolError
-from ...peers.headers import TASK
-from ...peers.units import datetime_of
+from ...common.errors import InvalidArgument, ProtocolError
+from ...common.units import datetime_of
+from ...protocol.headers import TASK
 from ..common import output
 from ..common.flags import given
 from ..common.json_text import parse_json
@@ -205,7 +205,7 @@ def _time(info: ScheduleInfo, ms: int | None) -> str | None:
 def _job(info: ScheduleInfo) -> Any:
     """Return the body of a schedule's job as a string, or the arguments that are packed in the body."""
     from ...client.types.job_details import masked
-    from ...peers import values
+    from ...protocol import values
 
     body = info.body or b""
     text = output.text_of(body)

@@ -11,7 +11,7 @@ from typing import Final
 
 import click
 
-from ...peers.system import system
+from ...common.system import system
 from ..common import output
 from ..common.exit_codes import FAILED, OK
 from ..common.options import Command, Options

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ...peers.errors import InvalidArgument, NotFound
-from ...peers.queue_options import TABLE
-from ...peers.texts.decoding import text_lines
+from ...common.errors import InvalidArgument, NotFound
+from ...common.text.decoding import text_lines
+from ...protocol.queue_options import TABLE
 from ..common import output
 from ..common.exit_codes import OK, SIGNALLED, stop_by_signal
 from ..common.flags import given, queue_flags

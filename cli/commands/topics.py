@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ...peers.queue_options import TOPIC
+from ...protocol.queue_options import TOPIC
 from ..common import output
 from ..common.flags import given, queue_flags
 from ..common.options import CommandGroup, Options, ReadCommand, complete_names, confirm

@@ -18,10 +18,10 @@ from typing import Any, BinaryIO, Final, TextIO
 import click
 import msgpack
 
-from ...peers import values
-from ...peers.durable_file import writing_durably
-from ...peers.errors import AlreadyExists, InvalidArgument, PenstockError, PermissionDenied
-from ...peers.texts.decoding import ESCAPED, LINE_MAX, text_lines
+from ...common.durable_file import writing_durably
+from ...common.errors import AlreadyExists, InvalidArgument, PenstockError, PermissionDenied
+from ...common.text.decoding import ESCAPED, LINE_MAX, text_lines
+from ...protocol import values
 from ..common import output
 from ..common.exit_codes import Refused
 from ..common.options import Command, Options

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ...peers.errors import InvalidArgument, NotFound
-from ...peers.queue_options import QUEUE
-from ...peers.users.addresses import ADDRESS_FILE, Address, Token
+from ...common.errors import InvalidArgument, NotFound
+from ...protocol.queue_options import QUEUE
+from ...protocol.users.addresses import ADDRESS_FILE, Address, Token
 from ..common import output
 from ..common.leaving import Belongings, hand_over
 from ..common.options import CommandGroup, Options, confirm, duration

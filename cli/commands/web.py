@@ -16,10 +16,10 @@ from urllib.parse import urlsplit
 
 import click
 
-from ...peers.durable_file import write_durably
-from ...peers.errors import InvalidArgument, Unauthenticated
-from ...peers.installation import install_hint
-from ...peers.texts.decoding import read_text
+from ...common.durable_file import write_durably
+from ...common.errors import InvalidArgument, Unauthenticated
+from ...common.installation import install_hint
+from ...common.text.decoding import read_text
 from ..common import output
 from ..common.exit_codes import Refused
 from ..common.options import Command, Options, host_and_port
@@ -111,7 +111,7 @@ def web(
     try:
         import uvicorn
 
-        from ...peers.transport.open_files import raise_file_limit
+        from ...common.sockets.open_files import raise_file_limit
         from ...web.app import new_app
         from ...web.connections import Connection
         from ...web.settings import LOCAL_NAMES, Settings

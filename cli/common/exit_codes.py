@@ -10,8 +10,8 @@ from collections.abc import Callable
 from types import FrameType
 from typing import Any, Final
 
-from ...peers import errors
-from ...peers.errors import PenstockError
+from ...common import errors
+from ...common.errors import PenstockError
 from .output import note
 
 OK: Final = 0

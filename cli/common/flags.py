@@ -8,10 +8,10 @@ from typing import Any, Final
 
 import click
 
-from ...peers.errors import InvalidArgument
-from ...peers.kinds import Integer, Kind, Milliseconds, Nullable, OneOf
-from ...peers.queue_options import OPTIONS, Option
-from ...peers.units import duration_text, plain
+from ...common.errors import InvalidArgument
+from ...common.units import duration_text, plain
+from ...protocol.kinds import Integer, Kind, Milliseconds, Nullable, OneOf
+from ...protocol.queue_options import OPTIONS, Option
 from .options import duration, with_example
 
 Decorated = Callable[..., Any]

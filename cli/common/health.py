@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ...client import alerts
 from ...client.health import READY_S, REFUSES_RESULTS, problems_in
-from ...peers.errors import Closed, LimitReached, NoQuorum, NotFound, PenstockError, PermissionDenied, Unauthenticated
+from ...common.errors import Closed, LimitReached, NoQuorum, NotFound, PenstockError, PermissionDenied, Unauthenticated
 from . import output
 from .options import Options
 

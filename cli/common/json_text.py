@@ -6,7 +6,7 @@ import json
 import re
 from typing import Any, Final
 
-from ...peers.errors import InvalidArgument
+from ...common.errors import InvalidArgument
 
 EXAMPLE: Final = """write for example '{"assets": [0, 1]}'"""
 # The deepest nesting allowed. msgpack supports 1,024 levels, and the protocol adds a few around a value.

@@ -7,9 +7,9 @@ from collections.abc import Container, Iterable, Iterator, Sequence
 from itertools import chain, count
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from ...peers.access import ADMIN, ISSUE, PULL, PUSH, Grant
-from ...peers.errors import InvalidArgument
-from ...peers.units import count_text
+from ...common.errors import InvalidArgument
+from ...common.units import count_text
+from ...protocol.access import ADMIN, ISSUE, PULL, PUSH, Grant
 
 if TYPE_CHECKING:
     from ...client import Client

@@ -7,9 +7,9 @@ from datetime import datetime, timedelta
 
 import click
 
-from ...peers.message_options import PROPERTIES
-from ...peers.queue_options import BY_USER_NAME
-from ...peers.texts.moments import distance_of, next_moment
+from ...common.text.moments import distance_of, next_moment
+from ...protocol.message_options import PROPERTIES
+from ...protocol.queue_options import BY_USER_NAME
 from .flags import Decorated, Decorator, decorated, flag
 from .options import named_by_click
 

@@ -8,7 +8,7 @@ from typing import Final
 
 import click
 
-from ...peers.errors import Closed, InvalidArgument, NoQuorum, PenstockError, SessionExpired, Timeout
+from ...common.errors import Closed, InvalidArgument, NoQuorum, PenstockError, SessionExpired, Timeout
 
 # After these errors, it is unknown whether the last request took effect.
 UNKNOWN: Final = (Closed, NoQuorum, SessionExpired, Timeout)

@@ -18,11 +18,11 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from ...peers.errors import Closed, InvalidArgument, NoQuorum, NotFound, PenstockError, Timeout
-from ...peers.kinds import Memory
-from ...peers.texts.endpoints import ANY_PORT, why_no_place
-from ...peers.texts.ssh_addresses import is_ssh
-from ...peers.units import duration_ms, plain, size_bytes
+from ...common.errors import Closed, InvalidArgument, NoQuorum, NotFound, PenstockError, Timeout
+from ...common.text.endpoints import ANY_PORT, why_no_place
+from ...common.text.ssh_addresses import is_ssh
+from ...common.units import duration_ms, plain, size_bytes
+from ...protocol.kinds import Memory
 from .exit_codes import PipeClosed
 from .other_words import understood
 from .output import note, warn

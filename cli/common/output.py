@@ -24,10 +24,10 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
-from ...peers.errors import visible
-from ...peers.texts.plain_values import jsonable as jsonable  # Re-exported so that commands can call `output.jsonable`.
-from ...peers.texts.plain_values import text_of as text_of
-from ...peers.units import age_text, datetime_of, duration_text, moment_text, size_text
+from ...common.errors import visible
+from ...common.text.json_values import jsonable as jsonable  # Re-exported so that commands can call `output.jsonable`.
+from ...common.text.json_values import text_of as text_of
+from ...common.units import age_text, datetime_of, duration_text, moment_text, size_text
 
 if TYPE_CHECKING:
     from rich.progress import Progress

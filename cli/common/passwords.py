@@ -6,7 +6,7 @@ import sys
 
 import click
 
-from ...peers.errors import InvalidArgument
+from ...common.errors import InvalidArgument
 from .options import Options
 from .stdin import next_line
 

@@ -12,7 +12,7 @@ from typing import Final
 
 import click
 
-from ...peers.kinds import NAME_PATTERN
+from ...protocol.kinds import NAME_PATTERN
 from .other_words import usage
 
 FREE: Final = ("body", "arguments")  # The names of the arguments that can be any string.

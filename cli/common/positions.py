@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from ...peers.texts.moments import offset_or_moment, past_moment
-from ...peers.units import plain
+from ...common.text.moments import offset_or_moment, past_moment
+from ...common.units import plain
 from .options import named_by_click
 
 if TYPE_CHECKING:

@@ -9,9 +9,9 @@ from typing import Final
 
 import click
 
-from ...peers.access import DEAD_SUFFIX
-from ...peers.errors import NotFound, PenstockError
-from ...peers.headers import COMMAND, FUNCTION
+from ...common.errors import NotFound, PenstockError
+from ...protocol.access import DEAD_SUFFIX
+from ...protocol.headers import COMMAND, FUNCTION
 
 # Matches the broker's NotFound message, and captures the type and the name of the missing object.
 MISSING: Final = re.compile(r"there is no (queue or topic|table|schedule|user|role) '([^']+)'")

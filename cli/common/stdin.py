@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from functools import lru_cache
 from typing import BinaryIO
 
-from ...peers.texts.decoding import text_lines
+from ...common.text.decoding import text_lines
 
 
 def next_line() -> str:

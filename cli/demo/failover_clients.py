@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from ...client import Consumer, Message, connect
-from ...peers.errors import LeaseLost, SessionExpired, Timeout
+from ...common.errors import LeaseLost, SessionExpired, Timeout
 from ..local.processes import end_with_parent
 
 QUEUE: Final = "failover"

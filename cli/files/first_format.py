@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from ...peers.headers import ERROR, FAILURES, ORIGIN_GROUP, ORIGIN_OFFSET, ORIGIN_QUEUE, REASON
-from ...peers.limits import INTEGER_MAX
-from ...peers.queue_options import QUEUE
+from ...protocol.headers import ERROR, FAILURES, ORIGIN_GROUP, ORIGIN_OFFSET, ORIGIN_QUEUE, REASON
+from ...protocol.limits import INTEGER_MAX
+from ...protocol.queue_options import QUEUE
 from .stored import Line, Record
 
 NOWHERE: Final = INTEGER_MAX - 1  # A placeholder for a dead letter's original offset, which format 1 does not record.

@@ -16,16 +16,16 @@ from typing import TYPE_CHECKING, Final
 
 from ...client.connection.steps import Steps
 from ...client.session.request import Request
-from ...peers import values, wire
-from ...peers.access import ADMIN
-from ...peers.errors import AlreadyExists, InvalidArgument, PenstockError, PermissionDenied, shown
-from ...peers.incarnations import INCARNATION, INCARNATIONS_REVISION
-from ...peers.kinds import Name
-from ...peers.limits import ARRAY_RANGES_MAX, CANCEL_MAX, RESTORED_MAX
-from ...peers.notices import OUTBOX
-from ...peers.operations import OPERATIONS
-from ...peers.queue_options import BY_USER, OPTIONS, QUEUE, RETRY_OPTIONS, TABLE, TOPIC, check_options
-from ...peers.version import LONG_LIFE_PROTOCOL, PROTOCOLS, RESULTS_PROTOCOL
+from ...common.errors import AlreadyExists, InvalidArgument, PenstockError, PermissionDenied, shown
+from ...protocol import values, wire
+from ...protocol.access import ADMIN
+from ...protocol.incarnations import INCARNATION, INCARNATIONS_REVISION
+from ...protocol.kinds import Name
+from ...protocol.limits import ARRAY_RANGES_MAX, CANCEL_MAX, RESTORED_MAX
+from ...protocol.notices import OUTBOX
+from ...protocol.operations import OPERATIONS
+from ...protocol.queue_options import BY_USER, OPTIONS, QUEUE, RETRY_OPTIONS, TABLE, TOPIC, check_options
+from ...protocol.version import LONG_LIFE_PROTOCOL, PROTOCOLS, RESULTS_PROTOCOL
 from ..common import output
 from .first_format import from_first_format
 from .rows import parse_row, parts

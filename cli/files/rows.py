@@ -17,12 +17,12 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 from zlib import crc32
 
-from ...peers import values
-from ...peers.errors import InvalidArgument, PenstockError, PermissionDenied, shown
-from ...peers.limits import CHANGES_MAX, DELAY_MAX_MS, VALUE_MAX
-from ...peers.operations import KEY
-from ...peers.texts.moments import next_moment
-from ...peers.units import moment_ms
+from ...common.errors import InvalidArgument, PenstockError, PermissionDenied, shown
+from ...common.text.moments import next_moment
+from ...common.units import moment_ms
+from ...protocol import values
+from ...protocol.limits import CHANGES_MAX, DELAY_MAX_MS, VALUE_MAX
+from ...protocol.operations import KEY
 from ..common import output
 from ..common.json_text import parse_json
 

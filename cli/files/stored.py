@@ -13,10 +13,10 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgpack
 
-from ...peers import wire
-from ...peers.headers import OPTIONS
-from ...peers.incarnations import INCARNATION, INCARNATIONS
-from ...peers.limits import PARENTS_MAX, RESTORED_MAX
+from ...protocol import wire
+from ...protocol.headers import OPTIONS
+from ...protocol.incarnations import INCARNATION, INCARNATIONS
+from ...protocol.limits import PARENTS_MAX, RESTORED_MAX
 
 Record: TypeAlias = dict[str, Any]
 BODIES: Final = 1_000  # The most messages in one request.

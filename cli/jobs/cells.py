@@ -15,11 +15,11 @@ from pathlib import PurePath
 from typing import Any, Final
 from uuid import UUID
 
-from ...peers.errors import InvalidArgument, shown
-from ...peers.texts.csv_rows import Padded
-from ...peers.texts.numerals import COMMA, OTHER, Number, mark_in, plain_number
-from ...peers.texts.spreadsheet import Text, unguarded
-from ...peers.texts.table_file import Cell, TableFile
+from ...common.errors import InvalidArgument, shown
+from ...common.spreadsheets.csv_rows import Padded
+from ...common.spreadsheets.csv_writer import Text, unguarded
+from ...common.spreadsheets.numerals import COMMA, OTHER, Number, mark_in, plain_number
+from ...common.spreadsheets.table_file import Cell, TableFile
 from ..common.json_text import parse_json
 
 KINDS: Final = ("str", "int", "float", "bool", "date", "datetime", "json")

@@ -7,7 +7,7 @@ from contextlib import ExitStack
 
 import click
 
-from ...peers.errors import CommandFailed, PenstockError
+from ...common.errors import CommandFailed, PenstockError
 from ..common import output
 from ..common.exit_codes import FAILED, OK
 from ..common.options import Command, Options

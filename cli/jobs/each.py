@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from ...peers.errors import InvalidArgument, NotFound
+from ...common.errors import InvalidArgument, NotFound
 from ..common import output
 from ..common.exit_codes import OK, exit_code, print_error
 from ..common.options import Options

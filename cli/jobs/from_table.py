@@ -11,15 +11,15 @@ from typing import TYPE_CHECKING, Any, BinaryIO, Final, NamedTuple
 
 import click
 
-from ...peers.errors import InvalidArgument, NotFound, shown
-from ...peers.texts.decoding import text_lines
+from ...common.errors import InvalidArgument, NotFound, shown
+from ...common.text.decoding import text_lines
 from ..common import output
 from ..common.flags import Decorated, decorated
 from ..common.json_text import parse_json
 
 if TYPE_CHECKING:
+    from ...common.spreadsheets.table_file import TableFile
     from ...compute.tasks.signature import Signature
-    from ...peers.texts.table_file import TableFile
     from .cells import Cells
 
 JSON_LINES: Final = (".jsonl", ".ndjson")
@@ -159,7 +159,7 @@ class Source(NamedTuple):
 
     def _table(self) -> tuple[TableFile, list[int]]:
         """Read the table, and return it with the indexes of its columns of values."""
-        from ...peers.texts.table_file import table_of  # Imported late to keep startup fast.
+        from ...common.spreadsheets.table_file import table_of  # Imported late to keep startup fast.
         from .table_rows import LAYOUT_HINT, jobs_of
 
         delimiter = "\t" if self.delimiter in ("tab", "\\t") else self.delimiter

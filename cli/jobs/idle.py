@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Final
 
-from ...peers.errors import PenstockError
+from ...common.errors import PenstockError
 from ..common import output
 from ..common.options import Options
 

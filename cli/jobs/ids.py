@@ -7,7 +7,7 @@ from typing import Final
 
 import click
 
-from ...peers.errors import InvalidArgument
+from ...common.errors import InvalidArgument
 
 OFFSETS: Final = re.compile(r"\d+(-\d+)?(,\d+(-\d+)?)*")
 SEVERAL: Final = re.compile(r",(?=[^,/]+/)")

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ...peers.errors import InvalidArgument, NotFound, Timeout
-from ...peers.job_status import JobStatus
+from ...common.errors import InvalidArgument, NotFound, Timeout
+from ...protocol.job_status import JobStatus
 from ..common import output
 from ..common.exit_codes import FAILED, OK, exit_code, print_error
 from ..common.options import CommandGroup, Options, ReadCommand, duration

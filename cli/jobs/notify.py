@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ...peers.errors import InvalidArgument, PenstockError, ProtocolError
-from ...peers.notices import check_destination
+from ...common.errors import InvalidArgument, PenstockError, ProtocolError
+from ...protocol.notices import check_destination
 from ..common import output
 from ..common.options import Command, Options, complete_names
 from .ids import id_of

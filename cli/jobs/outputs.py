@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING
 import msgpack
 
 from ...client.jobs.commands import WHOLE_OUTPUT, check_of, is_excerpt
-from ...peers.errors import CommandFailed, InvalidArgument, NotFound, PenstockError, visible
-from ...peers.job_status import UNFINISHED, JobStatus
-from ...peers.large_values import Ref, is_stub, pieces_of
+from ...common.errors import CommandFailed, InvalidArgument, NotFound, PenstockError, visible
+from ...protocol.job_status import UNFINISHED, JobStatus
+from ...protocol.large_values import Ref, is_stub, pieces_of
 from ..common import output
 from ..common.exit_codes import FAILED, OK, SIGNALLED, exit_code, print_error
 from .results import outcomes_of

@@ -7,7 +7,7 @@ from tempfile import SpooledTemporaryFile
 from types import TracebackType
 from typing import Any, Final, Self
 
-from ...peers import values
+from ...protocol import values
 
 MEMORY_BYTES: Final = 16 << 20  # Beyond this size, the jobs are moved to a temporary file.
 LENGTH_BYTES: Final = 8  # The size of the length prefix before each job.

@@ -13,8 +13,8 @@ from difflib import get_close_matches
 from itertools import pairwise, product
 from typing import BinaryIO, Final
 
-from ...peers.errors import InvalidArgument, shown
-from ...peers.texts.decoding import PART_BYTES, text_lines
+from ...common.errors import InvalidArgument, shown
+from ...common.text.decoding import PART_BYTES, text_lines
 
 LIST: Final = ":::"
 LISTS: Final = (LIST, "::::")

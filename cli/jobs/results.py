@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ...peers.errors import NotFound, PenstockError
-from ...peers.log_lines import NOTE
+from ...common.errors import NotFound, PenstockError
+from ...protocol.log_lines import NOTE
 from ..common import output
 from ..common.exit_codes import FAILED, OK
 from ..common.options import Options

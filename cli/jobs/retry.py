@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ...peers.errors import InvalidArgument
+from ...common.errors import InvalidArgument
 from ..common import output
 from ..common.exit_codes import OK
 from ..common.options import Command, Options, duration

@@ -18,8 +18,8 @@ import click
 
 from ...client.jobs.commands import COMMANDS_QUEUE, command_job, other_executable, whole_environment
 from ...client.jobs.spec import JobSpec
-from ...peers.errors import InvalidArgument
-from ...peers.headers import COMMAND, EXECUTABLE, KEEP_OUTPUT
+from ...common.errors import InvalidArgument
+from ...protocol.headers import COMMAND, EXECUTABLE, KEEP_OUTPUT
 from ..common import output
 from ..common.exit_codes import OK
 from ..common.options import Command, Options, complete_names
@@ -286,7 +286,7 @@ def _other_executable(client: Client, jobs: JobArray, name: str, meant: str, has
     `meant` is the file that the user's shell would run. Before the job has run, only pools on this host can be checked.
     """
     from ...client.connection.operations import pool_offers  # Imported late to keep startup fast.
-    from ...peers.log_lines import NOTE
+    from ...protocol.log_lines import NOTE
 
     for offer in client._run(pool_offers(jobs.queue)):
         is_known = offer.path and offer.info.host == socket.gethostname()

@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from ...peers.errors import InvalidArgument, NotFound, PermissionDenied
-from ...peers.job_status import SEARCHED, JobStatus
-from ...peers.limits import ITEMS_MAX, OFFSET_MAX
-from ...peers.queue_options import QUEUE
-from ...peers.units import duration_text, moment_ms, size_text
+from ...common.errors import InvalidArgument, NotFound, PermissionDenied
+from ...common.units import duration_text, moment_ms, size_text
+from ...protocol.job_status import SEARCHED, JobStatus
+from ...protocol.limits import ITEMS_MAX, OFFSET_MAX
+from ...protocol.queue_options import QUEUE
 from ..common import output
 from ..common.flags import Decorated, decorated
 from ..common.options import Options, ReadCommand, complete_names

@@ -9,9 +9,9 @@ from dataclasses import replace
 from time import monotonic
 from typing import TYPE_CHECKING, Any
 
-from ...peers.errors import Timeout
-from ...peers.job_status import UNFINISHED, step_word
-from ...peers.units import age_text, datetime_of, size_text
+from ...common.errors import Timeout
+from ...common.units import age_text, datetime_of, size_text
+from ...protocol.job_status import UNFINISHED, step_word
 from ..common import output
 from ..common.options import Options
 from .results import note_first_error

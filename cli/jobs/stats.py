@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ...peers.errors import InvalidArgument
-from ...peers.units import age_text, size_text
+from ...common.errors import InvalidArgument
+from ...common.units import age_text, size_text
 from ..common import output
 from ..common.options import Options, ReadCommand
 from .ids import id_argument

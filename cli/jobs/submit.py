@@ -18,11 +18,11 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from ...client.jobs.spec import JobSpec
-from ...peers.errors import InvalidArgument
-from ...peers.headers import TYPED
-from ...peers.job_needs import NEED_OPTIONS
-from ...peers.texts.decoding import text_lines
-from ...peers.values import unpack
+from ...common.errors import InvalidArgument
+from ...common.text.decoding import text_lines
+from ...protocol.headers import TYPED
+from ...protocol.job_needs import NEED_OPTIONS
+from ...protocol.values import unpack
 from ..common import output
 from ..common.exit_codes import OK
 from ..common.flags import Decorated, Decorator, decorated, flag, given

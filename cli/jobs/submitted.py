@@ -6,8 +6,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
-from ...peers.errors import InvalidArgument, PenstockError, QueueFull
-from ...peers.units import duration_text
+from ...common.errors import InvalidArgument, PenstockError, QueueFull
+from ...common.units import duration_text
 from ..common import output
 from ..common.once import go_on
 from ..common.options import Options

@@ -8,9 +8,9 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO
 
-from ...peers.errors import InvalidArgument, NotFound
-from ...peers.job_status import RETRIED, JobStatus
-from ...peers.texts.spreadsheet import CELL_MAX, Spreadsheet
+from ...common.errors import InvalidArgument, NotFound
+from ...common.spreadsheets.csv_writer import CELL_MAX, Spreadsheet
+from ...protocol.job_status import RETRIED, JobStatus
 from ..common import output
 from ..common.exit_codes import OK
 from .results import note_retried

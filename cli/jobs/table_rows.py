@@ -9,11 +9,11 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from itertools import chain, islice, takewhile
 from typing import Final
 
-from ...peers.errors import InvalidArgument, shown
-from ...peers.texts.csv_rows import NOTHING, Line
-from ...peers.texts.numerals import OTHER, is_number, number
-from ...peers.texts.spreadsheet import CUT, Text, unguarded
-from ...peers.texts.table_file import INDEX, Lines, TableFile, is_summary
+from ...common.errors import InvalidArgument, shown
+from ...common.spreadsheets.csv_rows import NOTHING, Line
+from ...common.spreadsheets.csv_writer import CUT, Text, unguarded
+from ...common.spreadsheets.numerals import OTHER, is_number, number
+from ...common.spreadsheets.table_file import INDEX, Lines, TableFile, is_summary
 
 LAYOUT_HINT: Final = "; if the header or the delimiter is wrong, give --header-line or --delimiter"
 SAMPLE: Final = 1_000  # The number of rows that show what a table's rows look like.

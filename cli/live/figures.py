@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, cast
 
 from ...client.display.running import Running, running_jobs
-from ...peers.errors import InvalidArgument, NotFound, PermissionDenied, ProtocolError
+from ...common.errors import InvalidArgument, NotFound, PermissionDenied, ProtocolError
 
 if TYPE_CHECKING:
     from ...client import Client, ClientInfo, Overview, QueueCounts, QueueInfo

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from rich.text import Text
 
 from ...client.display.lines import DIM, PROGRESS, Column, progress, table, words
-from ...peers.units import age_text, count_text, size_text
+from ...common.units import age_text, count_text, size_text
 
 if TYPE_CHECKING:
     from ...client.types.info import PoolInfo, WorkerInfo

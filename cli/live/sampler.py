@@ -8,7 +8,7 @@ from collections.abc import Callable
 from types import TracebackType
 from typing import TYPE_CHECKING, Final, Self
 
-from ...peers.errors import PenstockError
+from ...common.errors import PenstockError
 from .figures import Sample, take_sample
 
 if TYPE_CHECKING:

@@ -13,8 +13,8 @@ from ...client.alerts import LATE_S, LOW_ROOM
 from ...client.display.lines import DIM, HEADER, Column, Part, one_line, sparkline, table, words
 from ...client.display.running import running_lines, tenant_lines
 from ...client.overview import matcher
-from ...peers.queue_options import QUEUE
-from ...peers.units import age_text, count_text, rate_text, size_text
+from ...common.units import age_text, count_text, rate_text, size_text
+from ...protocol.queue_options import QUEUE
 from . import ranks
 from .figures import CLIENTS, JOBS, NODES, POOLS, QUEUES, TABS, History, Sample
 from .view import View

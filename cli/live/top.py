@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from ...peers.errors import InvalidArgument, PenstockError
+from ...common.errors import InvalidArgument, PenstockError
 from ..common import output
 from ..common.exit_codes import OK, SIGNALLED, stop_by_signal
 from ..common.options import Options, ReadCommand, duration

@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from ...broker import config_file
-from ...peers.errors import AlreadyExists, InvalidArgument, NoQuorum, NotFound, Timeout
-from ...peers.system import system
+from ...common.errors import AlreadyExists, InvalidArgument, NoQuorum, NotFound, Timeout
+from ...common.system import system
 from ..common.exit_codes import Refused
 from . import hiding
 from .node_folder import node_token

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from ...peers.errors import AlreadyExists, InvalidArgument, PenstockError
-from ...peers.system import system
+from ...common.errors import AlreadyExists, InvalidArgument, PenstockError
+from ...common.system import system
 from ..common import output
 from ..common.options import Command, Options
 from .node_folder import EXAMPLE, KEY_FILE, address_at, cluster_configuration, configuration, key_in, write

@@ -18,9 +18,9 @@ from ...client.code.study import DATA, READERS_KEY, RUN, user_of
 from ...client.connection.credentials import mechanism_of
 from ...client.jobs.functions import FUNCTIONS_QUEUE
 from ...client.login.keys import KEY_FILE
-from ...peers.errors import AlreadyExists, NotFound, PenstockError
-from ...peers.transport.curve import pair_of
-from ...peers.users.addresses import Token
+from ...common.errors import AlreadyExists, NotFound, PenstockError
+from ...common.sockets.curve import pair_of
+from ...protocol.users.addresses import Token
 from ..common import output
 from .look import Shown, shown
 from .node_folder import ENDPOINT_FILE

@@ -9,12 +9,12 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from ...common.system import system
 from ...peers.node_address import Address
-from ...peers.system import system
 from ..common import output
 
 if TYPE_CHECKING:
-    from ...peers.users.addresses import Token
+    from ...protocol.users.addresses import Token
 
 KEY_FILE: Final = "curve.key_secret"  # The default value of security.key_file.
 # The file in the data directory to which the broker writes its endpoints once it is listening.
@@ -82,7 +82,7 @@ def _replaced(*changes: tuple[str, str]) -> str:
 
 def key_in(folder: Path) -> str:
     """Return the public key of the node in `folder`, creating the directory and the key pair if needed."""
-    from ...peers.transport.curve import make_keys, read_keys  # Imported late to keep startup fast.
+    from ...common.sockets.curve import make_keys, read_keys  # Imported late to keep startup fast.
 
     folder.mkdir(parents=True, exist_ok=True, mode=0o700)
     key_file = folder / KEY_FILE
@@ -97,8 +97,8 @@ def node_token(data: Path, key_file: Path) -> Token | None:
 
     `data` is the node's data directory. Raise InvalidArgument if the address or key file is invalid.
     """
-    from ...peers.transport.curve import read_keys
-    from ...peers.users.addresses import ADDRESS_FILE, Address, Token  # Imported late to keep startup fast.
+    from ...common.sockets.curve import read_keys
+    from ...protocol.users.addresses import ADDRESS_FILE, Address, Token  # Imported late to keep startup fast.
 
     if not (data / ADDRESS_FILE).exists():
         return None

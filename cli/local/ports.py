@@ -6,7 +6,7 @@ import random
 import socket
 from typing import Final
 
-from ...peers.errors import AlreadyExists, LimitReached
+from ...common.errors import AlreadyExists, LimitReached
 
 # Linux never assigns these ports to outgoing connections, so they are likely to be free again after a restart.
 LASTING: Final = range(16384, 32768)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING, NamedTuple
 
-from ...peers.errors import InvalidArgument, PenstockError
+from ...common.errors import InvalidArgument, PenstockError
 from ...peers.node_address import Address
 from ..common.options import Options
 

@@ -12,8 +12,8 @@ from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from ...common.errors import AlreadyExists, PenstockError, Timeout
 from ...peers import node_address
-from ...peers.errors import AlreadyExists, PenstockError, Timeout
 from .node_folder import KEY_FILE, node_token, peer_tables
 from .ports import ReservedPorts
 from .private_daemon import CONNECT_S, POLL_S, START_S, PrivateDaemon
@@ -164,7 +164,7 @@ class PrivateCluster(Started):
     def _make_folder(self, node: int) -> None:
         self._folder(node).mkdir(parents=True, exist_ok=True)
         if self._curve:
-            from ...peers.transport.curve import make_keys, read_keys
+            from ...common.sockets.curve import make_keys, read_keys
 
             file = self._folder(node) / KEY_FILE
             self.keys[node] = (read_keys if file.exists() else make_keys)(file).public

@@ -11,8 +11,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from ...common.errors import Timeout, Unauthenticated
 from ...compute.process.process_table import how_it_ended
-from ...peers.errors import Timeout, Unauthenticated
 from ..common.exit_codes import Refused
 from .node_folder import ENDPOINT_FILE
 from .processes import PENSTOCK, Started, spawn, stop

@@ -25,12 +25,12 @@ from typing import TYPE_CHECKING, Any, Final
 from ...client.code.local_broker import OPENED
 from ...client.code.study import ALLOCATIONS, RUN
 from ...client.jobs.functions import EVERYTHING, FUNCTIONS_QUEUE
+from ...common.errors import PenstockError
+from ...common.system import system
 from ...compute.process import program_runner
 from ...compute.process.process_table import freeze
 from ...compute.process.resources import Resources, cores_of, gpus_of, memory_of
 from ...compute.tasks.ending import CLEANUP_S
-from ...peers.errors import PenstockError
-from ...peers.system import system
 
 if TYPE_CHECKING:
     from ...client.code.cluster import Nodes

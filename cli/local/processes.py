@@ -20,8 +20,8 @@ from typing import IO, Any, Final, Self
 
 import click
 
-from ...peers.stderr_log import LEVELS
-from ...peers.system import system
+from ...common.stderr_log import LEVELS
+from ...common.system import system
 from ..common.options import memory
 
 # -P: otherwise a file in the current directory, such as random.py, would replace a module of Python.

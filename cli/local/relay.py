@@ -13,8 +13,8 @@ from pathlib import Path
 import click
 
 from ...broker.config import Config
-from ...peers.errors import Closed, InvalidArgument
-from ...peers.texts.ssh_addresses import is_ssh
+from ...common.errors import Closed, InvalidArgument
+from ...common.text.ssh_addresses import is_ssh
 from ..common.options import DEFAULT_ENDPOINT, Command, Options
 from .node_folder import ENDPOINT_FILE, has_daemon
 

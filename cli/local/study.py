@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING
 
 import click
 
-from ...peers.access import DEAD_SUFFIX
-from ...peers.errors import InvalidArgument, NotFound
-from ...peers.large_values import DIRECTORY
-from ...peers.units import size_text
+from ...common.errors import InvalidArgument, NotFound
+from ...common.units import size_text
+from ...protocol.access import DEAD_SUFFIX
+from ...protocol.large_values import DIRECTORY
 from ..common import output
 from ..common.options import CommandGroup, Options, duration
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from ...peers.errors import InvalidArgument, PenstockError
+from ...common.errors import InvalidArgument, PenstockError
 from ..common import output
 from ..common.exit_codes import SIGNALLED, stop_by_signal
 from ..common.options import Command, Options, host_and_port

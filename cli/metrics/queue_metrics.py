@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING, Final
 from ...client.connection import operations
 from ...client.types.histogram import Histogram
 from ...client.types.queues import QueueInfo
-from ...peers.access import DEAD_SUFFIX
-from ...peers.job_status import ENDED
-from ...peers.queue_options import TOPIC
+from ...protocol.access import DEAD_SUFFIX
+from ...protocol.job_status import ENDED
+from ...protocol.queue_options import TOPIC
 from .families import Families, Labels
 
 if TYPE_CHECKING:

@@ -13,8 +13,8 @@ import click
 
 from ...broker import config_file
 from ...broker.config import Config, key_path
-from ...peers.errors import PenstockError
-from ...peers.stderr_log import log_to_stderr
+from ...common.errors import PenstockError
+from ...common.stderr_log import log_to_stderr
 from ..local.node_folder import ENDPOINT_FILE, node_token
 from ..local.processes import end_with_parent, parent_option, spawn
 

@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from ...broker.config import Destination
-from ...peers.version import VERSION
+from ...protocol.version import VERSION
 
 TIMEOUT_S: Final = 30.0
 SMTP_OVER_TLS: Final = 465  # The port on which a mail server expects TLS from the start.

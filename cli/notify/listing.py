@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from ...client.connection.operations import ask
 from ...client.types.job_ids import array_id
-from ...peers.errors import ProtocolError
+from ...common.errors import ProtocolError
 from ..common import output
 
 if TYPE_CHECKING:

@@ -17,9 +17,9 @@ from ...client.connection.operations import ask
 from ...client.jobs.idle import why_late
 from ...client.stats.summary import Summary
 from ...client.types.job_ids import array_id
-from ...peers.errors import Conflict, InvalidArgument, NotFound, StorageFull
-from ...peers.job_status import UNFINISHED, JobStatus
-from ...peers.notices import NOTICES, OUTBOX, TRIED, WATCHES
+from ...common.errors import Conflict, InvalidArgument, NotFound, StorageFull
+from ...protocol.job_status import UNFINISHED, JobStatus
+from ...protocol.notices import NOTICES, OUTBOX, TRIED, WATCHES
 from . import texts
 from .destinations import NotDelivered, Notice, deliver
 

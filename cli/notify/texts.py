@@ -12,8 +12,8 @@ from typing import Final, NamedTuple
 
 from ...client.stats import report
 from ...client.stats.summary import Summary
-from ...peers.job_status import JobStatus, kind_of_error
-from ...peers.units import age_text
+from ...common.units import age_text
+from ...protocol.job_status import JobStatus, kind_of_error
 
 ERRORS_SHOWN: Final = 5
 LINE_MAX: Final = 400

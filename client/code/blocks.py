@@ -15,10 +15,10 @@ from functools import partial
 from itertools import chain, islice
 from typing import Any, Final
 
-from ...peers import values
-from ...peers.headers import TASK
-from ...peers.job_status import JobStatus
-from ...peers.large_values import LARGE_BYTES
+from ...protocol import values
+from ...protocol.headers import TASK
+from ...protocol.job_status import JobStatus
+from ...protocol.large_values import LARGE_BYTES
 from ..jobs.functions import VERSIONED_CALL
 from ..jobs.futures import Begun, FutureReader, JobFuture
 from ..jobs.loading import exception_of

@@ -7,7 +7,7 @@ from typing import Any, Final, NamedTuple
 
 import msgpack
 
-from ...peers.errors import InvalidArgument
+from ...common.errors import InvalidArgument
 from .modules import Source, Sources, version_of
 
 BUNDLE_BYTES_MAX: Final = 256 << 20

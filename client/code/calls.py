@@ -25,17 +25,17 @@ from operator import is_
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from ...peers import values
-from ...peers.errors import InvalidArgument, PenstockError
-from ...peers.headers import AS_TASK, CALL, STATE, TARGET, without_suffix
-from ...peers.reuse import DISCARD, SAVED_VALUES
+from ...common.errors import InvalidArgument, PenstockError
+from ...common.warnings import warn_once
+from ...protocol import values
+from ...protocol.headers import AS_TASK, CALL, STATE, TARGET, without_suffix
+from ...protocol.reuse import DISCARD, SAVED_VALUES
 from ..connection.connection import Connection
 from ..connection.operations import pool_offers
 from ..connection.steps import Deadline, within
 from ..jobs.functions import VERSIONED_CALL, function_job, other_python, unpicklable
 from ..jobs.inputs import CLASSES, Inputs
 from ..jobs.spec import JobSpec, PackedJob
-from ..jobs.support import warn_once
 from ..large.parts import has_values
 from ..types.info import PoolOffer
 from .bundle import digest_of

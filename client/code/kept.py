@@ -1,7 +1,7 @@
 """Keeps a program's code and large arguments where its workers can read them.
 
-They are large values (`peers/large_values.py`), which the program claims until it releases them. A broker before 0.5.0
-has no such values, so there they are rows of the queue's code table, which expire.
+They are large values (`protocol/large_values.py`), which the program claims until it releases them. A broker before
+0.5.0 has no such values, so there they are rows of the queue's code table, which expire.
 """
 
 from __future__ import annotations
@@ -10,8 +10,8 @@ import time
 from collections.abc import Iterable
 from typing import Any, NamedTuple
 
-from ...peers.bundles import Reference
-from ...peers.large_values import Buffer
+from ...protocol.bundles import Reference
+from ...protocol.large_values import Buffer
 from ..connection.base_connection import BaseConnection
 from ..connection.steps import AllOf, Steps
 from ..large import parts

@@ -18,13 +18,13 @@ from pathlib import Path
 from tempfile import TemporaryFile
 from typing import Any
 
-from ...peers.errors import InvalidArgument, PenstockError
-from ...peers.headers import AS_TASK
-from ...peers.installation import install_hint
-from ...peers.job_needs import NEED_OPTIONS, Room, pack_needs, ranks_for
-from ...peers.units import size_text
+from ...common.errors import InvalidArgument, PenstockError
+from ...common.installation import install_hint
+from ...common.units import size_text
+from ...common.warnings import warn, warn_once
+from ...protocol.headers import AS_TASK
+from ...protocol.job_needs import NEED_OPTIONS, Room, pack_needs, ranks_for
 from ..jobs.spec import JobSpec
-from ..jobs.support import warn, warn_once
 from .cluster import Nodes, is_in_a_call, needs_in
 from .node_setup import digest_of_setup, warn_of_early_reads
 from .study import DATA, has_earlier_results, lock

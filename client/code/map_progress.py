@@ -9,7 +9,7 @@ from concurrent.futures import Future
 from contextlib import ExitStack
 from typing import Any
 
-from ...peers.job_status import JobStatus
+from ...protocol.job_status import JobStatus
 from ..display.waiting import FAILED, REUSED, shown_in_python
 from ..jobs.futures import JobFuture, StoredResult
 from .blocks import BlockFuture

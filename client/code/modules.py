@@ -18,7 +18,7 @@ from importlib.util import find_spec
 from types import CodeType, FunctionType, ModuleType
 from typing import Final, NamedTuple
 
-from ...peers.bundles import VERSION_LENGTH
+from ...protocol.bundles import VERSION_LENGTH
 from . import autoreload
 
 log = logging.getLogger("penstock")

@@ -16,7 +16,7 @@ from pathlib import Path
 from string import Template
 from typing import Final
 
-from ..jobs.support import warn_once
+from ...common.warnings import warn_once
 from .statements import script_texts, top_level
 from .variables import VOLATILE, digest_of_text
 

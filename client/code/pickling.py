@@ -27,10 +27,9 @@ from importlib import import_module
 from types import BuiltinFunctionType, CellType, CodeType, FunctionType, ModuleType, SimpleNamespace
 from typing import Any, Final, NamedTuple
 
-from ...peers.large_values import LARGE_BYTES
-from ..jobs.inputs import MISPLACED, Handle
-from ..jobs.spec import is_task
-from ..jobs.support import warn_once
+from ...common.warnings import warn_once
+from ...protocol.large_values import LARGE_BYTES
+from ...protocol.markers import MISPLACED, BaseHandle, is_task
 from . import definitions, reducers, unpickling
 from .constants import ATOMS, LOOK_UPS, global_generator, names_in_strings, referenced
 from .imported import digest_of_imported, own_or_copy, version_of_part
@@ -311,7 +310,7 @@ class _Pickler(reducers.Pickler):
                 return imported.__reduce__()
         if issubclass(kind, type | ModuleType):
             findings.roots[id(obj)] = obj
-        elif issubclass(kind, Handle):
+        elif issubclass(kind, BaseHandle):
             raise pickle.PicklingError(MISPLACED)
         elif kind is Future:
             raise pickle.PicklingError("a future of another kind of executor cannot be sent: pass its result")

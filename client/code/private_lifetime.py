@@ -11,7 +11,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from ...peers.errors import AlreadyExists, Closed, PenstockError
+from ...common.errors import AlreadyExists, Closed, PenstockError
 from ..connection.connection import Connection
 from ..connection.forks import after_fork_in_child
 from ..jobs.futures import FutureReader

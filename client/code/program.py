@@ -13,11 +13,11 @@ from operator import attrgetter, is_
 from types import CodeType, ModuleType
 from typing import Any, Final, NamedTuple
 
-from ...peers.bundles import Reference
-from ...peers.errors import InvalidArgument, LimitReached, PermissionDenied, ProtocolError, TooLarge
-from ...peers.headers import BUNDLE, BUNDLED, TARGET, VALUES
-from ...peers.large_values import listed_in
-from ...peers.units import duration_ms, moment_ms, size_text
+from ...common.errors import InvalidArgument, LimitReached, PermissionDenied, ProtocolError, TooLarge
+from ...common.units import duration_ms, moment_ms, size_text
+from ...protocol.bundles import Reference
+from ...protocol.headers import BUNDLE, BUNDLED, TARGET, VALUES
+from ...protocol.large_values import listed_in
 from ..connection.base_connection import BaseConnection
 from ..connection.operations import pool_offers
 from ..connection.steps import Steps

@@ -10,11 +10,13 @@ import operator
 import sys
 import typing
 from collections.abc import Callable
-from types import FunctionType
+from importlib import import_module
+from types import FunctionType, ModuleType
 from typing import Any, Final
 
 import cloudpickle
 
+from ...common.moved import is_in_new_package, stored_name
 from . import definitions
 from .definitions import ALIAS, Unresolved, is_importable
 
@@ -35,7 +37,23 @@ class Reduced:
         return self._reduced
 
 
-class Pickler(cloudpickle.Pickler):  # type: ignore[misc]  # cloudpickle has no types
+class PortablePickler(cloudpickle.Pickler):  # type: ignore[misc]  # cloudpickle has no types
+    """A pickler that names Penstock's own modules so that older pools can import them."""
+
+    def reducer_override(self, obj: Any) -> Any:
+        if type(obj) is ModuleType and (name := stored_name(obj.__name__)) != obj.__name__:
+            return import_module, (name,)
+        return super().reducer_override(obj)
+
+    def _dynamic_function_reduce(self, function: FunctionType) -> Any:
+        # cloudpickle would import `penstock.protocol` for any function that has the words "penstock" and "protocol".
+        reduced = super()._dynamic_function_reduce(function)
+        if guessed := reduced[2][1]["_cloudpickle_submodules"]:
+            guessed[:] = [it for it in guessed if not is_in_new_package(stored_name(getattr(it, "__name__", "")))]
+        return reduced
+
+
+class Pickler(PortablePickler):
     """A pickler that also sends type aliases, `NewType`, type parameters, generic functions and lazy annotations."""
 
     _places: dict[int, tuple[Any, int]] = {}  # noqa: RUF012  # the alias and position of type parameters, by `id`
@@ -56,7 +74,7 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]  # cloudpickle has no 
             return functools.partial(kind, **options), (obj.__forward_arg__,), state
         if (kind is typing.NewType or kind is ALIAS or kind in _PARAMETERS) and not is_importable(obj):
             return self._definition(obj)
-        return NotImplemented
+        return super().reducer_override(obj) if kind is ModuleType else NotImplemented
 
     def _definition(self, obj: Any) -> Any:
         if type(obj) is typing.NewType:

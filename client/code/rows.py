@@ -7,11 +7,11 @@ from contextlib import suppress
 from hashlib import sha256
 from typing import TYPE_CHECKING, Any, Final
 
-from ...peers.bundles import TABLE_OPTIONS, Reference
-from ...peers.errors import AlreadyExists, InvalidArgument, NotFound
-from ...peers.large_values import Buffer
-from ...peers.limits import CHANGES_MAX, DELAY_MAX_MS
-from ...peers.queue_options import TABLE
+from ...common.errors import AlreadyExists, InvalidArgument, NotFound
+from ...protocol.bundles import TABLE_OPTIONS, Reference
+from ...protocol.large_values import Buffer
+from ...protocol.limits import CHANGES_MAX, DELAY_MAX_MS
+from ...protocol.queue_options import TABLE
 from ..connection.steps import Steps
 from ..session.request import Request
 

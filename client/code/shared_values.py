@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
-from ...peers.large_values import INLINE_BYTES, LARGE_BYTES, Buffer
+from ...protocol.large_values import INLINE_BYTES, LARGE_BYTES, Buffer
 from ..connection.connection import Connection
 from ..large.files import STUDY_BYTES, Files, checksum_of, files_of, sample_of
 from .bundle import digest_of

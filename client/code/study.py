@@ -9,8 +9,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from ...peers.errors import AlreadyExists, InvalidArgument, NotFound
-from ...peers.system import system
+from ...common.errors import AlreadyExists, InvalidArgument, NotFound
+from ...common.system import system
 from .cluster import START_ONCE, copies_of_script
 
 OWN: Final = "penstock-study"  # Penstock's subdirectory of a study; the user may keep other files beside it

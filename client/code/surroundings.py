@@ -15,8 +15,8 @@ from functools import cache, lru_cache
 from types import CodeType
 from typing import Final
 
-from ...peers.errors import InvalidArgument, shown
-from ...peers.system import system
+from ...common.errors import InvalidArgument, shown
+from ...common.system import system
 from .modules import Source, attributes_of, codes_in
 from .study import is_of_study
 

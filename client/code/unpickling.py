@@ -22,7 +22,7 @@ from itertools import islice
 from types import CellType, CodeType, FunctionType, ModuleType
 from typing import Any
 
-from ...peers.errors import InvalidArgument
+from ...common.errors import InvalidArgument
 from ..jobs import namesakes
 from .statements import CACHE, Key, has_identity
 

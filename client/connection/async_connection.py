@@ -14,8 +14,8 @@ import weakref
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypeVar
 
-from ...peers.errors import Closed, InvalidArgument, PenstockError
-from ...peers.transport.shared_context import ContextShare
+from ...common.errors import Closed, InvalidArgument, PenstockError
+from ...common.sockets.shared_context import ContextShare
 from ..session.request import OneWayRequest, Request
 from ..session.session import READY
 from .base_connection import BaseConnection

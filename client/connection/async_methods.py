@@ -12,7 +12,7 @@ from functools import wraps
 from types import CoroutineType, TracebackType
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
 
-from ...peers.errors import PenstockError
+from ...common.errors import PenstockError
 from .closing import raise_or_log
 
 if TYPE_CHECKING:

@@ -15,11 +15,11 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Literal, Self
 
-from ...peers.errors import Closed, InvalidArgument, PenstockError
-from ...peers.transport.curve import raw
-from ...peers.transport.machine import network_id
-from ...peers.transport.open_files import check_free_files
-from ...peers.transport.shared_context import forget_context
+from ...common.errors import Closed, InvalidArgument, PenstockError
+from ...common.sockets.curve import raw
+from ...common.sockets.machine import network_id
+from ...common.sockets.open_files import check_free_files
+from ...common.sockets.shared_context import forget_context
 from ..session.request import PatientRequest, Request
 from ..session.session import Session, State
 from ..types.info import Staleness

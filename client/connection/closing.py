@@ -7,7 +7,7 @@ from abc import ABC, abstractmethod
 from types import TracebackType
 from typing import Self
 
-from ...peers.errors import PenstockError
+from ...common.errors import PenstockError
 
 log = logging.getLogger("penstock")
 

@@ -20,7 +20,7 @@ import threading
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypeVar
 
-from ...peers.errors import Closed, PenstockError
+from ...common.errors import Closed, PenstockError
 from ..session.request import OneWayRequest, PatientRequest, Request
 from ..session.session import READY
 from .base_connection import BaseConnection

@@ -9,10 +9,10 @@ from collections import Counter
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 
-from ...peers.errors import Unauthenticated
-from ...peers.texts.ssh_addresses import is_ssh
-from ...peers.transport.curve import KeyPair, pair_of
-from ...peers.users.addresses import Address, Token
+from ...common.errors import Unauthenticated
+from ...common.sockets.curve import KeyPair, pair_of
+from ...common.text.ssh_addresses import is_ssh
+from ...protocol.users.addresses import Address, Token
 from .plain_socket import plain_socket
 from .ssh_link import GREETING_BYTES
 

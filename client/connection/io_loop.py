@@ -12,9 +12,9 @@ from typing import Protocol
 
 import zmq
 
-from ...peers.errors import LimitReached, ProtocolError
-from ...peers.transport.open_files import check_free_files
-from ...peers.transport.shared_context import ContextShare
+from ...common.errors import LimitReached, ProtocolError
+from ...common.sockets.open_files import check_free_files
+from ...common.sockets.shared_context import ContextShare
 from ..session.request import Request
 from ..session.session import READY, Session
 from .credentials import Credentials

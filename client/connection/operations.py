@@ -12,12 +12,12 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import Any
 
-from ...peers import wire
-from ...peers.errors import AlreadyExists, Closed, InvalidArgument, NotFound, PenstockError
-from ...peers.headers import ONLY_TASK
-from ...peers.limits import DEMAND_MAX, ITEMS_MAX, RETRY_MAX, STATUSES_MAX
-from ...peers.operations import NEWEST, OLDEST
-from ...peers.queue_options import OPTIONS, QUEUE, changeable, option_named, option_text
+from ...common.errors import AlreadyExists, Closed, InvalidArgument, NotFound, PenstockError
+from ...protocol import wire
+from ...protocol.headers import ONLY_TASK
+from ...protocol.limits import DEMAND_MAX, ITEMS_MAX, RETRY_MAX, STATUSES_MAX
+from ...protocol.operations import NEWEST, OLDEST
+from ...protocol.queue_options import OPTIONS, QUEUE, changeable, option_named, option_text
 from .. import types
 from ..session.request import Request
 from ..types.checks import how_many

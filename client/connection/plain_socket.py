@@ -5,8 +5,8 @@ from __future__ import annotations
 import select
 import socket
 
-from ...peers.texts.endpoints import parse
-from ...peers.texts.ssh_addresses import is_ssh
+from ...common.text.endpoints import parse
+from ...common.text.ssh_addresses import is_ssh
 from .ssh_link import SshLogins, ask_for
 
 ANSWER_S = 0.5

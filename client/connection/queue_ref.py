@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any, TypeVar
 
-from ...peers.incarnations import INCARNATION, INCARNATIONS
+from ...protocol.incarnations import INCARNATION, INCARNATIONS
 from ..session.request import Request
 from .steps import AllOf, Steps, raise_in
 
@@ -13,7 +13,7 @@ T = TypeVar("T")
 
 
 class QueueRef:
-    """The queue or topic that a handle means. See `peers/incarnations.py`.
+    """The queue or topic that a handle means. See `protocol/incarnations.py`.
 
     `incarnation` is None for a name that a person has typed. It then means the queue that answers the first request.
     """

@@ -13,12 +13,12 @@ from typing import Any
 
 import zmq
 
-from ...peers.errors import LimitReached, Unauthenticated
-from ...peers.texts.endpoints import Endpoint, parse
-from ...peers.texts.ssh_addresses import is_ssh
-from ...peers.transport.curve import NO_ROOM
-from ...peers.transport.host_search import HostSearch
-from ...peers.transport.monitor import socket_event
+from ...common.errors import LimitReached, Unauthenticated
+from ...common.sockets.curve import NO_ROOM
+from ...common.sockets.host_search import HostSearch
+from ...common.sockets.monitor import socket_event
+from ...common.text.endpoints import Endpoint, parse
+from ...common.text.ssh_addresses import is_ssh
 from .credentials import Credentials, mismatch
 from .polling import Poll, watch
 from .ssh_link import SshLink, SshLogins

@@ -12,8 +12,8 @@ import subprocess
 from collections.abc import Mapping
 from typing import Final
 
-from ...peers.errors import InvalidArgument, NotFound, PenstockError, Unauthenticated
-from ...peers.texts.ssh_addresses import SshAddress
+from ...common.errors import InvalidArgument, NotFound, PenstockError, Unauthenticated
+from ...common.text.ssh_addresses import SshAddress
 
 # the remote relay prints this first; any earlier output comes from the login shell
 RELAY_MARK: Final = b"\npenstock relay 1\n"

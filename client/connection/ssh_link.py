@@ -29,9 +29,9 @@ from contextlib import ExitStack, suppress
 from tempfile import TemporaryFile
 from typing import IO
 
-from ...peers.errors import NotFound, PenstockError, Timeout, Unauthenticated
-from ...peers.texts.endpoints import Endpoint
-from ...peers.texts.ssh_addresses import is_ssh, read_ssh
+from ...common.errors import NotFound, PenstockError, Timeout, Unauthenticated
+from ...common.text.endpoints import Endpoint
+from ...common.text.ssh_addresses import is_ssh, read_ssh
 from .forks import after_fork_in_child
 from .ssh_command import (
     FAREWELL,

@@ -15,10 +15,10 @@ import math
 from collections.abc import Callable, Generator, Sequence
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
-from ...peers.errors import InvalidArgument, PenstockError
-from ...peers.kinds import Text
-from ...peers.limits import ONCE_MAX
-from ...peers.units import Duration, duration_ms
+from ...common.errors import InvalidArgument, PenstockError
+from ...common.units import Duration, duration_ms
+from ...protocol.kinds import Text
+from ...protocol.limits import ONCE_MAX
 from ..session.request import OneWayRequest, Request
 from .clock import monotonic
 

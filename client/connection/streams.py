@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from types import TracebackType
 from typing import Any, Generic, Self, TypeVar
 
-from ...peers.units import Duration
+from ...common.units import Duration
 from ..session.request import Request
 from .async_methods import AsyncMethods, awaited
 from .base_connection import BaseConnection

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import TypeAlias, TypeVar
 
-from ...peers import wire
+from ...protocol import wire
 from ..types.headers import Headers
 from .base_connection import BaseConnection
 from .steps import Steps

@@ -8,7 +8,7 @@ import select
 import sys
 import weakref
 
-from ...peers.system import system
+from ...common.system import system
 
 ONE = (1).to_bytes(8, sys.byteorder)  # the value that `set` writes, in the 8-byte counter format of `eventfd`
 

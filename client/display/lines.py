@@ -13,7 +13,7 @@ from typing import Any, Final, Generic, TypeVar
 from rich.cells import cell_len, set_cell_size
 from rich.text import Text
 
-from ...peers.errors import visible
+from ...common.errors import visible
 
 R = TypeVar("R")
 Part = str | tuple[str, str]  # A string, or a string and its style.

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from rich.text import Text
 
-from ...peers.units import age_text, count_text
+from ...common.units import age_text, count_text
 from .lines import DIM, PROGRESS, Column, progress, table, words
 
 if TYPE_CHECKING:

@@ -10,9 +10,9 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Final
 
-from ...peers.errors import PenstockError
-from ...peers.job_status import JobStatus
-from ...peers.units import age_text, count_text
+from ...common.errors import PenstockError
+from ...common.units import age_text, count_text
+from ...protocol.job_status import JobStatus
 
 if TYPE_CHECKING:
     from rich.text import Text

@@ -16,9 +16,9 @@ from itertools import islice
 from tempfile import TemporaryFile
 from typing import IO, Any, Final, NamedTuple
 
-from ...peers.errors import InvalidArgument, NotFound, ProtocolError
-from ...peers.job_status import UNFINISHED, JobStatus
-from ...peers.limits import ANSWER_BYTES, RANGES_MAX, STATUSES_MAX
+from ...common.errors import InvalidArgument, NotFound, ProtocolError
+from ...protocol.job_status import UNFINISHED, JobStatus
+from ...protocol.limits import ANSWER_BYTES, RANGES_MAX, STATUSES_MAX
 from ..connection.steps import AllOf, Deadline, Steps, within
 from ..session.request import Request
 from ..types.info import ACKED

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Iterable
 from typing import Any, Generic, Self
 
-from ...peers.units import Duration
+from ...common.units import Duration
 from ..connection.async_methods import AsyncMethods, AsyncTiedMethods, awaited, like
 from .completed import BaseCompleted, Completed
 from .job import BaseJob, Job, T

@@ -11,10 +11,10 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Any
 
-from ...peers.errors import InvalidArgument, PenstockError, Timeout
-from ...peers.job_status import UNFINISHED
-from ...peers.limits import DELAY_MAX_MS
-from ...peers.units import Duration
+from ...common.errors import InvalidArgument, PenstockError, Timeout
+from ...common.units import Duration
+from ...protocol.job_status import UNFINISHED
+from ...protocol.limits import DELAY_MAX_MS
 from ..connection.background import Background
 from ..connection.base_connection import BaseConnection
 from ..connection.queue_ref import QueueRef

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping
 from pathlib import PureWindowsPath
 from typing import Any, TypedDict
 
-from ...peers.errors import InvalidArgument, shown
+from ...common.errors import InvalidArgument, shown
 from ..types.checks import several
 
 COMMANDS_QUEUE = "commands"  # the default queue for command jobs and for pools that run them

@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 from typing import Any, Generic
 
-from ...peers.units import Duration
+from ...common.units import Duration
 from ..connection.base_connection import BaseConnection
 from ..connection.steps import Deadline, Steps
 from ..connection.sync_methods import SyncMethods

@@ -11,11 +11,11 @@ from collections import deque
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from typing import Any, Generic, TypeVar
 
-from ...peers import wire
-from ...peers.errors import NotFound, PermissionDenied, Timeout
-from ...peers.job_status import UNFINISHED, JobStatus
-from ...peers.limits import RANGES_MAX, STATUSES_MAX
-from ...peers.units import Duration
+from ...common.errors import NotFound, PermissionDenied, Timeout
+from ...common.units import Duration
+from ...protocol import wire
+from ...protocol.job_status import UNFINISHED, JobStatus
+from ...protocol.limits import RANGES_MAX, STATUSES_MAX
 from ..connection.queue_ref import QueueRef
 from ..connection.steps import Deadline, Steps, within
 from ..session.request import Request

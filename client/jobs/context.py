@@ -9,11 +9,11 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from ...peers.errors import InvalidArgument, shown
-from ...peers.headers import OWN_TENANT
-from ...peers.message_options import PROPERTIES
+from ...common.errors import InvalidArgument, shown
+from ...common.warnings import warn_once
+from ...protocol.headers import OWN_TENANT
+from ...protocol.message_options import PROPERTIES
 from ..types.headers import one_header
-from .support import warn_once
 
 if TYPE_CHECKING:
     from uuid import UUID

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from concurrent.futures.process import BrokenProcessPool
 
-from ...peers.errors import JobFailed
+from ...common.errors import JobFailed
 
 
 class ProcessLost(JobFailed, BrokenProcessPool):

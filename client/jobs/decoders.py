@@ -8,10 +8,10 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
-from ...peers.errors import InvalidArgument, PermissionDenied
-from ...peers.headers import BUNDLED, CALL, PICKLED, TARGET, TYPED, pool_option, without_suffix
-from ...peers.limits import ITEMS_MAX
-from ...peers.values import is_marked, unpack
+from ...common.errors import InvalidArgument, PermissionDenied
+from ...protocol.headers import BUNDLED, CALL, PICKLED, TARGET, TYPED, pool_option, without_suffix
+from ...protocol.limits import ITEMS_MAX
+from ...protocol.values import is_marked, unpack
 from ..connection.operations import search_jobs
 from ..connection.steps import Steps
 from ..session.request import Request

@@ -6,10 +6,10 @@ import re
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
-from ...peers.errors import InvalidArgument, NotFound, PermissionDenied
-from ...peers.headers import BUNDLED, TARGET, pool_option, without_suffix
-from ...peers.incarnations import INCARNATIONS
-from ...peers.job_status import PARENT_FAILED, JobStatus
+from ...common.errors import InvalidArgument, NotFound, PermissionDenied
+from ...protocol.headers import BUNDLED, TARGET, pool_option, without_suffix
+from ...protocol.incarnations import INCARNATIONS
+from ...protocol.job_status import PARENT_FAILED, JobStatus
 from ..connection.queue_ref import QueueRef
 from ..connection.steps import Steps
 from ..session.request import Request

@@ -9,9 +9,9 @@ from enum import Enum
 from importlib import import_module
 from typing import Any, Final
 
-from ...peers.errors import InvalidArgument
-from ...peers.installation import install_hint
-from ...peers.texts.plain_values import jsonable
+from ...common.errors import InvalidArgument
+from ...common.installation import install_hint
+from ...common.text.json_values import jsonable
 
 MOMENTS: Final = ("job.started", "job.ended")
 EXACT_FLOATS: Final = 2**53  # A float holds every integer up to this size.

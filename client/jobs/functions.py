@@ -19,8 +19,8 @@ from typing import Any
 
 import msgpack
 
-from ...peers.errors import InvalidArgument
-from ...peers.headers import CALL, FUNCTION, PICKLED
+from ...common.errors import InvalidArgument
+from ...protocol.headers import CALL, FUNCTION, PICKLED
 
 FUNCTIONS_QUEUE = "functions"  # the default queue for function calls and for pools that run them
 EVERYTHING = "*"  # the value of `--allow` that allows all modules and pickled functions

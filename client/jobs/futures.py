@@ -18,12 +18,13 @@ from contextlib import suppress
 from functools import cache
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
-from ...peers.errors import NoQuorum, NotFound, PenstockError, SessionExpired, Timeout
-from ...peers.headers import CALL, FROM_PARENTS, TASK
-from ...peers.incarnations import INCARNATION
-from ...peers.job_status import IN_HAND, UNFINISHED, JobStatus
-from ...peers.large_values import is_stub
-from ...peers.version import PROTOCOLS, TASKS_PROTOCOL
+from ...common.errors import NoQuorum, NotFound, PenstockError, SessionExpired, Timeout
+from ...common.warnings import warn_once
+from ...protocol.headers import CALL, FROM_PARENTS, TASK
+from ...protocol.incarnations import INCARNATION
+from ...protocol.job_status import IN_HAND, UNFINISHED, JobStatus
+from ...protocol.large_values import is_stub
+from ...protocol.version import PROTOCOLS, TASKS_PROTOCOL
 from ..connection.operations import cancel_jobs
 from ..connection.queue_ref import QueueRef
 from ..connection.steps import Steps
@@ -44,7 +45,6 @@ from .outcomes import REASON_OF_CANCEL, JobOutcome, Unpacker, explain_cancelled
 from .printed import LogPrinter
 from .spec import PackedJob
 from .spent import SpentResults
-from .support import warn_once
 
 log = logging.getLogger("penstock")
 

@@ -7,10 +7,10 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, TypeVar
 
-from ...peers.errors import InvalidArgument, PenstockError, Timeout
-from ...peers.headers import COMMAND, pool_option
-from ...peers.job_status import JobStatus
-from ...peers.limits import RANGES_MAX
+from ...common.errors import InvalidArgument, PenstockError, Timeout
+from ...protocol.headers import COMMAND, pool_option
+from ...protocol.job_status import JobStatus
+from ...protocol.limits import RANGES_MAX
 from ..connection.operations import describe_job, explain, search_jobs
 from ..connection.steps import Deadline, Steps, Wait, within
 from ..session.request import Request

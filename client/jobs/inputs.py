@@ -13,10 +13,11 @@ from copy import copy
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from ...peers.errors import InvalidArgument
-from ...peers.incarnations import deleted
-from ...peers.limits import PARENTS_MAX
-from ...peers.values import ParentValue
+from ...common.errors import InvalidArgument
+from ...protocol.incarnations import deleted
+from ...protocol.limits import PARENTS_MAX
+from ...protocol.markers import BaseHandle
+from ...protocol.values import ParentValue
 from ..connection.queue_ref import QueueRef
 from ..connection.steps import Steps
 from ..session.request import Request
@@ -27,7 +28,6 @@ if TYPE_CHECKING:  # Worker processes must not import ZeroMQ before they need it
 
 # The keyword argument of a pickled call that brings along the classes in its parents' results. The worker removes it.
 CLASSES: Final = "penstock.classes"
-MISPLACED: Final = "a future or job must be an argument, or be inside its lists, tuples and dictionaries"
 _CONTAINERS: Final = (list, tuple, dict)
 _LEAVES: Final = frozenset({type(None), bool, int, float, str, bytes})
 _PLAIN: Final = _LEAVES | {*_CONTAINERS}
@@ -55,7 +55,7 @@ class Source(NamedTuple):
         return self.connection is not None and self.connection.session.files is None
 
 
-class Handle:
+class Handle(BaseHandle):
     """The base class of futures, jobs and job arrays, which stand for their results in the arguments of a call."""
 
     __slots__ = ()

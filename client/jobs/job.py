@@ -17,10 +17,10 @@ from copy import copy
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Generic, Self
 
-from ...peers.errors import Closed, InvalidArgument, NoQuorum, NotFound, Timeout
-from ...peers.job_status import UNFINISHED, JobStatus
-from ...peers.reuse import SAVED_TYPES
-from ...peers.units import Duration
+from ...common.errors import Closed, InvalidArgument, NoQuorum, NotFound, Timeout
+from ...common.units import Duration
+from ...protocol.job_status import UNFINISHED, JobStatus
+from ...protocol.reuse import SAVED_TYPES
 from ..connection import operations
 from ..connection.base_connection import BaseConnection, Consistency
 from ..connection.clock import monotonic

@@ -16,11 +16,11 @@ from itertools import accumulate, islice
 from typing import TYPE_CHECKING, Any, Self, TypeVar, overload
 from weakref import WeakValueDictionary
 
-from ...peers.errors import InvalidArgument, PenstockError, PermissionDenied
-from ...peers.job_status import JobStatus
-from ...peers.limits import RETRY_MAX
-from ...peers.units import Duration
-from ...peers.values import is_marked
+from ...common.errors import InvalidArgument, PenstockError, PermissionDenied
+from ...common.units import Duration
+from ...protocol.job_status import JobStatus
+from ...protocol.limits import RETRY_MAX
+from ...protocol.values import is_marked
 from ..connection import operations
 from ..connection.base_connection import BaseConnection
 from ..connection.queue_ref import QueueRef

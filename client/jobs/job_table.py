@@ -8,9 +8,9 @@ from enum import Enum
 from functools import partial
 from typing import Any, Final
 
-from ...peers.job_status import JobStatus
-from ...peers.limits import ITEMS_MAX
-from ...peers.units import datetime_of
+from ...common.units import datetime_of
+from ...protocol.job_status import JobStatus
+from ...protocol.limits import ITEMS_MAX
 from ..connection.steps import Deadline, Steps
 from ..types.job_details import JobRun, host_of
 from ..types.job_ids import Span

@@ -5,10 +5,10 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterable, Mapping
 
-from ...peers.errors import PenstockError
-from ...peers.job_status import JobStatus
-from ...peers.limits import ARRAY_RANGES_MAX
-from ...peers.version import PROTOCOLS, RESULTS_PROTOCOL
+from ...common.errors import PenstockError
+from ...protocol.job_status import JobStatus
+from ...protocol.limits import ARRAY_RANGES_MAX
+from ...protocol.version import PROTOCOLS, RESULTS_PROTOCOL
 from ..connection.base_connection import BaseConnection
 from ..connection.steps import Steps
 from ..session.request import Request

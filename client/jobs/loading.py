@@ -12,9 +12,9 @@ from copy import copy
 from functools import partial
 from typing import Any, BinaryIO, TypeVar
 
-from ...peers import values
-from ...peers.errors import JobFailed, NoQuorum, PenstockError, SessionExpired, Timeout
-from ...peers.large_values import MARK, MARK_AT, is_stub
+from ...common.errors import JobFailed, NoQuorum, PenstockError, SessionExpired, Timeout
+from ...protocol import values
+from ...protocol.large_values import MARK, MARK_AT, is_stub
 from ..connection.connection import Connection
 from ..connection.steps import Steps
 from ..large.files import files_of

@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any, TypeAlias
 
-from ...peers.errors import NotFound
+from ...common.errors import NotFound
 
 Reached: TypeAlias = dict[str, dict[int, tuple[Any, str]]]  # classes and their digests, by name and then by `id`
 

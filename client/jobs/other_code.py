@@ -10,7 +10,7 @@ import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from ...peers.errors import PenstockError
+from ...common.errors import PenstockError
 
 if TYPE_CHECKING:
     from ..connection.steps import Steps

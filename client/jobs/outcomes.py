@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable
 from typing import Any, TypeAlias
 
-from ...peers import values, wire
-from ...peers.errors import JobCancelled, JobFailed, NotFound, PenstockError
-from ...peers.headers import FROM_PARENTS
-from ...peers.job_status import PARENT_FAILED, JobStatus, status_in
-from ...peers.large_values import MARK, MARK_AT
+from ...common.errors import JobCancelled, JobFailed, NotFound, PenstockError
+from ...protocol import values, wire
+from ...protocol.headers import FROM_PARENTS
+from ...protocol.job_status import PARENT_FAILED, JobStatus, status_in
+from ...protocol.large_values import MARK, MARK_AT
 from ..connection.steps import Steps
 from ..large.stubs import whole
 from ..session.request import Request

@@ -7,13 +7,13 @@ from collections.abc import Collection, Sequence
 from contextlib import suppress
 from typing import Final
 
-from ...peers.job_status import JobStatus
-from ...peers.log_lines import NOTE, STDERR
+from ...common.warnings import warn
+from ...protocol.job_status import JobStatus
+from ...protocol.log_lines import NOTE, STDERR
 from ..connection.operations import search_jobs
 from ..connection.steps import AllOf, Steps
 from ..session.request import Request
 from ..types.job_ids import parse_id
-from .support import warn
 
 AT_ONCE: Final = 100  # the number of job logs that are requested concurrently
 

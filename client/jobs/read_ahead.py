@@ -10,10 +10,10 @@ from contextlib import suppress
 from typing import Final
 from weakref import WeakKeyDictionary
 
-from ...peers import wire
-from ...peers.errors import InvalidArgument, NotFound, PermissionDenied, ProtocolError
-from ...peers.job_status import JobStatus
-from ...peers.large_values import is_stub
+from ...common.errors import InvalidArgument, NotFound, PermissionDenied, ProtocolError
+from ...protocol import wire
+from ...protocol.job_status import JobStatus
+from ...protocol.large_values import is_stub
 from ..connection.base_connection import BaseConnection
 from ..connection.clock import monotonic
 from ..connection.queue_ref import QueueRef

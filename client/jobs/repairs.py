@@ -12,11 +12,11 @@ from graphlib import TopologicalSorter
 from itertools import islice
 from typing import Any, Final
 
-from ...peers.access import MANAGE, PUSH, Grant, rights_on
-from ...peers.errors import InvalidArgument, PermissionDenied
-from ...peers.headers import FROM_PARENTS
-from ...peers.incarnations import INCARNATIONS
-from ...peers.job_status import PARENT_FAILED, UNFINISHED, JobStatus
+from ...common.errors import InvalidArgument, PermissionDenied
+from ...protocol.access import MANAGE, PUSH, Grant, rights_on
+from ...protocol.headers import FROM_PARENTS
+from ...protocol.incarnations import INCARNATIONS
+from ...protocol.job_status import PARENT_FAILED, UNFINISHED, JobStatus
 from ..connection.operations import retry_jobs
 from ..connection.queue_ref import QueueRef
 from ..connection.steps import AllOf, Steps

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
-from ...peers.errors import InvalidArgument, NotFound, PenstockError, shown
-from ...peers.headers import SET_BY_CLIENTS, TIME_LIMIT
-from ...peers.job_needs import NEED_OPTIONS
-from ...peers.job_status import JobStatus
-from ...peers.limits import RETRY_MAX
+from ...common.errors import InvalidArgument, NotFound, PenstockError, shown
+from ...protocol.headers import SET_BY_CLIENTS, TIME_LIMIT
+from ...protocol.job_needs import NEED_OPTIONS
+from ...protocol.job_status import JobStatus
+from ...protocol.limits import RETRY_MAX
 from ..connection.steps import Steps
 from ..session.request import Request
 from ..types.job_ids import Span, array_id, spans_of

@@ -8,10 +8,11 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Generic, Literal, TypeVar, Unpack
 
-from ...peers import wire
-from ...peers.errors import InvalidArgument, NotFound, PermissionDenied, ProtocolError, shown
-from ...peers.headers import CHECKED, INFERRED, ONLY_TASK, TASK, pool_option
-from ...peers.units import Duration, duration_ms
+from ...common.errors import InvalidArgument, NotFound, PermissionDenied, ProtocolError, shown
+from ...common.units import Duration, duration_ms
+from ...protocol import wire
+from ...protocol.headers import CHECKED, INFERRED, ONLY_TASK, TASK, pool_option
+from ...protocol.markers import is_task
 from ..connection import operations
 from ..connection.base_connection import BaseConnection
 from ..connection.queue_ref import QueueRef
@@ -22,7 +23,7 @@ from ..types.headers import Header
 from ..types.info import ScheduleInfo
 from ..types.message_options import PoolOptions, RepeatableOptions
 from .job import BaseJob, Job
-from .spec import TaskLike, is_task, job_for, with_context
+from .spec import TaskLike, job_for, with_context
 from .submit import with_queue
 from .support import SCHEDULE
 

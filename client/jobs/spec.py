@@ -6,11 +6,12 @@ from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache, partial
-from typing import Any, Final, NamedTuple, Protocol, TypeGuard, TypeVar, cast
+from typing import Any, Final, NamedTuple, Protocol, TypeVar, cast
 
-from ...peers import values
-from ...peers.errors import InvalidArgument, shown
-from ...peers.headers import (
+from ...common.errors import InvalidArgument, shown
+from ...common.warnings import warn_once
+from ...protocol import values
+from ...protocol.headers import (
     COMMAND,
     FROM_PARENTS,
     IN_BATCHES,
@@ -21,15 +22,16 @@ from ...peers.headers import (
     TIME_LIMIT,
     pool_option,
 )
-from ...peers.job_needs import NEED_OPTIONS, pack_needs
-from ...peers.message_options import PROPERTIES
-from ...peers.option_hints import use_instead
+from ...protocol.job_needs import NEED_OPTIONS, pack_needs
+from ...protocol.markers import is_task
+from ...protocol.message_options import PROPERTIES
+from ...protocol.option_hints import use_instead
 from ..types.checks import is_frame, several
 from ..types.headers import Header, one_header, with_own
 from ..types.message_options import EACH, pack_batch, parents_of
 from .context import hooks, run_hooks
 from .inputs import Handle, Inputs, Source, contains, with_references
-from .support import ARRAY, CALL, JOB, OUTBOX, SCHEDULE, check_support, warn_once
+from .support import ARRAY, CALL, JOB, OUTBOX, SCHEDULE, check_support
 
 OF_POOL: Final = ("time_limit", *NEED_OPTIONS)  # the options that say what a job needs from its pool
 OF_ARRAYS: Final = ("afters", "needs", "labels")  # options with a value for each job, which the client distributes
@@ -186,10 +188,6 @@ class JobSpec(NamedTuple):
         """Validate the options, and return a single job. With `is_checked`, a topic will refuse the job."""
         args = properties_of(self.options, 1)
         return PackedJob(body, with_own(self.header(), args), {**args, "jobs": True} if is_checked else args)
-
-
-def is_task(target: object) -> TypeGuard[TaskLike]:
-    return hasattr(target.__class__, "_job_spec")
 
 
 def warn_of_partial(function: Any) -> None:

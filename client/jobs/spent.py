@@ -5,9 +5,9 @@ from __future__ import annotations
 import weakref
 from typing import Final
 
-from ...peers.job_status import JobStatus
-from ...peers.large_values import inline_size
-from ...peers.limits import CANCEL_MAX
+from ...protocol.job_status import JobStatus
+from ...protocol.large_values import inline_size
+from ...protocol.limits import CANCEL_MAX
 from ..connection.base_connection import BaseConnection
 from ..connection.queue_ref import QueueRef
 from ..large.files import files_of

@@ -15,15 +15,15 @@ from contextlib import suppress
 from itertools import chain, groupby, islice, repeat
 from typing import Any, NamedTuple, Protocol, TypeAlias, TypeVar
 
-from ...peers import values, wire
-from ...peers.errors import AlreadyExists, InvalidArgument, NotFound, PenstockError, PermissionDenied, shown
-from ...peers.headers import LABELS, pool_option
-from ...peers.incarnations import INCARNATIONS
-from ...peers.job_status import UNFINISHED
-from ...peers.operations import ONCE
-from ...peers.queue_options import pack_options
-from ...peers.units import Duration
-from ...peers.version import PROTOCOLS, TASKS_PROTOCOL
+from ...common.errors import AlreadyExists, InvalidArgument, NotFound, PenstockError, PermissionDenied, shown
+from ...common.units import Duration
+from ...protocol import values, wire
+from ...protocol.headers import LABELS, pool_option
+from ...protocol.incarnations import INCARNATIONS
+from ...protocol.job_status import UNFINISHED
+from ...protocol.operations import ONCE
+from ...protocol.queue_options import pack_options
+from ...protocol.version import PROTOCOLS, TASKS_PROTOCOL
 from ..connection.base_connection import BaseConnection
 from ..connection.operations import create_queue, describe, find_jobs, warn_of_other_options
 from ..connection.queue_ref import QueueRef

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from ...peers.errors import ProtocolError
+from ...common.errors import ProtocolError
 from ..connection.steps import Steps
 from ..session.request import Request
 from ..types.job_ids import Span, array_id

@@ -2,15 +2,11 @@
 
 from __future__ import annotations
 
-import logging
-import sys
 from collections.abc import Iterable
-from functools import lru_cache
 from typing import Final
 
-from ...peers.errors import InvalidArgument
-
-log = logging.getLogger("penstock")
+from ...common.errors import InvalidArgument
+from ...common.warnings import warn_once
 
 JOB, ARRAY, CALL, EXECUTOR, LOCAL = "submit", "submit_many", "call", "a Penstock executor", "Executor.local"
 TRANSACTION, SCHEDULE, OUTBOX = "a transaction", "a schedule", "the outbox of a Django transaction"
@@ -56,24 +52,3 @@ def check_support(destination: str, options: Iterable[str], subject: str) -> Non
             if gap[0]:
                 raise InvalidArgument(f"{destination} has no {name}, which is set for {subject}", gap[1])
             warn_once(f"{destination} ignores the {name} of {subject}: {gap[1]}")
-
-
-@lru_cache(maxsize=1_000)
-def warn_once(message: str) -> None:
-    warn(message)
-
-
-def warn(message: str) -> None:
-    """Log a warning that the user must see."""
-    log.warning("%s", message)
-    print_if_hidden(log, logging.WARNING, message)
-
-
-def print_if_hidden(logger: logging.Logger, level: int, message: str) -> None:
-    """Print a logged message if it has gone only to a file or nowhere, unless the program has configured our logger."""
-    if log.level or log.handlers or log.filters or not log.propagate or logging.root.manager.disable >= level:
-        return
-    handlers = [*logger.handlers, *logging.root.handlers] or [logging.lastResort or logging.NullHandler()]
-    shown = (it for it in handlers if not isinstance(it, logging.FileHandler | logging.NullHandler))
-    if not (logger.isEnabledFor(level) and any(it.level <= level for it in shown)) and sys.stderr is not None:
-        sys.stderr.write(f"penstock: {message}\n")

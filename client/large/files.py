@@ -16,11 +16,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from ...peers.durable_file import sync_folder
-from ...peers.errors import NotFound, StorageFull
-from ...peers.large_values import DRAFT, Buffer, name_of
-from ...peers.system import system
-from ...peers.units import size_text
+from ...common.durable_file import sync_folder
+from ...common.errors import NotFound, StorageFull
+from ...common.system import system
+from ...common.units import size_text
+from ...protocol.large_values import DRAFT, Buffer, name_of
 from ..connection.steps import Steps, Wait
 from ..session.request import Request
 

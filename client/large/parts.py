@@ -6,10 +6,10 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
-from ...peers import wire
-from ...peers.bundles import NO_USER
-from ...peers.large_values import FILES, PART_BYTES, VALUES_REVISION, Buffer
-from ...peers.limits import ITEMS_MAX
+from ...protocol import wire
+from ...protocol.bundles import NO_USER
+from ...protocol.large_values import FILES, PART_BYTES, VALUES_REVISION, Buffer
+from ...protocol.limits import ITEMS_MAX
 from ..connection.steps import AllOf, Steps
 from ..session.request import Request
 

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any, BinaryIO, Final, TypeVar
 
 import msgpack
 
-from ...peers.errors import NotFound
-from ...peers.large_values import FILES, Piece, Ref, is_stub, name_of, pack_stub, pieces_of, refs_in, too_large
+from ...common.errors import NotFound
+from ...protocol.large_values import FILES, Piece, Ref, is_stub, name_of, pack_stub, pieces_of, refs_in, too_large
 from ..connection.operations import saved_value
 from ..connection.steps import Steps
 from . import parts

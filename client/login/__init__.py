@@ -9,5 +9,5 @@
 | `starting_pools` | tells clients that a pool on this machine is about to create its queues |
 | `coming_daemon` | refuses to connect to a broker that this process has not started yet |
 
-This package may import the sibling packages `connection` and `session`, and `penstock.peers`.
+This package may import the sibling packages `connection` and `session`.
 """

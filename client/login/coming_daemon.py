@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
-from ...peers.errors import Timeout
+from ...common.errors import Timeout
 
 _coming: set[str] = set()
 _HERE = "127.0.0.1"

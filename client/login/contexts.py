@@ -13,12 +13,12 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from ...peers.durable_file import alone_in, make_folder, write_durably
-from ...peers.errors import InvalidArgument, NotFound
-from ...peers.texts.decoding import text_of
-from ...peers.texts.secret_files import mode_if_open
-from ...peers.texts.settings_files import parse_toml
-from ...peers.users.addresses import Token
+from ...common.durable_file import alone_in, make_folder, write_durably
+from ...common.errors import InvalidArgument, NotFound
+from ...common.text.decoding import text_of
+from ...common.text.secret_files import mode_if_open
+from ...common.text.settings_files import parse_toml
+from ...protocol.users.addresses import Token
 
 NAME = re.compile(r"[\w.-]{1,100}")
 

@@ -11,11 +11,11 @@ from typing import Final
 
 import zmq
 
-from ...peers.errors import InvalidArgument, NotFound
-from ...peers.texts.endpoints import parse
-from ...peers.texts.ssh_addresses import is_ssh
-from ...peers.transport.monitor import socket_event
-from ...peers.users.addresses import ADDRESS_PREFIX, Address
+from ...common.errors import InvalidArgument, NotFound
+from ...common.sockets.monitor import socket_event
+from ...common.text.endpoints import parse
+from ...common.text.ssh_addresses import is_ssh
+from ...protocol.users.addresses import ADDRESS_PREFIX, Address
 from ..connection.credentials import Credentials, mechanism_of
 
 # the URL schemes for a published address; with http://, an attacker could redirect clients

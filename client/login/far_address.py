@@ -8,9 +8,9 @@ from __future__ import annotations
 import subprocess
 from tempfile import TemporaryFile
 
-from ...peers.errors import InvalidArgument, NotFound
-from ...peers.texts.ssh_addresses import is_ssh, read_ssh, to_reach
-from ...peers.users.addresses import ADDRESS_PREFIX, Address
+from ...common.errors import InvalidArgument, NotFound
+from ...common.text.ssh_addresses import is_ssh, read_ssh, to_reach
+from ...protocol.users.addresses import ADDRESS_PREFIX, Address
 from ..connection.ssh_command import command, failure
 from .discovery import address_in
 

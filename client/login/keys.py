@@ -16,15 +16,15 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Any
 
-from ...peers import wire
-from ...peers.access import LOGIN, PASSWORD
-from ...peers.errors import Closed, InvalidArgument, Unauthenticated
-from ...peers.texts.decoding import read_text
-from ...peers.texts.endpoints import EXAMPLE, read_all
-from ...peers.texts.ssh_addresses import is_ssh, to_reach
-from ...peers.transport.curve import new_keys, raw
-from ...peers.users.addresses import Address, Token
-from ...peers.users.passwords import check_password, password_keys
+from ...common.errors import Closed, InvalidArgument, Unauthenticated
+from ...common.sockets.curve import new_keys, raw
+from ...common.text.decoding import read_text
+from ...common.text.endpoints import EXAMPLE, read_all
+from ...common.text.ssh_addresses import is_ssh, to_reach
+from ...protocol import wire
+from ...protocol.access import LOGIN, PASSWORD
+from ...protocol.users.addresses import Address, Token
+from ...protocol.users.passwords import check_password, password_keys
 from ..connection.base_connection import BaseConnection
 from ..connection.connection import Connection
 from ..connection.credentials import Credentials, mechanism_of, mismatch

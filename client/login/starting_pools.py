@@ -12,7 +12,7 @@ from contextlib import ExitStack, contextmanager
 from hashlib import sha256
 from typing import Final
 
-from ...peers.system import system
+from ...common.system import system
 
 SLOTS: Final = 8  # The number of processes that can announce a pool for one endpoint at the same time.
 _own: list[object] = []  # One item for each announcement of this process.

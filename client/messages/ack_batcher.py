@@ -11,10 +11,10 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from ...peers.errors import PenstockError
-from ...peers.large_values import inline_size
-from ...peers.limits import RANGES_MAX
-from ...peers.runs import RunFields, within
+from ...common.errors import PenstockError
+from ...protocol.large_values import inline_size
+from ...protocol.limits import RANGES_MAX
+from ...protocol.runs import RunFields, within
 
 if TYPE_CHECKING:
     from ..tracing import SettleSpans

@@ -17,9 +17,9 @@ import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from ...peers import wire
-from ...peers.errors import InvalidArgument, LeaseLost, PenstockError, SessionExpired, shown
-from ...peers.units import Duration, duration_ms
+from ...common.errors import InvalidArgument, LeaseLost, PenstockError, SessionExpired, shown
+from ...common.units import Duration, duration_ms
+from ...protocol import wire
 from ..connection.base_connection import BaseConnection
 from ..session.request import Request
 from ..types.checks import as_bytes, several

@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine, Generator
 from typing import Any, Concatenate, ParamSpec
 
-from ...peers.units import Duration
+from ...common.units import Duration
 from ..connection.async_methods import AsyncClosing, AsyncMethods, awaited, like, own
 from ..connection.streams import AsyncReader
 from .base_consumer import BaseConsumer

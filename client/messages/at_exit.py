@@ -12,7 +12,7 @@ import sys
 import time
 from typing import Any, Protocol
 
-from ...peers.errors import PenstockError
+from ...common.errors import PenstockError
 from ..connection.base_connection import BaseConnection
 from ..connection.connection import Connection
 from ..connection.forks import after_fork_in_child, notice_fork

@@ -13,9 +13,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Generic, TypeAlias, TypeVar
 
-from ...peers.errors import Closed, InvalidArgument, shown
-from ...peers.job_needs import ROOM, Room
-from ...peers.units import Duration, duration_ms
+from ...common.errors import Closed, InvalidArgument, shown
+from ...common.units import Duration, duration_ms
+from ...protocol.job_needs import ROOM, Room
 from ..connection import operations
 from ..connection.base_connection import BaseConnection
 from ..connection.steps import Deadline, Steps, Wait

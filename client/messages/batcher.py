@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
-from ...peers.errors import InvalidArgument, PenstockError
+from ...common.errors import InvalidArgument, PenstockError
 from ..types.headers import Header
 from ..types.message_options import Shape
 

@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
-from ...peers import values
-from ...peers.errors import InvalidArgument, TooLarge, shown
-from ...peers.units import Duration, duration_ms
+from ...common.errors import InvalidArgument, TooLarge, shown
+from ...common.units import Duration, duration_ms
+from ...protocol import values
 from ..connection.closing import Closing
 from ..connection.sync_methods import SyncMethods
 from ..types.checks import several

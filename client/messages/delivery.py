@@ -12,11 +12,11 @@ from collections.abc import Sequence
 from itertools import count, repeat
 from typing import Any, Protocol, TypeAlias
 
-from ...peers import wire
-from ...peers.errors import LeaseLost
-from ...peers.headers import FROM_PARENTS
-from ...peers.large_values import MARK
-from ...peers.runs import RunFields
+from ...common.errors import LeaseLost
+from ...protocol import wire
+from ...protocol.headers import FROM_PARENTS
+from ...protocol.large_values import MARK
+from ...protocol.runs import RunFields
 from .ack_batcher import Settlement
 
 SETTLED = b"\x01"

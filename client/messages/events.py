@@ -12,8 +12,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from ...peers.errors import InvalidArgument
-from ...peers.limits import ITEMS_MAX
+from ...common.errors import InvalidArgument
+from ...protocol.limits import ITEMS_MAX
 from ..connection.base_connection import BaseConnection
 from ..connection.steps import Steps
 from ..connection.streams import BaseReader, Reader, Stream

@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple, Protocol
 
-from ...peers.errors import InvalidArgument, PenstockError, QueueFull, TooLarge
-from ...peers.incarnations import INCARNATION
-from ...peers.units import Duration
+from ...common.errors import InvalidArgument, PenstockError, QueueFull, TooLarge
+from ...common.units import Duration
+from ...protocol.incarnations import INCARNATION
 from ..connection.queue_ref import QueueRef
 from ..connection.steps import PARTS_ONCE, Steps
 from ..types.headers import Headers

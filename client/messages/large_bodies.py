@@ -6,9 +6,9 @@ import logging
 from collections.abc import Sequence
 from typing import TypeVar
 
-from ...peers.errors import InvalidArgument, NotFound, PermissionDenied
-from ...peers.headers import FROM_PARENTS
-from ...peers.large_values import inline_size
+from ...common.errors import InvalidArgument, NotFound, PermissionDenied
+from ...protocol.headers import FROM_PARENTS
+from ...protocol.large_values import inline_size
 from ..connection.steps import Steps
 from ..large.stubs import whole
 from .message import BaseMessage

@@ -6,9 +6,9 @@ from collections.abc import Sequence
 from contextlib import AbstractContextManager, nullcontext
 from typing import TYPE_CHECKING, Any
 
-from ...peers import values
-from ...peers.errors import InvalidArgument
-from ...peers.headers import FROM_PARENTS, KEY, client_header, of_users
+from ...common.errors import InvalidArgument
+from ...protocol import values
+from ...protocol.headers import FROM_PARENTS, KEY, client_header, of_users
 from ..types.headers import Header
 from .delivery import Delivery, Span
 

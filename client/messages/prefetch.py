@@ -23,7 +23,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
-from ...peers.errors import LeaseLost, PenstockError
+from ...common.errors import LeaseLost, PenstockError
 from ..connection.base_connection import BaseConnection
 from ..connection.steps import Deadline, Steps, Wait
 from ..session.request import Request

@@ -11,10 +11,10 @@ from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any, Generic, TypeVar, Unpack
 
-from ...peers import wire
-from ...peers.errors import Closed, InvalidArgument, PenstockError, TooLarge, shown
-from ...peers.operations import ONCE
-from ...peers.units import Duration, duration_ms, size_bytes
+from ...common.errors import Closed, InvalidArgument, PenstockError, TooLarge, shown
+from ...common.units import Duration, duration_ms, size_bytes
+from ...protocol import wire
+from ...protocol.operations import ONCE
 from ..connection.base_connection import BaseConnection
 from ..connection.closing import Closing
 from ..connection.steps import Deadline, Steps, Wait

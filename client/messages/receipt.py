@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Protocol
 
-from ...peers.errors import PenstockError, Timeout
-from ...peers.units import Duration
+from ...common.errors import PenstockError, Timeout
+from ...common.units import Duration
 from ..connection.steps import Deadline, Steps, Wait
 from .ack_batcher import Settlement
 from .batcher import Batch

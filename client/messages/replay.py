@@ -8,9 +8,9 @@ from __future__ import annotations
 from datetime import datetime
 from typing import Any, TypeAlias
 
-from ...peers.errors import InvalidArgument
-from ...peers.limits import OFFSET_MAX
-from ...peers.units import Duration, duration_ms, moment_ms, plain
+from ...common.errors import InvalidArgument
+from ...common.units import Duration, duration_ms, moment_ms, plain
+from ...protocol.limits import OFFSET_MAX
 from ..connection.queue_ref import QueueRef
 from ..connection.steps import Steps
 from ..session.request import Request

@@ -12,8 +12,7 @@ from collections.abc import Iterable, Mapping
 from types import SimpleNamespace
 from typing import Any, Final, NamedTuple
 
-from ...peers import values, wire
-from ...peers.errors import (
+from ...common.errors import (
     Closed,
     InvalidArgument,
     LeaseLost,
@@ -24,8 +23,9 @@ from ...peers.errors import (
     TooLarge,
     shown,
 )
-from ...peers.limits import OFFSET_MAX
-from ...peers.units import Duration, duration_ms
+from ...common.units import Duration, duration_ms
+from ...protocol import values, wire
+from ...protocol.limits import OFFSET_MAX
 from ..connection.steps import AllOf, Deadline, Steps, Wait
 from ..session.request import Request
 from ..types.checks import several

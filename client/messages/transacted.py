@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from ...peers.errors import InvalidArgument, LeaseLost, PenstockError, shown
+from ...common.errors import InvalidArgument, LeaseLost, PenstockError, shown
 from ..connection.base_connection import BaseConnection
 from ..connection.steps import Steps, Wait
 from .delivery import Delivery

@@ -7,9 +7,9 @@ import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
-from ...peers.job_status import JobStatus
-from ...peers.large_values import is_stub, pieces_of, refs_in
-from ...peers.reuse import CONTINUE, FOUND_MAX, SAVED_VALUES, Stored
+from ...protocol.job_status import JobStatus
+from ...protocol.large_values import is_stub, pieces_of, refs_in
+from ...protocol.reuse import CONTINUE, FOUND_MAX, SAVED_VALUES, Stored
 from ..code.calls import Made
 from ..connection.queue_ref import QueueRef
 from ..connection.steps import Deadline, Steps

@@ -22,6 +22,7 @@ from importlib.util import find_spec
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
+from ...common.moved import stored_name
 from ..code import definitions, modules
 from ..code.constants import ATOMS, LOOK_UPS, names_in_strings, referenced
 from ..code.digests import Digester, Doubt, digest_of_atoms, hashed
@@ -192,7 +193,7 @@ class _CodeWalker(Digester):
             namespace = attributes_of(value)
             # A package without `__init__.py` has no code of its own, but the user's modules may be its attributes.
             if not self._reach(namespace) and (namespace.get("__file__") or "__path__" not in namespace):
-                return hashed(f"module {namespace.get('__name__')}", ())
+                return hashed(f"module {stored_name(str(namespace.get('__name__')))}", ())
             self._modules.append(namespace)
             return hashed(f"module {self._label(namespace)}", ())
         home = attributes_of(sys.modules.get(value.__module__))

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import suppress
 
-from ...peers.errors import PermissionDenied
-from ...peers.reuse import Stored
+from ...common.errors import PermissionDenied
+from ...common.warnings import warn_once
+from ...protocol.reuse import Stored
 from ..connection.operations import forget_jobs
 from ..connection.steps import Steps
 from ..jobs.spec import Reuse
-from ..jobs.support import warn_once
 from ..types.job_ids import spans_of
 from .stored import StoredResults, Wanted
 

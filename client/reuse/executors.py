@@ -13,8 +13,9 @@ from itertools import groupby, islice, zip_longest
 from operator import itemgetter
 from typing import Any
 
-from ...peers import values
-from ...peers.headers import RECORDED, REUSE, STUDY
+from ...common.warnings import warn_once
+from ...protocol import values
+from ...protocol.headers import RECORDED, REUSE, STUDY
 from ..code.calls import CallMaker, Made, Prepared
 from ..code.digests import Doubt, hashed
 from ..code.local_broker import LocalBroker
@@ -27,7 +28,6 @@ from ..jobs import namesakes
 from ..jobs.futures import JobFuture
 from ..jobs.inputs import Handle, Inputs, check_broker, contains, origins, repeats_in
 from ..jobs.spec import Arguments
-from ..jobs.support import warn_once
 from ..session.request import Request
 from .calls import CALLS_MAX, Planned, Target
 from .code import Digests, Fingerprint, Parts, Scope, digest_of_parts, loaded_sources

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
-from ...peers.errors import InvalidArgument, shown
-from ...peers.limits import DELAY_MAX_MS
-from ...peers.queue_options import Options
-from ...peers.units import Duration, duration_ms
+from ...common.errors import InvalidArgument, shown
+from ...common.units import Duration, duration_ms
+from ...protocol.limits import DELAY_MAX_MS
+from ...protocol.queue_options import Options
 
 ANY_AGE_MS: Final = DELAY_MAX_MS  # `reuse=True` takes any result that the queue still has.
 _DEFAULT_MS: Final = Options().result_ttl_ms

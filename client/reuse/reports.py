@@ -9,8 +9,8 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import Final
 
-from ...peers.reuse import Stored
-from ..jobs.support import print_if_hidden
+from ...common.warnings import print_if_hidden
+from ...protocol.reuse import Stored
 from .inputs import APPENDED, UNWATCHED
 
 log = logging.getLogger("penstock.reuse")

@@ -12,20 +12,20 @@ from hashlib import sha256
 from typing import Any, Final
 from weakref import WeakValueDictionary
 
-from ...peers import values, wire
-from ...peers.bundles import NO_USER, Reference
-from ...peers.errors import AlreadyExists, InvalidArgument, LimitReached, NotFound, PermissionDenied, TooLarge
-from ...peers.headers import NEEDS, OWN_TENANT, TIME_LIMIT
-from ...peers.job_needs import NOTHING
-from ...peers.reuse import FOUND_MAX, INPUTS, OTHER_CODE, Stored
-from ...peers.units import duration_text
+from ...common.errors import AlreadyExists, InvalidArgument, LimitReached, NotFound, PermissionDenied, TooLarge
+from ...common.units import duration_text
+from ...common.warnings import warn
+from ...protocol import values, wire
+from ...protocol.bundles import NO_USER, Reference
+from ...protocol.headers import NEEDS, OWN_TENANT, TIME_LIMIT
+from ...protocol.job_needs import NOTHING
+from ...protocol.reuse import FOUND_MAX, INPUTS, OTHER_CODE, Stored
 from ..code import rows
 from ..connection.base_connection import BaseConnection
 from ..connection.steps import AllOf, Steps
 from ..jobs.other_code import accept_reused
 from ..jobs.spec import JobSpec, Reuse
 from ..jobs.submit import JOIN, Batch, check_revision
-from ..jobs.support import warn
 from ..messages.in_order import args_of
 from ..messages.producer import BaseProducer
 from ..session.request import Request

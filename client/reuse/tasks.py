@@ -11,9 +11,9 @@ import os
 from collections.abc import Callable
 from typing import Any, Final
 
-from ...peers import values
-from ...peers.headers import FROM_PARENTS, LABELS, POSITIONAL, RECORDED, REUSE, TYPED
-from ...peers.reuse import DECLARES_FILES, VERSIONED
+from ...protocol import values
+from ...protocol.headers import FROM_PARENTS, LABELS, POSITIONAL, RECORDED, REUSE, TYPED
+from ...protocol.reuse import DECLARES_FILES, VERSIONED
 from ..code.digests import Doubt
 from ..connection.queue_ref import QueueRef
 from ..connection.steps import Steps

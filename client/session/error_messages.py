@@ -9,8 +9,8 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-from ...peers.errors import InvalidArgument, PenstockError
-from ...peers.units import duration_text
+from ...common.errors import InvalidArgument, PenstockError
+from ...common.units import duration_text
 
 OF_TIME = "_ms"
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from ...peers.errors import NotPrimary, PenstockError
-from ...peers.texts.endpoints import parse
-from ...peers.users.addresses import Address
+from ...common.errors import NotPrimary, PenstockError
+from ...common.text.endpoints import parse
+from ...protocol.users.addresses import Address
 
 
 class KnownNodes:

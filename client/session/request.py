@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from ...peers.errors import PenstockError
-from ...peers.operations import COUNTED
+from ...common.errors import PenstockError
+from ...protocol.operations import COUNTED
 
 # After these errors, nothing was done and the sequence number is unused, so the request can be retried on any node.
 ELSEWHERE = frozenset({"NotPrimary", "NoQuorum", "Closed"})

@@ -20,8 +20,7 @@ from enum import Enum
 from random import Random
 from typing import Any
 
-from ...peers import wire
-from ...peers.errors import (
+from ...common.errors import (
     Closed,
     InvalidArgument,
     LimitReached,
@@ -35,9 +34,10 @@ from ...peers.errors import (
     Unauthenticated,
     from_body,
 )
-from ...peers.incarnations import INCARNATIONS, INCARNATIONS_REVISION
-from ...peers.large_values import VALUES_REVISION, WITH_STUBS
-from ...peers.users.addresses import Address
+from ...protocol import wire
+from ...protocol.incarnations import INCARNATIONS, INCARNATIONS_REVISION
+from ...protocol.large_values import VALUES_REVISION, WITH_STUBS
+from ...protocol.users.addresses import Address
 from .error_messages import with_python_names
 from .failure_detector import SILENCE_MS, FailureDetector, Next
 from .known_nodes import KnownNodes

@@ -10,10 +10,10 @@ from __future__ import annotations
 from collections import deque
 from itertools import chain
 
-from ...peers import wire
-from ...peers.errors import TooLarge
-from ...peers.limits import HEADER_BYTES
-from ...peers.operations import LEASE_OPS
+from ...common.errors import TooLarge
+from ...protocol import wire
+from ...protocol.limits import HEADER_BYTES
+from ...protocol.operations import LEASE_OPS
 from .request import Request
 
 LARGE_BYTES = 64 << 20  # limits the total size of large requests in flight; more would only fill the broker's memory

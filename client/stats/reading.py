@@ -6,9 +6,9 @@ from bisect import bisect_right
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from ...peers.errors import InvalidArgument, NotFound, ProtocolError
-from ...peers.job_status import RETRIED, JobStatus
-from ...peers.runs import Run
+from ...common.errors import InvalidArgument, NotFound, ProtocolError
+from ...protocol.job_status import RETRIED, JobStatus
+from ...protocol.runs import Run
 from ..connection.operations import ask
 from ..connection.steps import Steps
 from ..types.job_ids import Span, distinct

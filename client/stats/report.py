@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from math import ceil, inf
 from typing import Any, Final
 
-from ...peers.job_status import JobStatus
-from ...peers.units import age_text, size_text
+from ...common.units import age_text, size_text
+from ...protocol.job_status import JobStatus
 from .summary import TOP, WASTED, Distribution, Summary, Worst
 
 PERCENTILES: Final = (50, 90, 95, 99)

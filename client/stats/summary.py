@@ -11,8 +11,8 @@ from itertools import accumulate
 from math import inf
 from typing import Final, NamedTuple
 
-from ...peers.job_status import IN_HAND, RETRIED, UNFINISHED, JobStatus, kind_of_error
-from ...peers.runs import ALONE, ESTIMATED, SHARED, Run
+from ...protocol.job_status import IN_HAND, RETRIED, UNFINISHED, JobStatus, kind_of_error
+from ...protocol.runs import ALONE, ESTIMATED, SHARED, Run
 from ..connection.steps import Steps
 from ..types.job_details import host_of
 from ..types.job_ids import Span, array_id

@@ -9,8 +9,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any, Final
 
-from ...peers.job_status import JobStatus
-from ...peers.runs import SHARED
+from ...protocol.job_status import JobStatus
+from ...protocol.runs import SHARED
 from ..types.job_details import pool_of
 from .reading import Part
 from .summary import Summary

@@ -17,8 +17,7 @@ from contextlib import suppress
 from random import random
 from typing import Any, Final, NamedTuple, Unpack
 
-from ...peers import values
-from ...peers.errors import (
+from ...common.errors import (
     AlreadyExists,
     Conflict,
     InvalidArgument,
@@ -29,7 +28,8 @@ from ...peers.errors import (
     PenstockError,
     TooLarge,
 )
-from ...peers.units import Duration
+from ...common.units import Duration
+from ...protocol import values
 from ..connection import operations
 from ..connection.base_connection import BaseConnection
 from ..connection.steps import Steps, Wait

@@ -5,10 +5,10 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any, TypeVar
 
-from ...peers.errors import LeaseLost, PenstockError, SessionExpired
-from ...peers.kinds import Milliseconds
-from ...peers.limits import DELAY_MAX_MS
-from ...peers.units import Duration
+from ...common.errors import LeaseLost, PenstockError, SessionExpired
+from ...common.units import Duration
+from ...protocol.kinds import Milliseconds
+from ...protocol.limits import DELAY_MAX_MS
 from ..connection.async_methods import AsyncClosing, AsyncMethods, awaited
 from ..connection.background import Background
 from ..connection.base_connection import BaseConnection

@@ -9,11 +9,11 @@ from __future__ import annotations
 
 from typing import Any, TypeVar
 
-from ...peers.errors import LeaseLost, PenstockError, Timeout
-from ...peers.kinds import Integer
-from ...peers.limits import OFFSET_MAX, ROWS_MAX
-from ...peers.operations import KEY
-from ...peers.units import Duration
+from ...common.errors import LeaseLost, PenstockError, Timeout
+from ...common.units import Duration
+from ...protocol.kinds import Integer
+from ...protocol.limits import OFFSET_MAX, ROWS_MAX
+from ...protocol.operations import KEY
 from ..connection.async_methods import AsyncClosing, AsyncMethods, awaited
 from ..connection.base_connection import BaseConnection
 from ..connection.closing import Closing

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any, TypeVar
 
-from ...peers import values
-from ...peers.errors import Closed, PenstockError
-from ...peers.kinds import Integer
-from ...peers.limits import OFFSET_MAX
-from ...peers.units import Duration
+from ...common.errors import Closed, PenstockError
+from ...common.units import Duration
+from ...protocol import values
+from ...protocol.kinds import Integer
+from ...protocol.limits import OFFSET_MAX
 from ..connection.async_methods import AsyncClosing, AsyncMethods, awaited
 from ..connection.background import Background
 from ..connection.base_connection import BaseConnection

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, NamedTuple, Protocol, runtime_checkable
 
-from ...peers import values, wire
-from ...peers.errors import InvalidArgument, ProtocolError, Timeout, shown
-from ...peers.limits import ROWS_MAX
-from ...peers.operations import KEY, NAME, PREFIX
+from ...common.errors import InvalidArgument, ProtocolError, Timeout, shown
+from ...protocol import values, wire
+from ...protocol.limits import ROWS_MAX
+from ...protocol.operations import KEY, NAME, PREFIX
 from ..connection.base_connection import BaseConnection
 from ..connection.steps import Deadline, Steps, Wait
 from ..session.request import Request

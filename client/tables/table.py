@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, TypeVar
 
-from ...peers.queue_options import TABLE
-from ...peers.units import Duration
+from ...common.units import Duration
+from ...protocol.queue_options import TABLE
 from ..connection import operations
 from ..connection.base_connection import BaseConnection, Consistency
 from ..connection.steps import Steps

@@ -13,13 +13,13 @@ from random import random
 from types import TracebackType
 from typing import Any, NamedTuple, Self, Unpack
 
-from ...peers import values, wire
-from ...peers.errors import Conflict, InvalidArgument, LimitReached, PenstockError, PermissionDenied
-from ...peers.incarnations import INCARNATIONS
-from ...peers.kinds import Milliseconds, Nullable
-from ...peers.limits import CHANGES_MAX, DELAY_MAX_MS, SENDS_MAX
-from ...peers.operations import AMOUNT, ONCE, VERSION
-from ...peers.units import Duration
+from ...common.errors import Conflict, InvalidArgument, LimitReached, PenstockError, PermissionDenied
+from ...common.units import Duration
+from ...protocol import values, wire
+from ...protocol.incarnations import INCARNATIONS
+from ...protocol.kinds import Milliseconds, Nullable
+from ...protocol.limits import CHANGES_MAX, DELAY_MAX_MS, SENDS_MAX
+from ...protocol.operations import AMOUNT, ONCE, VERSION
 from ..connection.base_connection import BaseConnection
 from ..connection.operations import describe
 from ..connection.steps import Steps, Wait

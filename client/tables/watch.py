@@ -12,8 +12,8 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
-from ...peers import values
-from ...peers.limits import ROWS_MAX
+from ...protocol import values
+from ...protocol.limits import ROWS_MAX
 from ..connection.async_methods import awaited
 from ..connection.base_connection import BaseConnection
 from ..connection.steps import Steps, Wait

@@ -1,11 +1,11 @@
 """The types that users pass in and get back: options, ids, and descriptions of queues, jobs and nodes.
 
-This package imports only from `penstock.peers`.
+This package imports no other package of `client`.
 """
 
 from typing import TYPE_CHECKING
 
-from ...peers.lazy_names import lazy_names
+from ...common.lazy_names import lazy_names
 
 # Defining a dataclass takes about a millisecond. Code that writes `types.NAME` pays for that only when it runs.
 if TYPE_CHECKING:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any, TypeVar
 
-from ...peers.errors import InvalidArgument, shown
+from ...common.errors import InvalidArgument, shown
 
 T = TypeVar("T")
 

@@ -8,8 +8,8 @@ from typing import Any
 
 import msgpack
 
-from ...peers.errors import InvalidArgument
-from ...peers.headers import AFTER, KEY, RESERVED, SET_BY_CLIENTS
+from ...common.errors import InvalidArgument
+from ...protocol.headers import AFTER, KEY, RESERVED, SET_BY_CLIENTS
 from .checks import several
 
 Header = dict[str, Any] | None

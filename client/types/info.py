@@ -6,8 +6,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from ...peers import wire
-from ...peers.job_status import status_in
+from ...protocol import wire
+from ...protocol.job_status import status_in
 
 ACKED = "a consumer has acked it"  # the `reason` of a job that is done but has no result
 

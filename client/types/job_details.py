@@ -6,13 +6,13 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from ...peers import values
-from ...peers.errors import NotFound, ProtocolError
-from ...peers.headers import COMMAND, of_users
-from ...peers.job_needs import Needs
-from ...peers.job_status import JobStatus, status_in
-from ...peers.reuse import INPUTS, SAVED_TYPES
-from ...peers.runs import SHARED, Run
+from ...common.errors import NotFound, ProtocolError
+from ...protocol import values
+from ...protocol.headers import COMMAND, of_users
+from ...protocol.job_needs import Needs
+from ...protocol.job_status import JobStatus, status_in
+from ...protocol.reuse import INPUTS, SAVED_TYPES
+from ...protocol.runs import SHARED, Run
 from .headers import trace_id
 from .job_ids import array_id
 

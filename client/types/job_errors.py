@@ -15,9 +15,9 @@ import traceback
 from collections.abc import Mapping
 from typing import Any
 
-from ...peers import values
-from ...peers.errors import CommandFailed, InvalidArgument, JobFailed
-from ...peers.limits import REASON_KEPT_MAX
+from ...common.errors import CommandFailed, InvalidArgument, JobFailed
+from ...protocol import values
+from ...protocol.limits import REASON_KEPT_MAX
 
 ERROR_MAX = 62_000  # the most bytes in a packed error; the broker does not store errors above 64 KiB
 # The most bytes for an error's message and for its exception arguments. The traceback gets the rest of ERROR_MAX.

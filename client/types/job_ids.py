@@ -6,8 +6,8 @@ import re
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from ...peers.errors import InvalidArgument
-from ...peers.limits import OFFSET_MAX
+from ...common.errors import InvalidArgument
+from ...protocol.limits import OFFSET_MAX
 
 Span = tuple[int, int]  # (first offset, number of jobs)
 

@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from typing import Any, TypedDict
 from uuid import UUID
 
-from ...peers.job_status import began_ms
-from ...peers.message_options import PROPERTIES
-from ...peers.units import Moment
+from ...common.units import Moment
+from ...protocol.job_status import began_ms
+from ...protocol.message_options import PROPERTIES
 from .job_details import JobRun, masked, value_of
 from .job_ids import array_id, parse_id, spans_of
 from .moments import past_ms

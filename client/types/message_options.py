@@ -8,10 +8,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol, TypeAlias, TypedDict
 
-from ...peers.errors import InvalidArgument, shown
-from ...peers.incarnations import INCARNATIONS
-from ...peers.message_options import PROPERTIES
-from ...peers.units import Duration, Moment
+from ...common.errors import InvalidArgument, shown
+from ...common.units import Duration, Moment
+from ...protocol.incarnations import INCARNATIONS
+from ...protocol.message_options import PROPERTIES
 from .checks import several
 from .job_ids import Parent, parse_array_id
 from .moments import read_due

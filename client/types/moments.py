@@ -7,8 +7,8 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import Any
 
-from ...peers.texts.moments import distance_of, next_moment, offset_or_moment, past_moment
-from ...peers.units import Moment, moment_ms
+from ...common.text.moments import distance_of, next_moment, offset_or_moment, past_moment
+from ...common.units import Moment, moment_ms
 
 
 def past_ms(given: Moment, what: str) -> int:

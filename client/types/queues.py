@@ -10,8 +10,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Generic, Literal, TypedDict, TypeVar
 
-from ...peers.queue_options import OPTIONS, REJECT, TABLE
-from ...peers.units import Duration
+from ...common.units import Duration
+from ...protocol.queue_options import OPTIONS, REJECT, TABLE
 from .histogram import Histogram
 
 T = TypeVar("T")

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from ...peers.users.audit import fingerprint
+from ...protocol.users.audit import fingerprint
 
 
 @dataclass(frozen=True, slots=True)

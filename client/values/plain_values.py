@@ -16,8 +16,8 @@ from pathlib import PurePath
 from typing import Any, Final, Literal
 from uuid import UUID
 
-from ...peers import values
-from ...peers.errors import InvalidArgument
+from ...common.errors import InvalidArgument
+from ...protocol import values
 
 AS_STRINGS: Final = (UUID, Decimal, PurePath)
 SCALARS: Final = frozenset({type(None), bool, int, float, str, bytes})

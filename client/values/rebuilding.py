@@ -21,8 +21,8 @@ from time import monotonic
 from typing import Any, Final
 from uuid import UUID
 
-from ...peers.errors import InvalidArgument, shown
-from ...peers.units import duration_ms
+from ...common.errors import InvalidArgument, shown
+from ...common.units import duration_ms
 from .plain_values import Fields, difference, is_converted, is_model, knows_names, merged, restore_unset, to_plain
 from .type_checks import check_of, words_of
 

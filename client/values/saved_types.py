@@ -16,8 +16,8 @@ from itertools import cycle
 from pathlib import PosixPath
 from typing import Any, Final
 
-from ...peers.errors import InvalidArgument
-from ...peers.values import pack, unpack, unpack_marked
+from ...common.errors import InvalidArgument
+from ...protocol.values import pack, unpack, unpack_marked
 from .plain_values import SCALARS, difference, fields_of, is_converted, to_plain
 from .rebuilding import Rebuilder
 

@@ -20,7 +20,7 @@ from typing import Any
 from ...client.code import modules
 from ...client.code.bundle import Bundle
 from ...client.code.modules import Source
-from ...peers.errors import InvalidArgument
+from ...common.errors import InvalidArgument
 from ..tasks import hooks
 from ..tasks.bundles import enter
 from ..tasks.frozen import show_in_tracebacks

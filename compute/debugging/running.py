@@ -14,10 +14,10 @@ from ...client import Client, Job
 from ...client.connection.operations import ask, job_message, pool_offers
 from ...client.jobs.functions import EVERYTHING, PYTHON, VERSIONED_CALL, appendix_of, other_python
 from ...client.large.stubs import whole
-from ...peers import values, wire
-from ...peers.bundles import reference_in
-from ...peers.errors import InvalidArgument, NotFound, PermissionDenied
-from ...peers.headers import (
+from ...common.errors import InvalidArgument, NotFound, PermissionDenied
+from ...protocol import values, wire
+from ...protocol.bundles import reference_in
+from ...protocol.headers import (
     AS_TASK,
     BUNDLED,
     CALL,
@@ -33,8 +33,8 @@ from ...peers.headers import (
     pool_option,
     without_suffix,
 )
-from ...peers.incarnations import INCARNATIONS
-from ...peers.log_lines import STDERR
+from ...protocol.incarnations import INCARNATIONS
+from ...protocol.log_lines import STDERR
 from ..process.lone_mpi import lone_mpi
 from ..rank.calling import Calling, arguments_of, checked_arguments
 from ..tasks.bundles import bundled_task, fetch_bundle

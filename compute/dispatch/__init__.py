@@ -16,6 +16,5 @@ All of this code runs in the supervisor process. It starts no processes and open
 | `leasing.py` | decides how many jobs to lease, from which queue, and for which tasks |
 | `job_source.py`, `processes.py` | define the dispatcher's interfaces to the queue and the processes |
 
-This directory imports from `protocol/`, `tasks/`, `process/`, `client/` and `peers/`. Start reading at
-`job_dispatcher.py`.
+Start reading at `job_dispatcher.py`.
 """

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
-from ...peers.job_needs import Needs
+from ...protocol.job_needs import Needs
 from ..process.job_meter import Used
 from ..protocol.frames import Fault, Frame, Jobs, Kind, pack, unpack_results
 from ..protocol.job_errors import job_cancelled

@@ -16,7 +16,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
 
-from ...peers.job_needs import NOTHING, Needs
+from ...protocol.job_needs import NOTHING, Needs
 from ..protocol.frames import EndedJob, Fault, Frame, Jobs, Kind, unpack_ended
 from ..protocol.job_errors import over_time
 from ..protocol.running_slots import CONCURRENT, Running

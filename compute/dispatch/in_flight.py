@@ -13,7 +13,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from ...peers.job_needs import NOTHING, JobKind, Needs
+from ...protocol.job_needs import NOTHING, JobKind, Needs
 from .placement import OWN_CODE, ProcessKind
 
 Progress = tuple[float, str]

@@ -14,9 +14,9 @@ from importlib.util import find_spec
 from itertools import groupby
 from typing import Any
 
-from ...peers.errors import InvalidArgument
-from ...peers.headers import BUNDLED, COMMAND, ON_RANKS
-from ...peers.job_needs import Needs
+from ...common.errors import InvalidArgument
+from ...protocol.headers import BUNDLED, COMMAND, ON_RANKS
+from ...protocol.job_needs import Needs
 from ..process.resources import Resources
 from ..protocol.job_errors import pack_error
 from ..tasks.ending import Ending

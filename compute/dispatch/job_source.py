@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 from typing import Any, NamedTuple, Protocol
 
-from ...peers.bundles import Reference
-from ...peers.job_needs import NOTHING, Needs, Room
-from ...peers.runs import Run
+from ...protocol.bundles import Reference
+from ...protocol.job_needs import NOTHING, Needs, Room
+from ...protocol.runs import Run
 from ..tasks.job_metadata import BatchMetadata
 from ..tasks.progress import JobReport
 

@@ -25,8 +25,8 @@ from functools import partial
 from typing import Any
 
 from ...client.types.job_errors import reason_of
-from ...peers.headers import CALL
-from ...peers.job_needs import Needs
+from ...protocol.headers import CALL
+from ...protocol.job_needs import Needs
 from ..process.job_meter import Used
 from ..protocol.frames import Fault, Frame, Jobs, Kind, pack, pack_jobs, unpack
 from ..protocol.job_errors import pack_error

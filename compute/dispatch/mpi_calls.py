@@ -20,7 +20,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import cycle, islice
 
-from ...peers.runs import ALONE, SHARED, Run
+from ...protocol.runs import ALONE, SHARED, Run
 from ..process.job_meter import Used, wall_us
 from ..protocol.frames import Fault, Frame, Jobs, Kind, unpack
 from ..protocol.job_errors import Stacks, job_cancelled, pack_error, with_stacks

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from ...peers.job_needs import Needs, ranks_for
+from ...protocol.job_needs import Needs, ranks_for
 from ..process.resources import Resources
 
 NEVER_FITS = 1 << 30  # A number of ranks that is larger than any pool.

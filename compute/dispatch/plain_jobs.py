@@ -10,8 +10,8 @@ import math
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from ...peers.headers import COMMAND
-from ...peers.job_needs import Needs
+from ...protocol.headers import COMMAND
+from ...protocol.job_needs import Needs
 from ..protocol.frames import Fault, Frame, Jobs, Kind, unpack_results
 from ..protocol.job_errors import over_time
 from ..protocol.running_slots import Running

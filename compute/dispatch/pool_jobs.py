@@ -10,8 +10,8 @@ import time
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
-from ...peers.limits import WORKERS_MAX
-from ...peers.runs import ALONE, HOST_MAX, SHARED, Run
+from ...protocol.limits import WORKERS_MAX
+from ...protocol.runs import ALONE, HOST_MAX, SHARED, Run
 from ..process.job_meter import Used, wall_us
 from ..protocol.cancel_flags import CancelFlags
 from ..protocol.frames import Fault, Frame, Jobs, Kind, pack_jobs

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple, Protocol
 
-from ...peers.job_needs import Needs
+from ...protocol.job_needs import Needs
 from ..process.job_meter import Used
 from ..process.resources import Resources
 from ..protocol.frames import Frame

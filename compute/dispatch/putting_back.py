@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 from typing import Final, NamedTuple
 
-from ...peers.units import duration_text
+from ...common.units import duration_text
 from ..protocol.frames import Fault, unpack
 from ..protocol.job_errors import pack_error, with_remark
 from ..tasks.job_metadata import JobMetadata

@@ -12,8 +12,8 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from ...client.types.job_errors import reason_of
-from ...peers.errors import InvalidArgument
-from ...peers.log_lines import NOTE
+from ...common.errors import InvalidArgument
+from ...protocol.log_lines import NOTE
 from ..protocol.frames import Fault, unpack
 from ..tasks.ending import NEVER, Ending
 from ..tasks.failure_log import FailureLog

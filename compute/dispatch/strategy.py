@@ -14,7 +14,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from ...peers.job_needs import Needs
+from ...protocol.job_needs import Needs
 from ..protocol.frames import Frame, Jobs
 from ..tasks.task import Task
 from .in_flight import Call, Group

@@ -3,7 +3,7 @@
 `penstock demo` runs these tasks, which show an MPI batch task and a collective task.
 
 `tasks.py` contains the tasks, `line.py` the arithmetic, `store.py` the series, and `demo.py` the demo. Start reading at
-`tasks.py`. This directory may import from all of `compute/`, from `client/` and from `peers/`.
+`tasks.py`.
 """
 
 from .store import Series, load_series

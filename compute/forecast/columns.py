@@ -11,9 +11,9 @@ from contextlib import suppress
 from itertools import pairwise
 from typing import Final
 
-from ...peers.errors import InvalidArgument
-from ...peers.texts.numerals import is_number
-from ...peers.texts.table_file import INDEX, TableFile, is_summary
+from ...common.errors import InvalidArgument
+from ...common.spreadsheets.numerals import is_number
+from ...common.spreadsheets.table_file import INDEX, TableFile, is_summary
 
 _TIME: Final = r"(?:[T ,]+(\d\d?):(\d\d)(?::(\d\d(?:\.\d+)?))? ?([ap])?.*|\D.*)?"
 YEAR_FIRST: Final = re.compile(rf"(\d{{4}})[-/.](\d\d?)[-/.](\d\d?){_TIME}", re.ASCII | re.IGNORECASE)

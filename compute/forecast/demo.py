@@ -13,8 +13,8 @@ from typing import Any
 import numpy as np
 
 from ...client import Client, Job, QueueInfo, TopicInfo, connect
-from ...peers.errors import InvalidArgument, PenstockError
-from ...peers.installation import install_hint
+from ...common.errors import InvalidArgument, PenstockError
+from ...common.installation import install_hint
 from ..pool.config import PoolConfig
 from ..pool.pool import PoolProcess, spawn_pool
 from ..pool.registry import PoolState, wait_until

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import numpy as np
 
-from ...peers.errors import InvalidArgument, NotFound
-from ...peers.texts.numerals import number
-from ...peers.texts.table_file import read_table
+from ...common.errors import InvalidArgument, NotFound
+from ...common.spreadsheets.numerals import number
+from ...common.spreadsheets.table_file import read_table
 from .columns import series_of
 from .line import Floats, Lines
 

@@ -15,7 +15,7 @@ from typing import Any
 
 import numpy as np
 
-from ...peers.errors import InvalidArgument
+from ...common.errors import InvalidArgument
 from ..tasks.task import task
 from .line import Floats, Ints, past_errors
 from .store import Series, series

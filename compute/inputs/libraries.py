@@ -27,7 +27,7 @@ from ...client.reuse.inputs import (
     text_in,
     version_in,
 )
-from ...peers.system import system
+from ...common.system import system
 from .footprint import Inputs
 from .origins import task_packages
 

@@ -44,8 +44,8 @@ from ...client.reuse.inputs import (
     digest_of_variables,
     library_file,
 )
-from ...peers.system import system
-from ..process.audit import listen
+from ...common.audit_hook import listen
+from ...common.system import system
 from .commands import used_by_command
 from .footprint import Footprint, Inputs
 from .origins import Origin, is_resource, is_users, origin_of

@@ -36,8 +36,8 @@ from ...client.reuse.inputs import (
     state_of,
     status_of,
 )
-from ...peers.reuse import DECLARES_FILES, VERSIONED
-from ...peers.system import system
+from ...common.system import system
+from ...protocol.reuse import DECLARES_FILES, VERSIONED
 from .footprint import REREADS, Footprint, Inputs
 from .libraries import compiled_files, libraries_of
 from .objects import NUMBERS, Findings, user_state

@@ -12,12 +12,12 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any
 
-from ...peers.errors import InvalidArgument
-from ...peers.headers import pool_option, without_suffix
-from ...peers.stderr_log import LEVELS
-from ...peers.system import system
-from ...peers.texts.moments import next_moment
-from ...peers.units import Duration, Moment, duration_ms, moment_ms, size_bytes
+from ...common.errors import InvalidArgument
+from ...common.stderr_log import LEVELS
+from ...common.system import system
+from ...common.text.moments import next_moment
+from ...common.units import Duration, Moment, duration_ms, moment_ms, size_bytes
+from ...protocol.headers import pool_option, without_suffix
 from ..process.lone_mpi import lone_mpi
 from ..process.open_files import check_ranks
 from ..process.resources import Resources, cores_of, gpus_of, memory_of

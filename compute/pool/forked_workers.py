@@ -17,7 +17,7 @@ import traceback
 from collections.abc import Mapping
 from typing import NoReturn
 
-from ...peers.system import system
+from ...common.system import system
 
 # These are the modules that the first call of a study would import.
 _IMPORTED = (

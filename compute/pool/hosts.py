@@ -12,8 +12,8 @@ from contextlib import suppress
 from ipaddress import ip_address
 from pathlib import Path
 
-from ...peers.errors import InvalidArgument
-from ...peers.installation import install_hint
+from ...common.errors import InvalidArgument
+from ...common.installation import install_hint
 from ..process.lone_mpi import is_in_step
 from ..process.places import Place
 

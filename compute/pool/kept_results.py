@@ -27,7 +27,7 @@ from ...client.messages.delivery import Delivery
 from ...client.messages.prefetch import Prefetcher
 from ...client.session.request import KeptRequest, Request
 from ...client.session.session import NEVER_MS
-from ...peers.errors import (
+from ...common.errors import (
     Closed,
     InvalidArgument,
     LeaseLost,
@@ -38,9 +38,9 @@ from ...peers.errors import (
     Timeout,
     TooLarge,
 )
-from ...peers.large_values import MISSING
-from ...peers.units import size_text
-from ...peers.version import PROTOCOLS, RESULTS_PROTOCOL
+from ...common.units import size_text
+from ...protocol.large_values import MISSING
+from ...protocol.version import PROTOCOLS, RESULTS_PROTOCOL
 from ..tasks.result_error import DID_RUN
 
 log = logging.getLogger("penstock")

@@ -15,9 +15,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from ...peers.errors import InvalidArgument, NotFound
-from ...peers.installation import install_hint
-from ...peers.system import system
+from ...common.errors import InvalidArgument, NotFound
+from ...common.installation import install_hint
+from ...common.system import system
 from ..process import program_runner
 from ..process.resources import cores_of
 from ..process.startup import share_cores, without_threads_of_pbs

@@ -17,7 +17,7 @@ from pathlib import Path
 from selectors import EVENT_READ, BaseSelector
 from types import MappingProxyType
 
-from ...peers.system import system
+from ...common.system import system
 from ..process.lone_mpi import ON_THIS_HOST
 from ..process.process_table import started_ticks
 from ..process.stacks import fatal_signal, give_notice, take_stacks

@@ -25,7 +25,7 @@ from selectors import EVENT_READ, BaseSelector
 from types import MappingProxyType
 from typing import NamedTuple, Protocol
 
-from ...peers.system import system
+from ...common.system import system
 from ..process import mpi_files
 from ..process.child_end import ChildEnd
 from ..process.places import Place

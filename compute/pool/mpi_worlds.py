@@ -17,7 +17,7 @@ from dataclasses import dataclass, replace
 from selectors import BaseSelector
 from typing import Any
 
-from ...peers.system import system
+from ...common.system import system
 from ..dispatch.job_dispatcher import JobDispatcher
 from ..dispatch.processes import Team
 from ..process.places import Place

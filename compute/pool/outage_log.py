@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 
-from ...peers.units import duration_text
+from ...common.units import duration_text
 
 log = logging.getLogger("penstock")
 

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from ...peers.system import system
+from ...common.system import system
 
 PARKED_EACH: Final = 2  # The maximum number of parked (idle, reusable) processes per rank.
 MEMORY_SHARE: Final = 8  # Idle worker processes that are kept for reuse may use 1/MEMORY_SHARE of the pool's memory.

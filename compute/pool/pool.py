@@ -30,12 +30,12 @@ from ...client import Client, connect
 from ...client.jobs.functions import EVERYTHING
 from ...client.login.starting_pools import announce_pool
 from ...client.trace_choice import tracing_of_pool
-from ...peers.bundles import pool_client_name
-from ...peers.errors import PenstockError
-from ...peers.errors import Timeout as TimedOut
-from ...peers.stderr_log import log_to_stderr
-from ...peers.system import system
-from ...peers.transport.open_files import raise_file_limit
+from ...common.errors import PenstockError
+from ...common.errors import Timeout as TimedOut
+from ...common.sockets.open_files import raise_file_limit
+from ...common.stderr_log import log_to_stderr
+from ...common.system import system
+from ...protocol.bundles import pool_client_name
 from ..process.process_table import started_ticks
 from ..process.startup import ignore, keep_freed_memory
 from ..protocol.pool_settings import pool_command

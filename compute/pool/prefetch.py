@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
-from ...peers.errors import Closed, PenstockError
+from ...common.errors import Closed, PenstockError
 from ..dispatch.job_source import JobSource
 from ..dispatch.leasing import FEW_JOBS, TAKE_MAX
 

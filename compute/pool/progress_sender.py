@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from ...client import AckReceipt, Message
-from ...peers.log_lines import NOTE
+from ...protocol.log_lines import NOTE
 from ..tasks.progress import KEPT_BYTES, KEPT_LINES, KEPT_NOTES, JobReport
 
 WARNED_MAX = 1_000  # A job whose lease is lost is never flushed.

@@ -20,12 +20,22 @@ from ...client.connection.background import Background
 from ...client.large.files import FILE_BYTES, STUDY_BYTES, files_of
 from ...client.large.parts import PAYLOAD_BYTES
 from ...client.messages.message import places_of, runs_of
-from ...peers.errors import InvalidArgument, NotFound, Timeout, TooLarge
-from ...peers.headers import CHECKED, FOR_POOLS, ONLY_TASK, OWN_TENANT, TARGET, TASK, TENANT, TIME_LIMIT, client_header
-from ...peers.job_needs import Room
-from ...peers.large_values import INLINE_BYTES, MARK, MARK_AT
-from ...peers.runs import RUNS_REVISION, Run
-from ...peers.units import Duration
+from ...common.errors import InvalidArgument, NotFound, Timeout, TooLarge
+from ...common.units import Duration
+from ...protocol.headers import (
+    CHECKED,
+    FOR_POOLS,
+    ONLY_TASK,
+    OWN_TENANT,
+    TARGET,
+    TASK,
+    TENANT,
+    TIME_LIMIT,
+    client_header,
+)
+from ...protocol.job_needs import Room
+from ...protocol.large_values import INLINE_BYTES, MARK, MARK_AT
+from ...protocol.runs import RUNS_REVISION, Run
 from ..dispatch.job_source import JobSpec
 from ..protocol.frames import unpack
 from ..tasks.functions import bundle_to_enter

@@ -18,7 +18,7 @@ from ...client.connection.streams import PARK_MS
 from ...client.messages.events import DROPPED, Event, EventStream
 from ...client.session.session import State
 from ...client.types.queues import QueueInfo
-from ...peers.errors import Closed, NotFound, PenstockError, Timeout
+from ...common.errors import Closed, NotFound, PenstockError, Timeout
 from .kept_results import PoolConsumer
 
 log = logging.getLogger("penstock")

@@ -24,10 +24,10 @@ from dataclasses import asdict, dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any
 
-from ...peers.durable_file import write_durably
-from ...peers.errors import InvalidArgument, NotFound, PermissionDenied
-from ...peers.errors import Timeout as TimedOut
-from ...peers.system import system
+from ...common.durable_file import write_durably
+from ...common.errors import InvalidArgument, NotFound, PermissionDenied
+from ...common.errors import Timeout as TimedOut
+from ...common.system import system
 from ..process.mpi_files import remove_unused
 from ..process.open_files import check_ranks
 from ..process.process_table import pid_space, started_ticks

@@ -18,8 +18,8 @@ from pathlib import Path
 from typing import Final, NoReturn
 
 from ...client.code.modules import files_below, stamp_of
-from ...peers.errors import PenstockError
-from ...peers.system import system
+from ...common.errors import PenstockError
+from ...common.system import system
 from ..tasks.pool_code import VARIABLE, PoolCode
 from ..tasks.task_module import skipped
 from ..tasks.task_packages import may_define_tasks

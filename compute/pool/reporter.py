@@ -17,10 +17,10 @@ from typing import Any
 from ...client import Client
 from ...client.connection import operations
 from ...client.types.info import PoolInfo, WorkerInfo
-from ...peers.errors import PenstockError
-from ...peers.headers import COMMAND
-from ...peers.limits import PATH_MAX, REASON_LISTED_MAX, WANTED_MAX, WORKERS_MAX
-from ...peers.version import PROTOCOLS, RESULTS_PROTOCOL
+from ...common.errors import PenstockError
+from ...protocol.headers import COMMAND
+from ...protocol.limits import PATH_MAX, REASON_LISTED_MAX, WANTED_MAX, WORKERS_MAX
+from ...protocol.version import PROTOCOLS, RESULTS_PROTOCOL
 from ..process.usage import UsageMeter
 from .registry import PoolState
 

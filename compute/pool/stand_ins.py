@@ -20,10 +20,10 @@ from typing import Final
 from ...client import Client, Message
 from ...client.connection import operations
 from ...client.types.info import PoolOffer
-from ...peers.errors import InvalidArgument, NotFound, ProtocolError
-from ...peers.headers import ONLY_TASK, TASK, client_header, pool_option
-from ...peers.job_status import JobStatus
-from ...peers.log_lines import NOTE
+from ...common.errors import InvalidArgument, NotFound, ProtocolError
+from ...protocol.headers import ONLY_TASK, TASK, client_header, pool_option
+from ...protocol.job_status import JobStatus
+from ...protocol.log_lines import NOTE
 from ..tasks.known import full_name
 from ..tasks.task_module import Tasks
 

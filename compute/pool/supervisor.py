@@ -29,7 +29,7 @@ from selectors import EVENT_READ, DefaultSelector
 from typing import TYPE_CHECKING, Any
 
 from ...client.trace_choice import VARIABLE as TRACING
-from ...peers.errors import PenstockError
+from ...common.errors import PenstockError
 from ..dispatch.chunks import ChunkScheduler
 from ..dispatch.job_dispatcher import JobDispatcher
 from ..dispatch.job_source import JobSource

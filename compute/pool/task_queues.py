@@ -14,11 +14,11 @@ from ...client.jobs.spec import properties_of
 from ...client.jobs.submit import check_revision
 from ...client.reuse.options import keeping
 from ...client.types.queues import QueueInfo
-from ...peers.errors import AlreadyExists, InvalidArgument
-from ...peers.headers import pool_option
-from ...peers.limits import DIGESTS_MAX, WANTED_MAX
-from ...peers.queue_options import pack_options
-from ...peers.version import PROTOCOLS, RESULTS_PROTOCOL
+from ...common.errors import AlreadyExists, InvalidArgument
+from ...protocol.headers import pool_option
+from ...protocol.limits import DIGESTS_MAX, WANTED_MAX
+from ...protocol.queue_options import pack_options
+from ...protocol.version import PROTOCOLS, RESULTS_PROTOCOL
 from ..tasks.pool_code import PoolCode
 from ..tasks.task import Task
 from ..tasks.task_module import default_task

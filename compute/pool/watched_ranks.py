@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from selectors import BaseSelector
 
-from ...peers.transport.curve import new_keys
+from ...common.sockets.curve import new_keys
 from ..protocol.cancel_flags import CancelFlags
 from ..protocol.frames import Frame, Kind, pack, unpack
 from ..protocol.job_errors import how_it_ended

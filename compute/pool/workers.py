@@ -28,7 +28,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from selectors import EVENT_READ, BaseSelector
 
-from ...peers.system import system
+from ...common.system import system
 from ..dispatch.placement import OWN_CODE, ProcessKind
 from ..dispatch.processes import Death
 from ..process.child_end import ChildEnd

@@ -10,7 +10,7 @@ from __future__ import annotations
 from threading import Thread
 
 from ...client.connection.wakeup import Wakeup
-from ...peers.system import system
+from ...common.system import system
 
 
 class ChildEnd:

@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from ...peers.system import system
+from ...common.system import system
 
 if os.name != "nt":  # `penstock.testing` imports this module on Windows, but never enables the meter.
     from resource import RUSAGE_CHILDREN, getrusage

@@ -18,8 +18,8 @@ from contextlib import suppress
 from functools import cached_property
 from typing import Final
 
-from ...peers.system import system
-from ...peers.units import size_text
+from ...common.system import system
+from ...common.units import size_text
 from .resources import ROOT, SLURM_MEMORY, cgroups_of, memory_of
 
 LOOK_S, REST = 0.1, 50  # The memory is measured every LOOK_S, but in at most one part of the time in REST.

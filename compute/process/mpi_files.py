@@ -21,7 +21,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from ...peers.system import system
+from ...common.system import system
 from .process_table import GONE
 
 _MPICH = r"/dev/shm/mpich_shm_[^/ ]+|/tmp/hydra_hwloc_xmlfile_[^/ ]+"

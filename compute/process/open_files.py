@@ -9,9 +9,9 @@ import socket
 from contextlib import suppress
 from math import ceil
 
-from ...peers.errors import LimitReached
-from ...peers.system import system
-from ...peers.transport.open_files import RAISE
+from ...common.errors import LimitReached
+from ...common.sockets.open_files import RAISE
+from ...common.system import system
 
 OWN_FILES = 100  # The number of file descriptors that the supervisor or the launcher needs regardless of the ranks.
 OF_WORKER = 2  # The number of file descriptors that the supervisor needs per worker process.

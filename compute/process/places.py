@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-from ...peers.system import system
+from ...common.system import system
 from .resources import GPU_VARIABLES, gpus_of, gpus_of_mpi_process
 from .threads import NUMBA_VARIABLE, THREAD_VARIABLES
 

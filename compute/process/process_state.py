@@ -14,7 +14,7 @@ from _signal import getsignal  # type: ignore[import-not-found]  # The public fu
 from contextlib import suppress
 from typing import Any, Final
 
-from .audit import listen
+from ...common.audit_hook import listen
 
 EVENTS: Final = frozenset({"os.chdir", "os.putenv", "os.unsetenv"})
 IMPORTER: Final = "<frozen importlib._bootstrap>"

@@ -8,7 +8,7 @@ import signal
 from contextlib import suppress
 from functools import cache
 
-from ...peers.system import system
+from ...common.system import system
 
 # The errors for a process or a file that is gone or belongs to another user.
 GONE = (FileNotFoundError, ProcessLookupError, PermissionError)

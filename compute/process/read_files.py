@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from ...client.code.modules import stamp_of
-from .audit import listen
+from ...common.audit_hook import listen
 
 # The most files to track. Later files matter less, because modules usually read their settings on import.
 FILES_MAX: Final = 10_000

@@ -10,8 +10,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from ...peers.job_needs import Room
-from ...peers.system import system
+from ...common.system import system
+from ...protocol.job_needs import Room
 
 GPU_VARIABLES = ("CUDA_VISIBLE_DEVICES", "ROCR_VISIBLE_DEVICES")  # Batch systems set the second variable for AMD GPUs.
 NO_GPUS = ("", "-1", "NoDevFiles")  # The values of a GPU variable that mean "no GPUs".

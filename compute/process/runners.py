@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from typing import Final
 
-from ...peers.system import system
+from ...common.system import system
 from .job_meter import meter
 
 if os.name != "nt":  # `penstock.testing` imports this module on Windows too.

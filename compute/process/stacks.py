@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from ...peers.system import system
+from ...common.system import system
 
 _STACK = re.compile(r"(?:Current thread|Stack) .*\n((?:  .*\n?)+)")
 _FATAL = re.compile(r"^Fatal Python error: (.+)$", re.MULTILINE)

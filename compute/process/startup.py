@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from types import FrameType
 
-from ...peers.system import system
+from ...common.system import system
 from .printing import print_whole_lines
 from .resources import cores_of
 from .threads import NUMBA_VARIABLE, THREAD_VARIABLES

@@ -14,7 +14,7 @@ from contextlib import suppress
 from typing import Any
 from weakref import WeakSet
 
-from ...peers.system import system
+from ...common.system import system
 
 _BUFFERED = {*map(id, (io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom))}  # Some classes cannot be hashed.
 SEARCHES = 3  # A collection may also start while `open` is creating the layers of a file.

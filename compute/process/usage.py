@@ -6,7 +6,7 @@ import time
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from ...peers.system import system
+from ...common.system import system
 
 
 class Usage(NamedTuple):

@@ -18,7 +18,7 @@ from functools import partial
 from typing import Any, Final
 
 from ...client.code.modules import is_own
-from ...peers.system import system
+from ...common.system import system
 
 UNFINISHED: Final = "a worker process did not finish its hooks and exit handlers"
 PRIVATE_END_S: Final = 3.0  # The parent of a private pool kills its processes soon after this time.

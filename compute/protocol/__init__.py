@@ -7,5 +7,5 @@ A process reads no frames while it runs a job, and a dead process sends none. Fo
 map two small files into memory: `running_slots.py` shows which job runs where, and `cancel_flags.py` shows which jobs
 are cancelled.
 
-This directory imports from `tasks/`, `process/`, `client/types` and `peers/`. Start reading at `frames.py`.
+Start reading at `frames.py`.
 """

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 import msgpack
 
-from ...peers.runs import Run
+from ...protocol.runs import Run
 from ..tasks.job_metadata import BatchMetadata
 from ..tasks.progress import JobReport
 

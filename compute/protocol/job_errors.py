@@ -14,7 +14,7 @@ from types import FrameType, MappingProxyType, TracebackType
 
 from ...client.jobs.commands import OUTPUT_MAX
 from ...client.types.job_errors import MESSAGE_MAX, arguments_of, fitted, pickle_of, shortened, words_of
-from ...peers.errors import CommandFailed, PenstockError
+from ...common.errors import CommandFailed, PenstockError
 from ..tasks.import_faults import missing_module_hint
 from .frames import pack, unpack
 

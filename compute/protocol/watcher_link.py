@@ -19,10 +19,10 @@ from typing import NamedTuple, Self
 import zmq
 
 from ...client.connection.wakeup import Wakeup
-from ...peers.texts.endpoints import ANY_HOSTS, parse
-from ...peers.transport.curve import KeyPair
-from ...peers.transport.listening import as_asked, bind
-from ...peers.transport.sockets import Sockets
+from ...common.sockets.curve import KeyPair
+from ...common.sockets.listening import as_asked, bind
+from ...common.sockets.sockets import Sockets
+from ...common.text.endpoints import ANY_HOSTS, parse
 from .frames import LENGTH, Frame, decode
 
 VARIABLE = "PENSTOCK_WATCHER"

@@ -5,6 +5,6 @@
 | worker process | plain and batch tasks | `worker_process.py`, then `concurrent_runner.py` for concurrent jobs |
 | MPI process | tasks with `ranks`, if the pool has any | `rank.py`, then `watcher.py` for several hosts |
 
-This directory imports from `protocol/`, `tasks/`, `process/` and `peers/`. It never imports from `pool/`, which runs in
+This directory never imports from `pool/`, which runs in
 the supervisor process and communicates with this code only through frames.
 """

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from ...peers.bundles import Reference
-from ...peers.errors import InvalidArgument, PermissionDenied
-from ...peers.headers import BUNDLED, TARGET, without_suffix
-from ...peers.log_lines import NOTE
+from ...common.errors import InvalidArgument, PermissionDenied
+from ...protocol.bundles import Reference
+from ...protocol.headers import BUNDLED, TARGET, without_suffix
+from ...protocol.log_lines import NOTE
 from ..process.process_state import ProcessState
 from ..process.read_files import ReadFiles
 from ..protocol.pool_settings import PoolSettings

@@ -13,7 +13,7 @@ from typing import Any, Final, TypeVar
 
 from ...client.types.job_errors import reason_of
 from ...client.values.plain_values import is_converted
-from ...peers.errors import (
+from ...common.errors import (
     CommandFailed,
     Interrupted,
     InvalidArgument,
@@ -22,10 +22,20 @@ from ...peers.errors import (
     StorageFull,
     TooLarge,
 )
-from ...peers.headers import CHECKED, FROM_PARENTS, ONLY_TASK, POSITIONAL, RECORDED, REUSE, TARGET, TYPED, pool_option
-from ...peers.large_values import MARK, MARK_AT, InPieces, pack_stub
-from ...peers.log_lines import NOTE
-from ...peers.values import has_marked_keys, pack, unpack, unpack_marked
+from ...protocol.headers import (
+    CHECKED,
+    FROM_PARENTS,
+    ONLY_TASK,
+    POSITIONAL,
+    RECORDED,
+    REUSE,
+    TARGET,
+    TYPED,
+    pool_option,
+)
+from ...protocol.large_values import MARK, MARK_AT, InPieces, pack_stub
+from ...protocol.log_lines import NOTE
+from ...protocol.values import has_marked_keys, pack, unpack, unpack_marked
 from ..protocol.frames import Fault
 from ..protocol.job_errors import pack_exception, trace_of_user
 from ..tasks.current_job import CurrentJob, cancellable, mark_coroutine, mark_returned, running_call

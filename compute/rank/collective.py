@@ -12,9 +12,9 @@ from collections.abc import Callable
 from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any
 
-from ...peers.headers import BUNDLED, pool_option, without_suffix
-from ...peers.large_values import is_stub
-from ...peers.runs import ALONE, Run
+from ...protocol.headers import BUNDLED, pool_option, without_suffix
+from ...protocol.large_values import is_stub
+from ...protocol.runs import ALONE, Run
 from ..process.job_meter import meter
 from ..protocol.frames import Fault, Frame, Kind, pack_results, unpack
 from ..tasks.current_job import Running

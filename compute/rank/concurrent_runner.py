@@ -24,8 +24,8 @@ from itertools import islice
 from time import perf_counter
 from typing import Any, NamedTuple
 
-from ...peers.errors import JobCancelled
-from ...peers.runs import IN_TURN, SHARED, Run
+from ...common.errors import JobCancelled
+from ...protocol.runs import IN_TURN, SHARED, Run
 from ..process.job_meter import MEASURED_S, meter, total_cpu_us, wall_us
 from ..protocol.frames import BatchRuns, EndedJob, Fault, Frame, Kind, pack_ended, read, unpack_jobs
 from ..protocol.job_errors import job_cancelled, over_time, pack_error, stack_of, with_stacks

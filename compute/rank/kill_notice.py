@@ -22,7 +22,7 @@ from types import FrameType
 from typing import Final
 from weakref import WeakKeyDictionary
 
-from ...peers.system import system
+from ...common.system import system
 from ..tasks.current_job import Running, open_calls, running_call
 from ..tasks.ending import CLEANUP_S, Killed
 from .progress_reporter import ReportSender

@@ -10,7 +10,7 @@ from contextlib import suppress
 from functools import cache, partial
 from typing import Any
 
-from ...peers.system import system
+from ...common.system import system
 from .counted_calls import replace_attribute
 from .mpi_waiting import exchange, wait
 

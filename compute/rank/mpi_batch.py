@@ -19,8 +19,8 @@ from dataclasses import astuple
 from itertools import accumulate, pairwise
 from typing import Any
 
-from ...peers.headers import CALL
-from ...peers.large_values import is_stub
+from ...protocol.headers import CALL
+from ...protocol.large_values import is_stub
 from ..process.job_meter import meter
 from ..process.lone_mpi import is_finalized
 from ..protocol.frames import Fault, Frame, Jobs, Kind, pack, unpack, unpack_jobs

@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
-from ...peers.errors import InvalidArgument
+from ...common.errors import InvalidArgument
 from ..protocol.cancel_flags import CancelFlags
 from ..protocol.frames import Frame, Kind, pack_reports
 from ..tasks.progress import JobReport

@@ -14,7 +14,7 @@ from dataclasses import replace
 from typing import Any
 
 from ...client.trace_choice import tracing_of_pool
-from ...peers.headers import RECORDED
+from ...protocol.headers import RECORDED
 from ..process.job_meter import meter
 from ..process.mpi_files import unlink_names
 from ..process.open_files import close_foreign_pipes, socket_that_closes_first

@@ -11,8 +11,8 @@ import sys
 from collections.abc import Iterator
 from typing import Any, Final
 
-from ...peers.headers import BUNDLED, TASK, pool_option, without_suffix
-from ...peers.stderr_log import enable_own_loggers, line_formatter
+from ...common.stderr_log import enable_own_loggers, line_formatter
+from ...protocol.headers import BUNDLED, TASK, pool_option, without_suffix
 from ..tasks.current_job import JobLogHandler, printing_call
 from ..tasks.programs import programs
 

@@ -18,10 +18,10 @@ from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from ...peers.errors import Interrupted
-from ...peers.headers import COMMAND
-from ...peers.large_values import is_stub
-from ...peers.runs import ALONE, SHARED, Run
+from ...common.errors import Interrupted
+from ...protocol.headers import COMMAND
+from ...protocol.large_values import is_stub
+from ...protocol.runs import ALONE, SHARED, Run
 from ..process.job_meter import MEASURED_S, meter, wall_us
 from ..process.runners import runners
 from ..protocol.frames import Fault, Frame, Jobs, Kind, pack_results, unpack_jobs

@@ -29,7 +29,7 @@ from dataclasses import replace
 from pathlib import Path
 from selectors import EVENT_READ, DefaultSelector
 
-from ...peers.transport.curve import new_keys
+from ...common.sockets.curve import new_keys
 from ..process import mpi_files
 from ..process.child_end import ChildEnd
 from ..process.stacks import give_notice, take_stacks

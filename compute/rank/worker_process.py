@@ -32,9 +32,9 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 from ...client.jobs import lending
 from ...client.trace_choice import tracing_of_pool
-from ...peers.headers import BUNDLED, TARGET
-from ...peers.system import system
-from ...peers.units import size_text
+from ...common.system import system
+from ...common.units import size_text
+from ...protocol.headers import BUNDLED, TARGET
 from ..process.job_meter import meter
 from ..process.lone_mpi import lone_mpi
 from ..process.printing import flush_output

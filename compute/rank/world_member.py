@@ -16,7 +16,7 @@ from functools import partial, reduce
 from operator import or_
 from typing import Any
 
-from ...peers.headers import TIME_LIMIT, client_header, pool_option
+from ...protocol.headers import TIME_LIMIT, client_header, pool_option
 from ..process.printing import flush_output
 from ..process.program_end import ProgramEnd
 from ..protocol.frames import Frame, Kind

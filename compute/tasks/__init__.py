@@ -4,5 +4,5 @@ These modules run in submitting applications, in the supervisor, and in worker p
 own. `current_job()` reports through a `Reporter` that the surrounding process provides. Only `commands.py`, the task
 that runs commands, starts processes.
 
-This package imports only from `process/`, `client/` and `peers/`. Start reading at `task.py`.
+Start reading at `task.py`.
 """

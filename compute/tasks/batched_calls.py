@@ -7,7 +7,7 @@ from contextlib import ExitStack, closing
 from typing import Any
 
 from ...client.jobs.functions import FUNCTIONS_QUEUE
-from ...peers.headers import STUDY
+from ...protocol.headers import STUDY
 from .current_job import Running, mark_returned, running_call
 from .functions import FinalError, attach_pickle, pickled_result, with_parents
 from .programs import programs

@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
-from ...peers.errors import Interrupted, JobCancelled
-from ...peers.headers import TASK
+from ...common.errors import Interrupted, JobCancelled
+from ...protocol.headers import TASK
 from . import forks
 from .current_job import running_call
 from .ending import Killed

@@ -23,8 +23,8 @@ from ...client.code import modules
 from ...client.code.bundle import Bundle
 from ...client.code.modules import Source, Sources
 from ...client.code.surroundings import definitions_in
-from ...peers.bundles import Reference
-from ...peers.errors import InvalidArgument, shown
+from ...common.errors import InvalidArgument, shown
+from ...protocol.bundles import Reference
 from .frozen import FrozenModules, root_of, show_in_tracebacks
 from .job_metadata import JobMetadata
 from .listed_values import download

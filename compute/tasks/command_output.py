@@ -10,10 +10,10 @@ from tempfile import TemporaryFile
 from typing import IO, Any, Final
 
 from ...client.jobs.commands import OUTPUT_MAX, WHOLE_OUTPUT, check_of, is_excerpt
-from ...peers.errors import PenstockError
-from ...peers.large_values import PART_BYTES, InPieces, pack_stub
-from ...peers.limits import SAVED_BYTES
-from ...peers.values import pack
+from ...common.errors import PenstockError
+from ...protocol.large_values import PART_BYTES, InPieces, pack_stub
+from ...protocol.limits import SAVED_BYTES
+from ...protocol.values import pack
 from .job_metadata import JobMetadata
 from .progress import LINE_MAX
 from .saved_values import JobOrigin

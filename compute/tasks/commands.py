@@ -33,10 +33,10 @@ from typing import Any, NoReturn
 
 from ...client.jobs.commands import CommandResult, check_command, other_executable
 from ...client.types.job_errors import shortened
-from ...peers.errors import CommandFailed, Interrupted, InvalidArgument
-from ...peers.headers import COMMAND, EXECUTABLE, KEEP_OUTPUT
-from ...peers.log_lines import NOTE
-from ...peers.system import system
+from ...common.errors import CommandFailed, Interrupted, InvalidArgument
+from ...common.system import system
+from ...protocol.headers import COMMAND, EXECUTABLE, KEEP_OUTPUT
+from ...protocol.log_lines import NOTE
 from ..process.lone_mpi import OF_A_RANK, ON_THIS_HOST
 from ..process.process_table import how_it_ended
 from ..process.runners import Runner, runners

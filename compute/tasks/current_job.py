@@ -23,8 +23,9 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from ...client.types.job_ids import array_id
-from ...peers.errors import Interrupted, InvalidArgument, JobCancelled
-from ...peers.headers import (
+from ...common.errors import Interrupted, InvalidArgument, JobCancelled
+from ...common.units import Duration
+from ...protocol.headers import (
     AFTER,
     BUNDLED,
     KEY,
@@ -38,11 +39,10 @@ from ...peers.headers import (
     pool_option,
     without_suffix,
 )
-from ...peers.job_needs import Needs
-from ...peers.job_status import UNFINISHED
-from ...peers.limits import REASON_KEPT_MAX
-from ...peers.log_lines import NOTE, STDERR
-from ...peers.units import Duration
+from ...protocol.job_needs import Needs
+from ...protocol.job_status import UNFINISHED
+from ...protocol.limits import REASON_KEPT_MAX
+from ...protocol.log_lines import NOTE, STDERR
 from ..process.threads import computing_with
 from .ending import Killed, pool_stop
 from .job_metadata import JobMetadata, needs_of

@@ -18,10 +18,10 @@ from typing import Any, Final
 
 from ...client.jobs.functions import EVERYTHING, PYTHON, VERSIONED_CALL, appendix_of, other_python
 from ...client.types.job_errors import ARGUMENTS_MAX, SAVED_ERROR, WithoutInit, arguments_of, keep_pickle
-from ...peers import values
-from ...peers.bundles import Reference, reference_in
-from ...peers.errors import Interrupted, InvalidArgument, PenstockError
-from ...peers.headers import (
+from ...common.errors import Interrupted, InvalidArgument, PenstockError
+from ...protocol import values
+from ...protocol.bundles import Reference, reference_in
+from ...protocol.headers import (
     AS_TASK,
     BUNDLED,
     CALL,
@@ -34,7 +34,7 @@ from ...peers.headers import (
     STUDY,
     without_suffix,
 )
-from ...peers.large_values import InPieces
+from ...protocol.large_values import InPieces
 from ..process.lone_mpi import lone_mpi
 from .blocks import NUMBERS, Call, Outcomes, run_block
 from .current_job import mark_returned, running_call

@@ -16,7 +16,7 @@ from functools import cached_property
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
-from ...peers.errors import InvalidArgument, shown
+from ...common.errors import InvalidArgument, shown
 from .current_job import CurrentJob
 from .parameters import signature_of
 

@@ -11,7 +11,7 @@ import traceback
 from pathlib import Path
 from types import FrameType
 
-from ...peers.errors import InvalidArgument, NoQuorum, Timeout
+from ...common.errors import InvalidArgument, NoQuorum, Timeout
 
 MAIN = '`if __name__ == "__main__":`'
 _OWN = __name__.partition(".")[0]

@@ -6,8 +6,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import repeat
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from ...peers.headers import FIRST_JOB, NEEDS, client_header
-from ...peers.job_needs import NOTHING, Needs
+from ...protocol.headers import FIRST_JOB, NEEDS, client_header
+from ...protocol.job_needs import NOTHING, Needs
 
 if TYPE_CHECKING:
     from ...client.messages.delivery import Span

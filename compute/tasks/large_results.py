@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Final
 from ...client.connection.steps import Deadline, Steps, within
 from ...client.large import parts
 from ...client.large.files import Files, files_of
-from ...peers.errors import NoQuorum, NotFound, SessionExpired, StorageFull, Timeout
-from ...peers.large_values import MISSING, Buffer, Ref, too_large
+from ...common.errors import NoQuorum, NotFound, SessionExpired, StorageFull, Timeout
+from ...protocol.large_values import MISSING, Buffer, Ref, too_large
 from .job_metadata import JobMetadata
 
 if TYPE_CHECKING:

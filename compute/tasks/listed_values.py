@@ -14,9 +14,9 @@ from typing import Any, Final
 from ...client.code import rows
 from ...client.large import parts
 from ...client.large.files import files_of, private_buffer
-from ...peers.bundles import Reference
-from ...peers.errors import InvalidArgument, NotFound
-from ...peers.large_values import FILES, listed_in, name_of
+from ...common.errors import InvalidArgument, NotFound
+from ...protocol.bundles import Reference
+from ...protocol.large_values import FILES, listed_in, name_of
 from .job_metadata import JobMetadata
 from .saved_values import JobOrigin
 from .value_cache import ValueCache

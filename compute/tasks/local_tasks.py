@@ -9,8 +9,8 @@ from functools import partial
 from typing import Any
 
 from ...client.jobs.inputs import Handle, contains
-from ...client.jobs.support import warn_once
-from ...peers.errors import InvalidArgument
+from ...common.errors import InvalidArgument
+from ...common.warnings import warn_once
 from .current_job import cancellable
 from .hooks import Hooks
 from .parameters import signature_of

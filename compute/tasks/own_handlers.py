@@ -14,7 +14,7 @@ import time
 from collections.abc import Sequence
 from typing import Final
 
-from ...peers.system import system
+from ...common.system import system
 from ..process.job_meter import meter
 from ..process.startup import NOTICES, WARNINGS, Handler
 from .current_job import Running

@@ -19,11 +19,11 @@ from ...client.large.files import files_of
 from ...client.large.stubs import opened_pickle
 from ...client.session.request import Request
 from ...client.types.job_ids import spans_of
-from ...peers.errors import InvalidArgument, NotFound, PermissionDenied
-from ...peers.headers import AFTER, PARENT_QUEUES, client_header
-from ...peers.job_status import JobStatus
-from ...peers.large_values import is_stub
-from ...peers.values import ParentValue, is_marked, unpack_marked
+from ...common.errors import InvalidArgument, NotFound, PermissionDenied
+from ...protocol.headers import AFTER, PARENT_QUEUES, client_header
+from ...protocol.job_status import JobStatus
+from ...protocol.large_values import is_stub
+from ...protocol.values import ParentValue, is_marked, unpack_marked
 from .current_job import running_call
 from .job_metadata import Headers
 from .saved_values import JobOrigin

@@ -14,9 +14,9 @@ from typing import Any, Final
 from ...client.code.state.receiving import Comparison, Receiver, is_on_ranks, read_description
 from ...client.code.state.seeds import NEVER, Draws, repetition_warning, seed_warning
 from ...client.code.unpickling import Fetch, Namespace
-from ...peers.errors import InvalidArgument, PermissionDenied
-from ...peers.headers import BUNDLE
-from ...peers.log_lines import NOTE
+from ...common.errors import InvalidArgument, PermissionDenied
+from ...protocol.headers import BUNDLE
+from ...protocol.log_lines import NOTE
 from .current_job import Running
 
 log = logging.getLogger("penstock")

@@ -16,11 +16,11 @@ from ...client.code import modules, unpickling
 from ...client.code.bundle import Bundle, digest_of
 from ...client.code.surroundings import library_versions
 from ...client.code.unpickling import Namespace
-from ...peers import values
-from ...peers.bundles import Reference, reference_in
-from ...peers.errors import InvalidArgument, PermissionDenied
-from ...peers.headers import BUNDLE, STATE
-from ...peers.log_lines import NOTE
+from ...common.errors import InvalidArgument, PermissionDenied
+from ...protocol import values
+from ...protocol.bundles import Reference, reference_in
+from ...protocol.headers import BUNDLE, STATE
+from ...protocol.log_lines import NOTE
 from .bundles import fetch_bundle, may_import_script, place_of_script
 from .current_job import Running, running_call
 from .listed_values import buffer_of

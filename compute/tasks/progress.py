@@ -6,8 +6,8 @@ from collections import deque
 from collections.abc import Iterable
 from typing import Any
 
-from ...peers.limits import LINES_BYTES_MAX, LINES_MAX
-from ...peers.log_lines import NOTE
+from ...protocol.limits import LINES_BYTES_MAX, LINES_MAX
+from ...protocol.log_lines import NOTE
 
 LINE_MAX = 2_000  # the maximum number of characters in a log line
 KEPT_LINES = LINES_MAX - 1  # reserve one of the broker's LINES_MAX lines for the count of dropped lines

@@ -10,8 +10,8 @@ from functools import partial
 from hashlib import sha256
 from typing import Any, Final
 
-from ...peers.errors import InvalidArgument
-from ...peers.values import pack
+from ...common.errors import InvalidArgument
+from ...protocol.values import pack
 
 PARTS_MAX: Final = 100
 QUIET_S: Final = 20.0  # A longer wait suggests that the call is under `if comm.rank == 0`.

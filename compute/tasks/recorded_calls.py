@@ -27,10 +27,10 @@ from ...client.reuse.inputs import (
     unseen_warning,
     with_trailer,
 )
-from ...peers.headers import RECORDED
-from ...peers.large_values import InPieces
-from ...peers.limits import SAVED_BYTES
-from ...peers.log_lines import NOTE
+from ...protocol.headers import RECORDED
+from ...protocol.large_values import InPieces
+from ...protocol.limits import SAVED_BYTES
+from ...protocol.log_lines import NOTE
 from ..inputs.origins import task_packages
 from ..process.job_meter import meter
 from .current_job import Running

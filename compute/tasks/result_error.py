@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from ...client.types.job_errors import words_of
-from ...peers.errors import InvalidArgument
+from ...common.errors import InvalidArgument
 
 DID_RUN: Final = "the function did run, so the job is not retried"
 PICKLE_HINT: Final = "; with Executor(pickled_results=True), a call may return any object"

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from ...peers.errors import Interrupted, InvalidArgument
-from ...peers.kinds import Milliseconds
-from ...peers.limits import DELAY_MAX_MS
-from ...peers.units import Duration, duration_text
+from ...common.errors import Interrupted, InvalidArgument
+from ...common.units import Duration, duration_text
+from ...protocol.kinds import Milliseconds
+from ...protocol.limits import DELAY_MAX_MS
 
 
 class RetryLater(Interrupted):

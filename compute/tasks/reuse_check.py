@@ -9,10 +9,10 @@ from ...client.code.digests import Doubt
 from ...client.connection import operations
 from ...client.reuse.code import Fingerprint, Scope, loaded_sources
 from ...client.reuse.tasks import check_of, fingerprint_of
-from ...peers.headers import REUSE
-from ...peers.log_lines import NOTE
-from ...peers.reuse import OTHER_CODE
-from ...peers.values import pack
+from ...protocol.headers import REUSE
+from ...protocol.log_lines import NOTE
+from ...protocol.reuse import OTHER_CODE
+from ...protocol.values import pack
 from .current_job import running_call
 from .task import Task
 

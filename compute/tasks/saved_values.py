@@ -18,7 +18,7 @@ from hashlib import sha256
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from ...client.values.saved_types import SavedTypes
-from ...peers.errors import (
+from ...common.errors import (
     Interrupted,
     InvalidArgument,
     LeaseLost,
@@ -30,13 +30,13 @@ from ...peers.errors import (
     TooLarge,
     shown,
 )
-from ...peers.headers import FIRST_JOB, STUDY
-from ...peers.incarnations import TASK_CLIENT
-from ...peers.job_status import JobStatus
-from ...peers.large_values import Buffer, Ref, pack_stub
-from ...peers.limits import SAVED_BYTES, SAVED_NAME_MAX
-from ...peers.reuse import INPUTS, OTHER_CODE, SAVED_TYPES
-from ...peers.values import pack, unpack
+from ...protocol.headers import FIRST_JOB, STUDY
+from ...protocol.incarnations import TASK_CLIENT
+from ...protocol.job_status import JobStatus
+from ...protocol.large_values import Buffer, Ref, pack_stub
+from ...protocol.limits import SAVED_BYTES, SAVED_NAME_MAX
+from ...protocol.reuse import INPUTS, OTHER_CODE, SAVED_TYPES
+from ...protocol.values import pack, unpack
 from .ending import NEVER, Ending, pool_stop
 from .job_metadata import JobMetadata
 

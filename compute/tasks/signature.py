@@ -13,7 +13,7 @@ from typing import Any
 from ...client.values.plain_values import can_travel, is_converted
 from ...client.values.rebuilding import Rebuilder, checked_plain, hints_of, needs_rebuilding
 from ...client.values.type_checks import check_of, words_of
-from ...peers.errors import InvalidArgument
+from ...common.errors import InvalidArgument
 from .parameters import Parameters
 from .plain_arguments import is_left_plain, names_a_class
 from .wrapper_code import inner_of

@@ -19,8 +19,8 @@ from contextlib import suppress
 from resource import RUSAGE_CHILDREN, getrusage
 from typing import Any, Final
 
-from ...peers.system import system
-from ..process.audit import listen
+from ...common.audit_hook import listen
+from ...common.system import system
 from ..process.job_meter import meter
 from .current_job import Running, open_calls
 from .ending import pool_stop

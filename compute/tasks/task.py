@@ -25,12 +25,12 @@ from ...client.reuse.options import NO_REUSE, check_version, keeping, reuse_ms_o
 from ...client.types.message_options import ArrayOptions, Backoff, JobOptions, OwnRetryOptions
 from ...client.values.plain_values import can_travel, to_plain
 from ...client.values.rebuilding import hints_of, needs_rebuilding
-from ...peers.errors import InvalidArgument, shown
-from ...peers.headers import AS_TASK, BUNDLED, CHECKED, ONLY_TASK, POSITIONAL, TYPED, pool_option
-from ...peers.job_needs import Needs, pack_needs
-from ...peers.queue_options import Options
-from ...peers.units import Duration, duration_ms
-from ...peers.values import ParentValue
+from ...common.errors import InvalidArgument, shown
+from ...common.units import Duration, duration_ms
+from ...protocol.headers import AS_TASK, BUNDLED, CHECKED, ONLY_TASK, POSITIONAL, TYPED, pool_option
+from ...protocol.job_needs import Needs, pack_needs
+from ...protocol.queue_options import Options
+from ...protocol.values import ParentValue
 from .hooks import registered
 from .known import current_home, job_name, known_tasks, register
 from .local_tasks import local_call

@@ -10,12 +10,12 @@ from collections.abc import Callable, Collection
 from typing import Any, Final
 
 from ...client.types.message_options import pack_properties
-from ...peers.errors import InvalidArgument, shown
-from ...peers.headers import SET_BY_CLIENTS, TASK
-from ...peers.job_needs import NEED_OPTIONS, pack_needs
-from ...peers.kinds import Name
-from ...peers.option_hints import use_instead
-from ...peers.queue_options import pack_options
+from ...common.errors import InvalidArgument, shown
+from ...protocol.headers import SET_BY_CLIENTS, TASK
+from ...protocol.job_needs import NEED_OPTIONS, pack_needs
+from ...protocol.kinds import Name
+from ...protocol.option_hints import use_instead
+from ...protocol.queue_options import pack_options
 from .parameters import signature_of
 from .wrapper_code import is_generator
 

@@ -11,8 +11,8 @@ from typing import Any
 
 from ...client.jobs.commands import COMMANDS_QUEUE
 from ...client.jobs.functions import FUNCTIONS_QUEUE
-from ...peers.errors import InvalidArgument
-from ...peers.headers import pool_option
+from ...common.errors import InvalidArgument
+from ...protocol.headers import pool_option
 from ..process.lone_mpi import lone_mpi
 from .commands import command_tasks, refused_command
 from .functions import function_tasks, refused_function

@@ -2,7 +2,7 @@
 
 A task that is annotated `-> Order` but returns a dictionary must deliver that dictionary. So the submitter has to know
 whether a result was converted, while all other readers must see only the plain value. A converted result therefore
-has the mark that `peers/values.py` describes.
+has the mark that `protocol/values.py` describes.
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ from typing import Any, Final
 
 from ...client.values.plain_values import merged
 from ...client.values.rebuilding import Rebuilder, checked_plain
-from ...peers import values
-from ...peers.errors import InvalidArgument
+from ...common.errors import InvalidArgument
+from ...protocol import values
 from .signature import Signature
 
 # msgpack always uses its longest header for values of this length, so they cannot be marked as converted.

@@ -9,6 +9,7 @@ from __future__ import annotations
 import inspect
 import pkgutil
 import re
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
@@ -51,13 +52,13 @@ PAGES: Final = {
     "Tasks": ("compute",),
     "Client": ("client.factory", "client.process_client", "client.client"),
     "Jobs": ("client.jobs", "client.executor", "client.types.job_"),
-    OPTIONS: ("peers.job_needs",),
+    OPTIONS: ("protocol.job_needs",),
     "Messages": ("client.messages",),
     "Tables": ("client.tables",),
     "Users": ("client.users", "client.login", "client.types.users", "client.types.audit"),
     "Descriptions": ("client",),
     ASYNC: (),
-    "Exceptions": ("peers.errors",),
+    "Exceptions": ("common.errors",),
     "Testing": ("testing",),
 }
 
@@ -72,10 +73,11 @@ def python_pages() -> dict[str, str]:
     """Return the pages of the Python API by title. mkdocstrings fills in the docstrings."""
     pages = {title: f"# Python API: {title}\n" for title in PAGES}
     for each in sorted(public_objects(), key=lambda each: (each.__name__ not in FIRST, inspect.isclass(each))):
-        module = each.__module__.removeprefix("penstock.")
+        path = sys.modules[each.__module__].__name__  # The `__module__` of a class that has moved is its old path.
+        module = path.removeprefix("penstock.")
         title = next(title for title, prefixes in PAGES.items() if module.startswith(prefixes))
         title = OPTIONS if each.__name__.endswith("Options") else title
-        pages[ASYNC if "async" in each.__name__.lower() else title] += f"\n::: {each.__module__}.{each.__name__}\n"
+        pages[ASYNC if "async" in each.__name__.lower() else title] += f"\n::: {path}.{each.__name__}\n"
     return pages
 
 

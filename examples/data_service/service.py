@@ -17,7 +17,7 @@ from shared.errors import Refused
 from shared.web import Caller, answer, new_service
 
 import penstock
-from penstock.peers.errors import shown
+from penstock.common.errors import shown
 
 from .database import quoted
 from .worker import READS, WANTED, WORKERS, WRITES, running

@@ -8,7 +8,7 @@ from typing import Literal
 from shared.errors import Refused, in_words
 
 import penstock
-from penstock.peers.kinds import Name
+from penstock.protocol.kinds import Name
 
 from .names import DIRECTORY, JOBS, MASTERDATA, QUEUEING, RESULTS
 

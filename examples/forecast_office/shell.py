@@ -15,7 +15,7 @@ from shared.errors import Refused, in_words, told
 from shared.shells import patience
 
 import penstock
-from penstock.peers.users.passwords import LENGTH_MIN, check_password
+from penstock.protocol.users.passwords import LENGTH_MIN, check_password
 
 from . import people
 from .masterdata import Status

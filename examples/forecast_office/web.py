@@ -12,7 +12,7 @@ from shared.requests import ask
 from shared.web import BearerToken, Caller, connections, new_service
 
 import penstock
-from penstock.peers.access import PUSH, Grant, rights_on
+from penstock.protocol.access import PUSH, Grant, rights_on
 
 from . import people
 from .masterdata import Assets, Status

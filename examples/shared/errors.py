@@ -16,7 +16,7 @@ from contextlib import contextmanager
 from typing import Any
 
 import penstock
-from penstock.peers.errors import shown
+from penstock.common.errors import shown
 
 
 class Refused(Exception):

@@ -24,7 +24,7 @@ from penstock.cli.local.node_folder import node_token
 from penstock.cli.local.private_cluster import PrivateCluster, wait_until
 from penstock.cli.local.private_daemon import START_S
 from penstock.cli.local.processes import Started, stop
-from penstock.peers.durable_file import write_durably
+from penstock.common.durable_file import write_durably
 
 from .advice import without_pool_advice
 from .environment import without_penstock_variables

@@ -13,8 +13,8 @@ from pathlib import Path
 
 from penstock.cli.local.ports import ReservedPorts
 from penstock.cli.local.private_cluster import wait_until
-from penstock.peers.transport.curve import new_keys
-from penstock.peers.users.addresses import Address, Token
+from penstock.common.sockets.curve import new_keys
+from penstock.protocol.users.addresses import Address, Token
 
 from .local import EXAMPLES
 

@@ -17,9 +17,9 @@ Three rules are essential:
 
 from __future__ import annotations
 
+from ...protocol.users.audit import Act
 from ..commands import Command, Noop, SetMembers
 from ..entry import Entry, HardState
-from ..users.audit import Act
 from . import quorum
 from .log import SafetyViolation
 from .messages import AppendEntries, AppendEntriesResponse, FetchEntries, TimeoutNow

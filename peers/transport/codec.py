@@ -14,9 +14,10 @@ from typing import Any, NamedTuple, get_type_hints
 
 import msgpack
 
+from ...common.errors import PenstockError
+from ...protocol.limits import NESTING_MAX
+from ...protocol.received import unpack
 from ..entry import CorruptEntry, Entry, UnknownCommand, decode, encode, verify
-from ..errors import PenstockError
-from ..limits import NESTING_MAX
 from ..raft.messages import (
     AppendEntries,
     AppendEntriesResponse,
@@ -28,7 +29,6 @@ from ..raft.messages import (
     StaleTerm,
     TimeoutNow,
 )
-from ..received import unpack
 from .messages import (
     DiskReport,
     EntryCopy,

@@ -18,8 +18,8 @@ import time
 
 import zmq
 
-from .kernel_socket import KernelSocket
-from .monitor import socket_event
+from ...common.sockets.kernel_socket import KernelSocket
+from ...common.sockets.monitor import socket_event
 
 RECEIVED_MAX = 16 << 20  # The maximum total bytes that all new connections may have sent.
 # The interval between checks of how much the new connections have sent. It grows by this much for every 20 new

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import zmq
 
-from .kernel_socket import KernelSocket
+from ...common.sockets.kernel_socket import KernelSocket
 
 SRCFD = int(zmq.SRCFD)
 

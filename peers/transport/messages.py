@@ -7,9 +7,9 @@ from typing import NamedTuple
 
 import msgpack
 
-from ..limits import NESTING_MAX
+from ...protocol.limits import NESTING_MAX
+from ...protocol.received import unpack
 from ..node_address import Address
-from ..received import unpack
 
 # The values of IdentityMessage.standing: whether the sender counts the receiver as a member.
 STRANGER, MEMBER, REMOVED = range(3)

@@ -9,8 +9,8 @@ from __future__ import annotations
 import time
 from collections.abc import Mapping
 
-from ..texts.endpoints import address_in, parse
-from .host_search import HostSearch
+from ...common.sockets.host_search import HostSearch
+from ...common.text.endpoints import address_in, parse
 
 LOOK_S = 0.02  # The interval between checks for finished lookups.
 # The delays before a host name is looked up again: after a successful lookup, and after a failed lookup.

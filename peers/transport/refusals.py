@@ -12,7 +12,7 @@ import time
 
 import zmq
 
-from .curve import REMOVED
+from ...common.sockets.curve import REMOVED
 from .node_identity import Objection
 
 REPEAT_S = 60.0

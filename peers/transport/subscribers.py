@@ -12,8 +12,8 @@ from typing import Final
 
 import zmq
 
+from ...common.sockets.kernel_socket import KernelSocket
 from .incoming import connection_of
-from .kernel_socket import KernelSocket
 
 # The most bytes of committed log entries that may be queued for one node. This exceeds the default maximum message
 # size.

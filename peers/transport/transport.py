@@ -27,20 +27,20 @@ from typing import Any, NamedTuple
 
 import zmq
 
-from ..errors import InvalidArgument
+from ...common.errors import InvalidArgument
+from ...common.sockets.curve import KeyPair, ZapAuthenticator
+from ...common.sockets.listening import as_asked, bind
+from ...common.sockets.monitor import socket_event
+from ...common.sockets.sockets import Context, Socket, Sockets
 from .codec import AnyMessage, PeerMessage, encode_message
-from .curve import KeyPair, ZapAuthenticator
 from .entry_cache import EntryCache
 from .handshake_guard import HandshakeGuard
 from .incoming import IncomingConnections
-from .listening import as_asked, bind
 from .message_filter import MessageFilter
 from .messages import IdentityMessage
-from .monitor import socket_event
 from .named_hosts import NamedHosts
 from .node_identity import NodeIdentities, Objection
 from .refusals import AUTH, FAILURES, PROTOCOL, Refusals
-from .sockets import Context, Socket, Sockets
 from .subscribers import Subscribers
 
 # The maximum number of broadcasts queued for one peer. Further broadcasts are dropped, and the peer fetches the entries

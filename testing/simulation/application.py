@@ -15,10 +15,10 @@ from types import ModuleType
 from typing import Any
 
 from ...client import Message, connect
+from ...common.errors import InvalidArgument
 from ...compute.pool.queue_source import QueueSource
 from ...compute.pool.task_queues import prepare_queues
 from ...compute.tasks.task import Task
-from ...peers.errors import InvalidArgument
 from ..run_tasks import Worker, origin_of, tasks_for
 from .marks import Marked, Role, marked
 

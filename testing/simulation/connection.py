@@ -19,9 +19,9 @@ from ...client.connection.base_connection import BaseConnection
 from ...client.connection.connection import Connection
 from ...client.connection.socket import NodeSocket
 from ...client.session.request import Request
-from ...peers.errors import Closed, LimitReached, Unauthenticated
-from ...peers.operations import OPERATIONS
-from ...peers.transport.shared_context import ContextShare
+from ...common.errors import Closed, LimitReached, Unauthenticated
+from ...common.sockets.shared_context import ContextShare
+from ...protocol.operations import OPERATIONS
 from .event_loop import EventLoop
 from .process import NOW_MS, Process, current_process, here
 from .turn_thread import NotSimulated

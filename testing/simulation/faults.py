@@ -13,7 +13,7 @@ from random import Random
 from typing import NamedTuple
 from zlib import crc32
 
-from ...peers.errors import InvalidArgument
+from ...common.errors import InvalidArgument
 
 DELAYS_SHARE = 0.8  # The fraction of simulation runs in which calls to Penstock are delayed at random.
 FAULTS_MAX = 4  # The most faults in one simulation run. With more, an application would hardly make progress.

@@ -9,7 +9,7 @@ from enum import Enum
 from types import ModuleType
 from typing import Any, NamedTuple, TypeVar, overload
 
-from ...peers.errors import InvalidArgument
+from ...common.errors import InvalidArgument
 
 F = TypeVar("F", bound=Callable[[], Any])
 NAME = "__penstock_simulation__"

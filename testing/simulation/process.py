@@ -12,7 +12,7 @@ from threading import local
 from types import FrameType
 from typing import Any, Protocol
 
-from ...peers.errors import PenstockError
+from ...common.errors import PenstockError
 from .faults import Fault, Faults, Kind
 from .network import Network
 from .story import Story

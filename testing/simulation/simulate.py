@@ -15,9 +15,9 @@ from types import CoroutineType
 from typing import NamedTuple
 
 from ...client import connect
-from ...peers import headers
-from ...peers.access import DEAD_SUFFIX
-from ...peers.errors import InvalidArgument
+from ...common.errors import InvalidArgument
+from ...protocol import headers
+from ...protocol.access import DEAD_SUFFIX
 from .application import Application, processes
 from .faults import Faults, Kind, named
 from .marks import Role, marked

@@ -6,8 +6,8 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from ...client.session.request import Request
-from ...peers import values, wire
-from ...peers.errors import PenstockError
+from ...common.errors import PenstockError
+from ...protocol import values, wire
 
 TEXT_MAX = 60  # The most characters of a message body that are shown in the event log.
 LISTED_MAX = 4  # The most messages or rows that one line of the event log lists.

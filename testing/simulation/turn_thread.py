@@ -9,7 +9,7 @@ from _thread import allocate_lock
 from collections.abc import Callable
 from pathlib import Path
 
-from ...peers.errors import InvalidArgument
+from ...common.errors import InvalidArgument
 
 PATIENCE_S = 60.0  # The most seconds of real time that a simulated thread may run without yielding.
 # The source files of debuggers. A thread may run without a time limit while one of them is on its stack.

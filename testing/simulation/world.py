@@ -12,7 +12,7 @@ from random import Random
 from typing import Self
 
 from ...broker.state.queue_info import queue_info
-from ...peers.access import DEAD_SUFFIX
+from ...protocol.access import DEAD_SUFFIX
 from .faults import Faults
 from .network import Network
 from .process import NotDone, Process, here

@@ -12,7 +12,7 @@ pytest.importorskip("kombu", reason="`make check` installs kombu")
 from penstock.adapters.celery.clients import Target, client_of, client_of_any, close_clients
 from penstock.cli.local.ports import ReservedPorts
 from penstock.cli.local.private_daemon import PrivateDaemon
-from penstock.peers.errors import InvalidArgument
+from penstock.common.errors import InvalidArgument
 
 pytestmark = pytest.mark.slow
 

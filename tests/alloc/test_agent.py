@@ -20,8 +20,8 @@ from penstock.alloc.manager import ManagerFailed, ManagerTimedOut
 from penstock.alloc.reasons import reasons
 from penstock.alloc.records import Records
 from penstock.client import Client
-from penstock.peers.access import ALLOCATORS
-from penstock.peers.errors import Closed, Conflict, InvalidArgument, NoQuorum
+from penstock.common.errors import Closed, Conflict, InvalidArgument, NoQuorum
+from penstock.protocol.access import ALLOCATORS
 from penstock.testing import Broker
 from penstock.testing.fixtures import broker as broker
 

@@ -44,7 +44,7 @@ from penstock.alloc.records import pools_of
 from penstock.client.code.cluster import Nodes
 from penstock.client.types.demand import KindDemand
 from penstock.client.types.info import PoolInfo
-from penstock.peers.job_needs import Room
+from penstock.protocol.job_needs import Room
 
 HOUR_MS = 3_600_000
 NOW_MS = 10 * HOUR_MS

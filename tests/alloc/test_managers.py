@@ -20,8 +20,8 @@ from penstock.alloc.records import Records
 from penstock.alloc.script import script_of
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.client import connect
-from penstock.peers.access import ALLOCATORS
-from penstock.peers.errors import InvalidArgument
+from penstock.common.errors import InvalidArgument
+from penstock.protocol.access import ALLOCATORS
 
 HERE = Path(__file__).parent
 TASKS = """

@@ -12,9 +12,9 @@ from penstock.alloc.manager import ManagerFailed, ManagerTimedOut, passed_on
 from penstock.alloc.managers import MANAGERS, check_options
 from penstock.alloc.script import output_of
 from penstock.alloc.slurm import Slurm
+from penstock.common.errors import InvalidArgument
 from penstock.compute.pool.launcher import environment
 from penstock.compute.process import startup
-from penstock.peers.errors import InvalidArgument
 
 SLURM, PBS = MANAGERS["slurm"], MANAGERS["pbs"]
 

@@ -9,7 +9,7 @@ from kit.world import Client, World
 
 import penstock
 from penstock.peers import commands as cmd
-from penstock.peers.wire import pack_payload
+from penstock.protocol.wire import pack_payload
 from penstock.testing.memory_disk import MemoryDisk
 
 

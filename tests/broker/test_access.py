@@ -21,13 +21,13 @@ from penstock.broker.node.turn_context import Limits
 from penstock.broker.requests.permissions import OTHERS, OWN, PARENTS
 from penstock.broker.storage.late_files import LateFiles
 from penstock.broker.storage.recovery import load_state_machine
+from penstock.common.errors import InvalidArgument
 from penstock.peers import commands as cmd
-from penstock.peers import wire
-from penstock.peers.access import RIGHTS, ROLES, Grant, rights_on
-from penstock.peers.errors import InvalidArgument
-from penstock.peers.kinds import Name, QueueName
 from penstock.peers.node_address import Address
-from penstock.peers.operations import OPERATIONS, Operation
+from penstock.protocol import wire
+from penstock.protocol.access import RIGHTS, ROLES, Grant, rights_on
+from penstock.protocol.kinds import Name, QueueName
+from penstock.protocol.operations import OPERATIONS, Operation
 
 REALM = "0f" * 16
 HOUR_MS = 3_600_000

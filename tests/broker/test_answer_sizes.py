@@ -11,8 +11,8 @@ from kit.world import Client, Reply, World
 from penstock.broker.node import leasing
 from penstock.broker.requests import reads
 from penstock.broker.requests.payload_reader import DELIVERY_BYTES, PayloadReader
-from penstock.peers import wire
-from penstock.peers.limits import ANSWER_BYTES, DELIVERED_MAX, REASON_LISTED_MAX, REASON_MAX
+from penstock.protocol import wire
+from penstock.protocol.limits import ANSWER_BYTES, DELIVERED_MAX, REASON_LISTED_MAX, REASON_MAX
 
 MIB = 1 << 20
 LARGE = b"x" * MIB

@@ -12,8 +12,8 @@ from penstock.broker.node.audit_recorder import OPS_MAX, RECORDED, SENDERS_MAX, 
 from penstock.broker.node.turn_context import Limits
 from penstock.broker.state import audit
 from penstock.peers import commands as cmd
-from penstock.peers.users.audit import ARGS_MAX, NONE_BEFORE, Act, Fault, Verifier, fingerprint, hash_of, line_of
-from penstock.peers.wire import pack_payload
+from penstock.protocol.users.audit import ARGS_MAX, NONE_BEFORE, Act, Fault, Verifier, fingerprint, hash_of, line_of
+from penstock.protocol.wire import pack_payload
 
 REALM = "0f" * 16
 HOUR_MS = 3_600_000

@@ -11,7 +11,7 @@ from kit.waiting import wait_until
 from kit.wrong import FRAMES, cases, frames
 
 from penstock.cli.local.private_daemon import PrivateDaemon
-from penstock.peers import wire
+from penstock.protocol import wire
 
 pytestmark = pytest.mark.slow
 

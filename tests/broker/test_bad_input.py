@@ -11,9 +11,9 @@ from kit.wrong import CATALOGUE, DEEP, FRAMES, ONE, cases, edge_cases, frames
 
 from penstock.broker.node.turn_context import Limits
 from penstock.broker.queues.queue_row import row_of
-from penstock.peers import wire
-from penstock.peers.errors import ERRORS
-from penstock.peers.limits import DELIVERED_MAX
+from penstock.common.errors import ERRORS
+from penstock.protocol import wire
+from penstock.protocol.limits import DELIVERED_MAX
 
 
 def busy_world() -> tuple[World, Client]:
@@ -41,7 +41,7 @@ def untouched(world: World) -> bytes:
 
 
 def test_the_catalogue_knows_every_op_and_has_many_cases() -> None:
-    from penstock.peers.operations import OPERATIONS
+    from penstock.protocol.operations import OPERATIONS
 
     without_arguments = {
         "destinations",

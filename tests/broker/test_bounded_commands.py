@@ -9,7 +9,7 @@ from penstock.broker.node.turn_context import Limits
 from penstock.broker.queues.leases import Lease
 from penstock.broker.requests import job_outcomes
 from penstock.peers import commands as cmd
-from penstock.peers import wire
+from penstock.protocol import wire
 
 CHILDREN, RESOLVED = 50, 7
 OLD, OUTDATED = 23, 5

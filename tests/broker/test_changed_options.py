@@ -9,10 +9,10 @@ from kit.world import Client, World
 
 from penstock.broker.commands.admin import OLD_DELAY, OLD_TTL, OLD_UNIQUE
 from penstock.client.connection import operations
-from penstock.peers import wire
-from penstock.peers.errors import InvalidArgument
-from penstock.peers.headers import TASK
-from penstock.peers.queue_options import changeable
+from penstock.common.errors import InvalidArgument
+from penstock.protocol import wire
+from penstock.protocol.headers import TASK
+from penstock.protocol.queue_options import changeable
 from penstock.testing import Broker
 
 from .test_restore import move

@@ -7,9 +7,9 @@ from kit.world import Client, World
 
 from penstock.broker.node.turn_context import Limits
 from penstock.broker.state import children
-from penstock.peers import values, wire
-from penstock.peers.headers import AFTER, FROM_PARENTS, PARENT_QUEUES
 from penstock.peers.raft.core import Raft
+from penstock.protocol import values, wire
+from penstock.protocol.headers import AFTER, FROM_PARENTS, PARENT_QUEUES
 
 from .test_access import Office
 from .test_pipelines import finish, statuses, submit

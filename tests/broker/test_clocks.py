@@ -20,7 +20,7 @@ from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.peers import commands as cmd
 from penstock.peers.entry import Entry
 from penstock.peers.raft.messages import AppendEntries, RequestVoteResponse
-from penstock.peers.wire import pack_payload
+from penstock.protocol.wire import pack_payload
 
 from .test_replica import Replica
 

@@ -23,9 +23,9 @@ from penstock.broker.storage import owning_host
 from penstock.broker.storage.data_folder import FolderLock, StartError
 from penstock.broker.storage.owning_host import HOST
 from penstock.broker.storage.store import Store
+from penstock.common.system import linux
 from penstock.peers import commands
 from penstock.peers.entry import Entry
-from penstock.peers.system import linux
 
 MIB = 1 << 20
 

@@ -10,7 +10,7 @@ import pytest
 from penstock.broker.config import Config, Peer, Pool, reloadable
 from penstock.broker.config_file import load, override, parse
 from penstock.broker.config_values import reachable
-from penstock.peers.errors import InvalidArgument
+from penstock.common.errors import InvalidArgument
 
 ROOT = Path(__file__).parents[2]
 

@@ -26,8 +26,8 @@ from penstock.broker.daemon.client_socket import HEARTBEAT_MS, ClientSocket
 from penstock.broker.daemon.connection_gate import UNGREETED_BYTES, ConnectionGate
 from penstock.broker.node.turn_context import Counters
 from penstock.cli.local.private_daemon import PrivateDaemon
-from penstock.peers import wire
-from penstock.peers.transport.kernel_socket import KernelSocket
+from penstock.common.sockets.kernel_socket import KernelSocket
+from penstock.protocol import wire
 
 pytestmark = pytest.mark.slow
 

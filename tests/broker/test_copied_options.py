@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from kit.world import Client, World
 
-from penstock.peers import wire
-from penstock.peers.headers import AFTER, KEY, NEEDS, TASK, TIME_LIMIT
+from penstock.protocol import wire
+from penstock.protocol.headers import AFTER, KEY, NEEDS, TASK, TIME_LIMIT
 
 from .test_restore import move
 from .test_unnamed_jobs import finish

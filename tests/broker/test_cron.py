@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from penstock.broker.requests.cron import ALIASES, Calendar
 from penstock.broker.state.schedules import Timing
-from penstock.peers.errors import InvalidArgument
+from penstock.common.errors import InvalidArgument
 
 calendar = Calendar()
 

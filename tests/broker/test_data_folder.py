@@ -27,7 +27,7 @@ from penstock.broker.storage.data_folder import StartError
 from penstock.broker.storage.disk_reserve import DiskReserve
 from penstock.broker.storage.rows import TABLES
 from penstock.broker.storage.store import Store
-from penstock.peers.durable_file import write_durably
+from penstock.common.durable_file import write_durably
 
 MIB = 1 << 20
 PAGE = 4096

@@ -7,8 +7,8 @@ from kit.world import Client, World
 
 from penstock.broker.node import fair_turn
 from penstock.broker.node.turn_context import Limits
-from penstock.peers import wire
 from penstock.peers.commands import AppendMessages, ExpireLease, Pull
+from penstock.protocol import wire
 
 
 def start(**options: object) -> tuple[World, Client]:

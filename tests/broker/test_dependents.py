@@ -13,7 +13,7 @@ from penstock.broker.node.turn_context import Limits
 from penstock.broker.queues.dependents import Child, Dependents, ParentEnd
 from penstock.broker.rows.cells import AWAITED, WAITING_BATCH
 from penstock.broker.rows.row_store import RowStore
-from penstock.peers import wire
+from penstock.protocol import wire
 from penstock.testing.memory_disk import MemoryDisk
 
 OFFSETS = 5_000

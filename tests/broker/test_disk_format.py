@@ -18,13 +18,13 @@ from penstock.broker.storage.store import Store
 from penstock.peers import commands as cmd
 from penstock.peers.entry import Entry
 from penstock.peers.raft.core import Raft
-from penstock.peers.version import PROTOCOL, PROTOCOLS
-from penstock.peers.wire import pack_payload
+from penstock.protocol.version import PROTOCOL, PROTOCOLS
+from penstock.protocol.wire import pack_payload
 from penstock.testing.memory_disk import MemoryDisk
 
 # What a start relies on. Has it changed since the last release? Then it needs a new protocol with the next disk format
-# (peers/version.py): write that and the change here. Options of queues, commands and fields at their end need none, for
-# those who lack them have defaults.
+# (protocol/version.py): write that and the change here. Options of queues, commands and fields at their end need none,
+# for those who lack them have defaults.
 SHAPES = {
     # 9 has fewer commands;
     # 8 has no options of tasks at the end of a queue's row; 7 has fewer commands and rights; 6 had no protocol; 5 had

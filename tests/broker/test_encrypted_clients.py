@@ -37,10 +37,10 @@ from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.cli.local.processes import PENSTOCK
 from penstock.client import audit, contexts
 from penstock.client.login.keys import log_in
-from penstock.peers.errors import InvalidArgument, LimitReached, Unauthenticated
-from penstock.peers.transport.curve import new_keys, raw, read_keys
-from penstock.peers.users.addresses import Address, Token
-from penstock.peers.users.passwords import password_keys
+from penstock.common.errors import InvalidArgument, LimitReached, Unauthenticated
+from penstock.common.sockets.curve import new_keys, raw, read_keys
+from penstock.protocol.users.addresses import Address, Token
+from penstock.protocol.users.passwords import password_keys
 
 pytestmark = pytest.mark.slow
 

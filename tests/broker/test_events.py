@@ -7,7 +7,7 @@ from kit.world import Client, World
 
 from penstock.broker.state import events
 from penstock.broker.state.events import TYPES, EventBuffer, EventFields, types_of
-from penstock.peers import wire
+from penstock.protocol import wire
 
 EVERYTHING = frozenset(TYPES)
 

@@ -9,8 +9,8 @@ from kit.world import Client, World
 
 from penstock.broker.queues import consumer_group, fair_shares
 from penstock.broker.state import tenants
-from penstock.peers import wire
-from penstock.peers.headers import KEY, TASK
+from penstock.protocol import wire
+from penstock.protocol.headers import KEY, TASK
 
 
 def fair(**options):

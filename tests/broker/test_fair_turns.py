@@ -20,8 +20,8 @@ from penstock.broker.node.turn_context import SHARE_MAX, WORK_MAX, Counters
 from penstock.broker.requests.job_outcomes import SCAN_MAX
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.client.login.keys import log_in
-from penstock.peers import wire
-from penstock.peers.users.addresses import Address, Token
+from penstock.protocol import wire
+from penstock.protocol.users.addresses import Address, Token
 
 from .test_access import Office, key
 

@@ -9,9 +9,9 @@ from sim.disk import Disk
 from sim.machine import Config, Machine, address_of
 
 from penstock.broker.node.turn_context import Limits
+from penstock.common.errors import InvalidArgument
 from penstock.peers.commands import Noop, SetMembers
 from penstock.peers.entry import Entry
-from penstock.peers.errors import InvalidArgument
 from penstock.peers.raft.core import Timing
 from penstock.peers.raft.messages import AppendEntries
 from penstock.peers.transport.messages import DiskReport

@@ -11,7 +11,7 @@ from kit.world import Client
 from penstock.broker.commands.access import EXPIRED_KEPT_MS
 from penstock.broker.state import access
 from penstock.broker.state.access import AccessTable
-from penstock.peers.version import TASKS_PROTOCOL
+from penstock.protocol.version import TASKS_PROTOCOL
 
 from .test_audit import Office, key
 

@@ -4,7 +4,7 @@ import pytest
 from kit.world import Client, World
 
 from penstock.broker.node.gathering import GATHER_MS, STREAK, UNFINISHED
-from penstock.peers import wire
+from penstock.protocol import wire
 
 QUEUES = [["q", "", None], ["other", "", None]]
 

@@ -6,7 +6,7 @@ import pytest
 from kit.world import Client, World
 
 from penstock.broker.node import housekeeping
-from penstock.peers import wire
+from penstock.protocol import wire
 
 DELAY_MS = 10_000
 

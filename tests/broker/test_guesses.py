@@ -16,8 +16,8 @@ from penstock.broker.daemon.connection_gate import BAD_KEY
 from penstock.broker.daemon.guesses import BURST_MAX, PAUSE_S, REMEMBERED_MAX, SOURCES_MAX, WAIT_MAX_S, Guesses
 from penstock.broker.node.turn_context import Counters
 from penstock.broker.state.access import Caller
-from penstock.peers.access import LOGIN, PASSWORD
-from penstock.peers.transport.curve import NO_ROOM, KeyPair, new_keys, raw
+from penstock.common.sockets.curve import NO_ROOM, KeyPair, new_keys, raw
+from penstock.protocol.access import LOGIN, PASSWORD
 
 HOST = "10.0.0.1"
 

@@ -11,7 +11,7 @@ import pytest
 from penstock.broker.daemon.system import tell_systemd
 
 LIMITS = (
-    "import resource as r; from penstock.peers.transport.open_files import raise_file_limit; "
+    "import resource as r; from penstock.common.sockets.open_files import raise_file_limit; "
     "r.setrlimit(r.RLIMIT_NOFILE, (64, r.getrlimit(r.RLIMIT_NOFILE)[1])); raise_file_limit(); "
     "print(r.getrlimit(r.RLIMIT_NOFILE)[0])"
 )

@@ -6,7 +6,7 @@ from kit.world import Client, World
 from penstock.broker.node import housekeeping
 from penstock.broker.node.turn_context import Limits
 from penstock.broker.node.wait_queues import STALE_MAX, Waiter, WaitQueues
-from penstock.peers import wire
+from penstock.protocol import wire
 
 
 @pytest.mark.slow

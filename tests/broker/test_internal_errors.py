@@ -14,8 +14,8 @@ from penstock.broker.node.turn_context import Limits
 from penstock.broker.requests import reads
 from penstock.broker.storage.recovery import load_state_machine
 from penstock.peers import commands as cmd
-from penstock.peers import wire
 from penstock.peers.entry import Entry
+from penstock.protocol import wire
 
 Break = Callable[..., None]
 

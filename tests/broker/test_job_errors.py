@@ -11,7 +11,7 @@ from kit.world import Client, World
 from penstock.broker.node.turn_context import Limits
 from penstock.broker.requests import job_search
 from penstock.broker.state.job_errors import kind_of_error
-from penstock.peers import values, wire
+from penstock.protocol import values, wire
 
 
 @pytest.fixture(params=[8192, 1], ids=["in memory", "on disk"])

@@ -12,8 +12,8 @@ from kit.world import Client, World
 
 from penstock.broker.queues import outcomes
 from penstock.broker.requests.payload_reader import PayloadReader
-from penstock.peers import wire
-from penstock.peers.job_status import status_in
+from penstock.protocol import wire
+from penstock.protocol.job_status import status_in
 
 BATCH = 7  # jobs whose results are in one log entry
 

@@ -14,7 +14,7 @@ from penstock.broker.queues.job_records import JobRecords
 from penstock.broker.queues.message_ranges import Failure, JobRecord, Outcome
 from penstock.broker.queues.outcomes import Outcomes
 from penstock.broker.rows.row_store import RowStore
-from penstock.peers.limits import LINES_BYTES_MAX
+from penstock.protocol.limits import LINES_BYTES_MAX
 from penstock.testing.memory_disk import MemoryDisk
 
 END = 12

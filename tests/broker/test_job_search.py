@@ -11,7 +11,7 @@ from kit.world import Client, World
 from penstock.broker.node.turn_context import Limits
 from penstock.broker.queues.outcomes import BLOCK
 from penstock.broker.requests import job_search
-from penstock.peers import values, wire
+from penstock.protocol import values, wire
 
 PAUSE_MS = 1_000
 

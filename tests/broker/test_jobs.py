@@ -16,7 +16,7 @@ from penstock.broker.state import job_status
 from penstock.broker.state.sessions import WINDOW
 from penstock.broker.storage.recovery import load_state_machine
 from penstock.peers import commands as cmd
-from penstock.peers import wire
+from penstock.protocol import wire
 from penstock.testing.memory_disk import MemoryDisk
 
 

@@ -25,7 +25,7 @@ from penstock.broker.storage.journal_file import FILE_BYTES, NUMBER_AT, content_
 from penstock.broker.storage.store import Store
 from penstock.peers.commands import Noop, SetProtocol
 from penstock.peers.entry import CorruptEntry, Entry, HardState
-from penstock.peers.version import PROTOCOL
+from penstock.protocol.version import PROTOCOL
 
 MIB = 1 << 20
 

@@ -10,8 +10,8 @@ from kit.world import Client, World
 from penstock.broker.node.housekeeping import REVIEW_MS, SCAN_MS, RetentionScan
 from penstock.broker.node.turn_context import Limits
 from penstock.broker.queues import job_arrays
-from penstock.peers import wire
-from penstock.peers.limits import ARRAYS_OF_JOB_MAX
+from penstock.protocol import wire
+from penstock.protocol.limits import ARRAYS_OF_JOB_MAX
 
 TTL_MS = 30_000
 OVER_MS = TTL_MS + 2 * SCAN_MS

@@ -6,9 +6,9 @@ from kit.world import Client, World
 from penstock.broker.config import Storage
 from penstock.broker.node.turn_context import Limits
 from penstock.broker.state.values import FREED_MAX, LINGER_MS
-from penstock.peers import wire
-from penstock.peers.headers import VALUES
-from penstock.peers.large_values import Ref, is_stub, pack_stub
+from penstock.protocol import wire
+from penstock.protocol.headers import VALUES
+from penstock.protocol.large_values import Ref, is_stub, pack_stub
 
 from .test_access import Office, denied
 

@@ -3,8 +3,8 @@
 import pytest
 from kit.world import Client, World
 
-from penstock.peers.bundles import NO_USER
-from penstock.peers.wire import pack_payload
+from penstock.protocol.bundles import NO_USER
+from penstock.protocol.wire import pack_payload
 
 
 @pytest.fixture

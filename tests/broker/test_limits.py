@@ -9,7 +9,7 @@ from kit.world import Client, Reply, World
 
 from penstock.broker.node import leasing
 from penstock.broker.node.turn_context import Limits
-from penstock.peers import wire
+from penstock.protocol import wire
 
 LONG_MS = 12 * 3_600_000
 

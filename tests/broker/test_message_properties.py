@@ -9,7 +9,7 @@ import pytest
 from kit.world import Client, World
 
 from penstock.broker.node.housekeeping import GRACE_MS, PAUSE_MS
-from penstock.peers.wire import pack_payload
+from penstock.protocol.wire import pack_payload
 
 Restart = Callable[[World], None]
 

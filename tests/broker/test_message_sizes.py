@@ -11,8 +11,8 @@ from kit.world import Client, World
 
 from penstock.broker.commands.measure import shares_of
 from penstock.broker.rows.cells import SIZES
-from penstock.peers import wire
 from penstock.peers.raft.core import Raft
+from penstock.protocol import wire
 
 from .test_restore import move
 

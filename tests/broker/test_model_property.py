@@ -33,9 +33,9 @@ from penstock.broker.state.sessions import WINDOW, Answer
 from penstock.broker.storage.recovery import load_state_machine
 from penstock.peers import commands as cmd
 from penstock.peers.entry import Entry
-from penstock.peers.operations import STARTS
 from penstock.peers.raft.messages import Members
-from penstock.peers.wire import pack_payload
+from penstock.protocol.operations import STARTS
+from penstock.protocol.wire import pack_payload
 from penstock.testing.memory_disk import MemoryDisk
 
 NAMES = ("a", "b", "t", "keys", "a.dead", "t.dead")

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from kit.world import Client, World
 
-from penstock.peers import wire
+from penstock.protocol import wire
 
 MINUTE_MS = 60_000
 BIG = {"penstock-task": "sim", "penstock-needs": [4, 8, 0, 0]}

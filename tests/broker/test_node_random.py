@@ -16,9 +16,9 @@ from kit.world import COUNTED, Client, World
 from penstock.broker.node import checkpoint
 from penstock.broker.node.turn_context import Limits
 from penstock.broker.storage.recovery import load_state_machine
-from penstock.peers import wire
-from penstock.peers.errors import ERRORS
-from penstock.peers.runs import Run
+from penstock.common.errors import ERRORS
+from penstock.protocol import wire
+from penstock.protocol.runs import Run
 from penstock.testing.memory_disk import MemoryDisk
 
 pytestmark = pytest.mark.slow

@@ -10,7 +10,7 @@ from kit.world import Client, World
 
 from penstock.broker.node.turn_context import Limits
 from penstock.broker.requests import overview
-from penstock.peers.wire import pack_payload
+from penstock.protocol.wire import pack_payload
 
 
 def viewer_of(client: Client) -> Viewer:

@@ -6,7 +6,7 @@ import pytest
 from kit.world import Client, World
 
 from penstock.broker.node.turn_context import REPLY_BYTES_MAX
-from penstock.peers import wire
+from penstock.protocol import wire
 
 LARGE = bytes(REPLY_BYTES_MAX // 4)
 WAIT = {"messages": 1, "wait_ms": 1_000}

@@ -4,8 +4,8 @@ import pytest
 from kit.world import FIRST_QUEUE, Client, World
 
 from penstock.broker.node.turn_context import Limits
-from penstock.peers import wire
-from penstock.peers.headers import AFTER, PARENT_QUEUES
+from penstock.protocol import wire
+from penstock.protocol.headers import AFTER, PARENT_QUEUES
 
 TTL_MS = 60_000
 LATER_MS = 12 * TTL_MS  # The broker reviews the outcomes that it has kept every ten minutes.

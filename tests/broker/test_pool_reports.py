@@ -8,9 +8,9 @@ from kit.world import Client, Reply, World
 
 from penstock.broker.node.pool_reports import HEARD_MS, LISTED_MAX
 from penstock.client.types.info import WorkerInfo
-from penstock.peers.headers import TASK
-from penstock.peers.limits import WORKERS_MAX
-from penstock.peers.operations import WORKER
+from penstock.protocol.headers import TASK
+from penstock.protocol.limits import WORKERS_MAX
+from penstock.protocol.operations import WORKER
 
 
 def report(client: Client, *queues: str, **about: Any) -> Reply:

@@ -10,10 +10,10 @@ from penstock.broker.node.checkpoint import Checkpoint
 from penstock.broker.node.housekeeping import RESUME_MS
 from penstock.broker.queues.kind_index import FIRST_KINDS_MAX
 from penstock.peers import commands as cmd
-from penstock.peers import wire
 from penstock.peers.entry import Entry
 from penstock.peers.raft.core import Raft
-from penstock.peers.version import PROTOCOL, PROTOCOLS
+from penstock.protocol import wire
+from penstock.protocol.version import PROTOCOL, PROTOCOLS
 
 from .test_access import Office, add_schedule
 

@@ -16,14 +16,14 @@ from penstock.broker.requests import membership
 from penstock.broker.requests.membership import cluster_info
 from penstock.broker.requests.proposals import Proposal
 from penstock.broker.state.events import TYPES
-from penstock.peers import wire
+from penstock.common.errors import InvalidArgument
 from penstock.peers.commands import Create, Noop, Pause, Secure, SetMembers
 from penstock.peers.entry import Entry, HardState
-from penstock.peers.errors import InvalidArgument
 from penstock.peers.node_address import Address
 from penstock.peers.raft.core import APPLY_BYTES, Raft, Timing
 from penstock.peers.raft.log import RaftLog
 from penstock.peers.raft.messages import AppendEntries, AppendEntriesResponse, Members, RequestVoteResponse
+from penstock.protocol import wire
 from penstock.testing.memory_disk import MemoryDisk
 
 ADDRESSES = {node: Address(f"ipc://c{node}", f"ipc://l{node}", f"ipc://p{node}") for node in (1, 2, 3)}

@@ -16,8 +16,8 @@ from penstock.broker.storage.recovery import load_state_machine
 from penstock.cli.commands.transfer import as_json
 from penstock.cli.files.stored import Line, requests
 from penstock.peers import commands as cmd
-from penstock.peers import wire
 from penstock.peers.raft.core import Raft
+from penstock.protocol import wire
 
 from .test_access import Office
 from .test_node_random import Crowd

@@ -7,7 +7,7 @@ from kit.world import Client, World
 
 from penstock.broker.node.housekeeping import REVIEW_MS
 from penstock.broker.node.turn_context import Limits
-from penstock.peers import wire
+from penstock.protocol import wire
 
 TTL_MS = 10_000
 

@@ -19,11 +19,11 @@ from penstock.broker.offline.check import check_folder
 from penstock.broker.offline.salvage import SalvageReport, salvage
 from penstock.broker.storage.data_folder import StartError
 from penstock.broker.storage.store import Store
-from penstock.peers import wire
+from penstock.common.errors import InvalidArgument
 from penstock.peers.commands import AppendMessages, DiscardEntries
 from penstock.peers.entry import decode
-from penstock.peers.errors import InvalidArgument
-from penstock.peers.large_values import Ref, pack_stub
+from penstock.protocol import wire
+from penstock.protocol.large_values import Ref, pack_stub
 
 pytestmark = pytest.mark.slow
 

@@ -8,8 +8,8 @@ import pytest
 from kit.world import Client, Reply, World
 
 from penstock.broker.state.state import SAVED
-from penstock.peers import wire
-from penstock.peers.limits import SAVED_BYTES, SAVED_MAX
+from penstock.protocol import wire
+from penstock.protocol.limits import SAVED_BYTES, SAVED_MAX
 
 FIRST = "penstock-first-job"
 

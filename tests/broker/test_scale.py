@@ -14,7 +14,7 @@ from penstock.broker.node.checkpoint import Checkpoint
 from penstock.broker.node.housekeeping import SCANNED_MAX, RetentionScan
 from penstock.broker.node.turn_context import Limits
 from penstock.broker.queues.queue_row import row_of
-from penstock.peers import wire
+from penstock.protocol import wire
 
 FEW, MANY = 20, 1_000
 

@@ -19,10 +19,10 @@ from penstock.broker.requests import schedule_runner
 from penstock.broker.requests.cron import Calendar
 from penstock.broker.state import schedules
 from penstock.broker.state.schedules import Timing
+from penstock.common.errors import InvalidArgument
 from penstock.peers import commands as cmd
-from penstock.peers import wire
 from penstock.peers.entry import Entry
-from penstock.peers.errors import InvalidArgument
+from penstock.protocol import wire
 from penstock.testing.memory_disk import MemoryDisk
 
 MINUTE_MS = 60_000

@@ -8,7 +8,7 @@ from kit.world import Client, World
 from penstock.broker.node import leasing
 from penstock.broker.node.turn_context import Limits
 from penstock.peers import commands as cmd
-from penstock.peers import wire
+from penstock.protocol import wire
 
 from .test_access import REALM, Office, key
 from .test_limits import LONG_MS

@@ -3,7 +3,7 @@
 import pytest
 from kit.world import Client, World
 
-from penstock.peers import wire
+from penstock.protocol import wire
 
 
 @pytest.fixture

@@ -33,8 +33,8 @@ from penstock.broker.storage.recovery import load_state_machine
 from penstock.broker.storage.rows import TABLES
 from penstock.broker.storage.snapshot_import import SnapshotImport
 from penstock.broker.storage.store import Store
+from penstock.common.durable_file import sync_folder
 from penstock.peers.commands import Noop
-from penstock.peers.durable_file import sync_folder
 from penstock.peers.entry import CorruptEntry, Entry, HardState
 from penstock.peers.raft.core import Raft, Timing
 from penstock.peers.raft.log import RaftLog

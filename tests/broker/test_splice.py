@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from penstock.broker.requests.payload import Part, bounds_of, join_payload
-from penstock.peers import wire
+from penstock.protocol import wire
 
 pytestmark = pytest.mark.slow
 

@@ -15,7 +15,7 @@ from penstock.broker.requests import job_search
 from penstock.client.connection.steps import Steps
 from penstock.client.jobs import summaries
 from penstock.client.session.request import Request
-from penstock.peers import values, wire
+from penstock.protocol import values, wire
 
 MANY = 2 * BLOCK + 100
 

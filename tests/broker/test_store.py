@@ -24,9 +24,9 @@ from penstock.broker.storage.rows import FORMAT, CorruptRow
 from penstock.broker.storage.space_ahead import AHEAD_BYTES
 from penstock.broker.storage.store import Store
 from penstock.peers import commands as cmd
-from penstock.peers import wire
 from penstock.peers.entry import CorruptEntry, Entry, HardState
 from penstock.peers.raft.messages import Members
+from penstock.protocol import wire
 
 MIB = 1 << 20
 MARK = b"a-body-that-is-found-again"

@@ -16,10 +16,10 @@ from kit.zmtp import COMMAND, GREETING_BYTES, LONG, CurveClient, Tap, dial, exch
 import penstock
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.client.login.keys import log_in
-from penstock.peers import wire
-from penstock.peers.transport.curve import new_keys, pair_of, raw
-from penstock.peers.transport.open_files import raise_file_limit
-from penstock.peers.users.addresses import Address, Token
+from penstock.common.sockets.curve import new_keys, pair_of, raw
+from penstock.common.sockets.open_files import raise_file_limit
+from penstock.protocol import wire
+from penstock.protocol.users.addresses import Address, Token
 
 pytestmark = pytest.mark.slow
 

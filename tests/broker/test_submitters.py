@@ -9,7 +9,7 @@ from penstock.broker.node.turn_context import Limits
 from penstock.broker.queues.submitters import RUNS_MAX, Submitters
 from penstock.broker.rows.cells import SUBMITTERS
 from penstock.broker.rows.row_store import RowStore
-from penstock.peers import wire
+from penstock.protocol import wire
 from penstock.testing.memory_disk import MemoryDisk
 
 

@@ -6,8 +6,8 @@ from kit.world import Client, World
 from penstock.broker.node.checkpoint import Checkpoint
 from penstock.broker.node.turn_context import Limits
 from penstock.broker.queues.message_ids import SWEPT_MAX
-from penstock.peers import wire
 from penstock.peers.commands import Delete, Sweep
+from penstock.protocol import wire
 
 IDS = 3 * SWEPT_MAX + 7
 OFTEN, NEVER = 1, 10**6  # as `checkpoint_entries`

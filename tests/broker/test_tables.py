@@ -17,7 +17,7 @@ from penstock.broker.rows.cells import ROW
 from penstock.broker.rows.row_store import END
 from penstock.broker.storage.store import Store
 from penstock.broker.tables import changes
-from penstock.peers import wire
+from penstock.protocol import wire
 
 
 @pytest.fixture

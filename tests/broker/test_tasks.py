@@ -8,7 +8,7 @@ from kit.world import Client, Reply, World
 from penstock.broker.node import leasing
 from penstock.broker.queues.extents import Extents
 from penstock.broker.queues.kind_index import KINDS_MAX
-from penstock.peers import wire
+from penstock.protocol import wire
 
 MINUTE_MS = 60_000
 

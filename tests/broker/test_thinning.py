@@ -12,8 +12,8 @@ from penstock.broker.requests import payload_reader
 from penstock.broker.requests.payload import bounds_of, thin_payload
 from penstock.broker.storage.store import Store
 from penstock.peers.entry import CorruptEntry
-from penstock.peers.headers import ARGUMENTS, OPTIONS
-from penstock.peers.wire import pack_payload
+from penstock.protocol.headers import ARGUMENTS, OPTIONS
+from penstock.protocol.wire import pack_payload
 
 BODIES = [b"%04d" % number * 625 for number in range(20)]
 REST = [[0, 7], [8, 12]]  # All messages but the survivor.

@@ -2,9 +2,9 @@
 
 from penstock.broker.commands.state_machine import StateMachine
 from penstock.peers import commands as cmd
-from penstock.peers import wire
 from penstock.peers.entry import Entry
 from penstock.peers.raft.messages import AppendEntries, AppendEntriesResponse, RequestVoteResponse
+from penstock.protocol import wire
 from penstock.testing.memory_disk import MemoryDisk
 
 from .test_replica import Replica

@@ -8,8 +8,8 @@ import pytest
 from kit.world import Client, World
 
 from penstock.broker.rows.cells import POOL, fields_of, read_cells
-from penstock.peers import wire
-from penstock.peers.headers import COMMAND, TASK
+from penstock.protocol import wire
+from penstock.protocol.headers import COMMAND, TASK
 
 from .test_restore import move
 

@@ -7,7 +7,7 @@ from kit.world import START_MS, Client
 from penstock.broker.node.limit_checks import RESERVED
 from penstock.broker.node.turn_context import Limits
 from penstock.broker.queues.kind_index import KINDS_MAX, USER_KINDS_MAX
-from penstock.peers import wire
+from penstock.protocol import wire
 
 from .test_access import Office, key
 from .test_limits import LONG_MS, assert_names, schedule

@@ -13,9 +13,9 @@ from kit.world import Client
 from kit.wrong import CATALOGUE, ONE
 
 from penstock.broker.node.turn_context import Limits
-from penstock.peers import wire
-from penstock.peers.large_values import Ref, pack_stub
-from penstock.peers.operations import OPERATIONS
+from penstock.protocol import wire
+from penstock.protocol.large_values import Ref, pack_stub
+from penstock.protocol.operations import OPERATIONS
 
 from .test_access import Office, key
 from .test_scale import steps

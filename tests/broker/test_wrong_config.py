@@ -14,7 +14,7 @@ from penstock.broker.config import Cluster, Config, Limits, Node, Peer, Pool, Se
 from penstock.broker.config_file import parse
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.client import connect
-from penstock.peers.errors import InvalidArgument
+from penstock.common.errors import InvalidArgument
 
 pytestmark = pytest.mark.slow
 

@@ -12,7 +12,7 @@ import pytest
 from penstock.broker.rows.cells import AUDIT
 from penstock.broker.storage.rows import put, unseal
 from penstock.cli.local.private_daemon import PrivateDaemon
-from penstock.peers.users.audit import hash_of
+from penstock.protocol.users.audit import hash_of
 
 from .conftest import Shell
 from .test_users import DENIED, PASSWORD, USERS, Person

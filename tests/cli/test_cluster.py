@@ -20,7 +20,7 @@ from penstock.broker.config_file import load
 from penstock.cli.local.ports import ReservedPorts
 from penstock.cli.local.private_cluster import PrivateCluster, configuration
 from penstock.cli.local.private_daemon import PrivateDaemon
-from penstock.peers.version import VERSION
+from penstock.protocol.version import VERSION
 
 from .conftest import Shell
 

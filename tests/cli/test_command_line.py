@@ -12,10 +12,10 @@ from kit.command_line import run_command
 from penstock.cli.common import output
 from penstock.cli.common.exit_codes import EXIT_CODES, exit_code
 from penstock.cli.main import cli
-from penstock.peers import errors
-from penstock.peers.transport.curve import new_keys
-from penstock.peers.users.addresses import Address, Token
-from penstock.peers.version import VERSION
+from penstock.common import errors
+from penstock.common.sockets.curve import new_keys
+from penstock.protocol.users.addresses import Address, Token
+from penstock.protocol.version import VERSION
 
 
 def penstock(*words: str, **variables: str) -> subprocess.CompletedProcess[str]:

@@ -22,10 +22,10 @@ from penstock.client.connection.steps import Steps
 from penstock.client.jobs.submit import with_starting_pool
 from penstock.client.login import starting_pools
 from penstock.client.messages.in_order import parts
+from penstock.common.errors import InvalidArgument, NotFound, TooLarge
+from penstock.common.text.decoding import PART_BYTES, byte_lines, read_bytes
 from penstock.compute.process import resources
 from penstock.compute.tasks import import_watch
-from penstock.peers.errors import InvalidArgument, NotFound, TooLarge
-from penstock.peers.texts.decoding import PART_BYTES, byte_lines, read_bytes
 
 
 def test_a_missing_queue_is_awaited_only_while_a_pool_starts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

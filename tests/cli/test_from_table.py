@@ -20,10 +20,10 @@ from penstock.cli.jobs.from_table import Source
 from penstock.cli.jobs.placeholders import check_columns, command_for_row, commands_for_lists, listed_in, split_lists
 from penstock.cli.jobs.run import run
 from penstock.cli.jobs.submit import submit
+from penstock.common.errors import InvalidArgument
+from penstock.common.spreadsheets.csv_writer import Spreadsheet
+from penstock.common.spreadsheets.table_file import read_table
 from penstock.compute.tasks.signature import Signature
-from penstock.peers.errors import InvalidArgument
-from penstock.peers.texts.spreadsheet import Spreadsheet
-from penstock.peers.texts.table_file import read_table
 
 JOBS = [{"sample": "007", "sigma": 0.1, "paths": 1000}, {"sample": "Ä 2", "sigma": 1250.5, "paths": 20}]
 FILES = {

@@ -12,7 +12,7 @@ import pytest
 from penstock.broker.config import Config
 from penstock.broker.config_file import load
 from penstock.cli.local.node_folder import KEY_FILE, configuration
-from penstock.peers.transport.curve import read_keys
+from penstock.common.sockets.curve import read_keys
 
 from .conftest import Shell
 

@@ -15,8 +15,8 @@ from penstock.cli.common.options import DEMO_TASKS
 from penstock.cli.jobs import packed_jobs
 from penstock.cli.jobs.submit import _array, indices
 from penstock.cli.main import run
-from penstock.peers.errors import InvalidArgument
-from penstock.peers.values import unpack
+from penstock.common.errors import InvalidArgument
+from penstock.protocol.values import unpack
 
 
 @pytest.mark.parametrize(

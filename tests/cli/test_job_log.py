@@ -11,7 +11,7 @@ import pytest
 
 from penstock.client import Client, Consumer, connect
 from penstock.client.connection import operations
-from penstock.peers.values import pack
+from penstock.protocol.values import pack
 
 pytestmark = pytest.mark.slow
 

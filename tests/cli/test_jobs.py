@@ -13,7 +13,7 @@ import pytest
 
 import penstock
 from penstock.cli.jobs import results
-from penstock.peers.values import unpack
+from penstock.protocol.values import unpack
 
 pytestmark = pytest.mark.slow  # each command is a process
 

@@ -11,7 +11,7 @@ import pytest
 from penstock.cli.common.other_words import LONG, SHORT, NoSuchCommand, understood
 from penstock.cli.common.placed_arguments import placed
 from penstock.cli.main import cli, run
-from penstock.peers.version import VERSION
+from penstock.protocol.version import VERSION
 
 ROOT = click.Context(cli, info_name="penstock")
 

@@ -7,7 +7,7 @@ import pytest
 import zmq
 
 from penstock.cli.local.ports import ReservedPorts
-from penstock.peers.errors import LimitReached
+from penstock.common.errors import LimitReached
 
 
 def listen(endpoint: str) -> None:

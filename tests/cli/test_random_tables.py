@@ -7,7 +7,7 @@ import pytest
 from openpyxl import Workbook
 
 from penstock.cli.jobs.from_table import Source
-from penstock.peers.errors import InvalidArgument
+from penstock.common.errors import InvalidArgument
 
 # The delimiter, the decimal separator, the thousands separator and the encoding.
 LOCALES = [

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 import penstock
-from penstock.peers.values import unpack
+from penstock.protocol.values import unpack
 from penstock.testing import Broker
 
 pytestmark = pytest.mark.slow

@@ -17,8 +17,8 @@ from penstock.cli.local.node_folder import KEY_FILE, node_token
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.client.jobs.spec import JobSpec
 from penstock.client.reuse.stored import with_options
-from penstock.peers.operations import OPERATIONS
-from penstock.peers.queue_options import OPTIONS
+from penstock.protocol.operations import OPERATIONS
+from penstock.protocol.queue_options import OPTIONS
 from penstock.testing import Broker
 
 from .conftest import Here, Shell

@@ -21,8 +21,8 @@ from penstock.cli.commands import daemon
 from penstock.cli.commands.pools import start
 from penstock.cli.local.supervisor import _PoolProcess, _start_arguments
 from penstock.cli.main import cli
+from penstock.common.errors import NotFound
 from penstock.compute.pool.config import PoolPlan
-from penstock.peers.errors import NotFound
 
 ALONE = "@task(queue='study', name='alone')\ndef alone() -> int:\n    return 1\n\n"
 TOGETHER = "@task(queue='study', name='together', ranks='all')\ndef together(comm: object) -> int:\n    return 2\n"

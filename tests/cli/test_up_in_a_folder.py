@@ -17,7 +17,7 @@ from kit.waiting import LIMIT_S, wait_until
 import penstock
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.cli.main import cli
-from penstock.peers.errors import InvalidArgument
+from penstock.common.errors import InvalidArgument
 
 TASKS = """
 import time

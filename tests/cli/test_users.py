@@ -24,9 +24,9 @@ from penstock.cli.local.processes import PENSTOCK, spawn, stop
 from penstock.client.connection.operations import ask, report_pool
 from penstock.client.login.keys import known_address, resolve
 from penstock.client.types.info import PoolInfo
-from penstock.peers import wire
-from penstock.peers.transport.curve import new_keys, raw
-from penstock.peers.users.addresses import Address, Token
+from penstock.common.sockets.curve import new_keys, raw
+from penstock.protocol import wire
+from penstock.protocol.users.addresses import Address, Token
 
 from .conftest import Shell
 

@@ -15,7 +15,7 @@ from faults.workers import daemon_at
 
 import penstock
 from penstock.cli.local.private_daemon import PrivateDaemon
-from penstock.peers import wire
+from penstock.protocol import wire
 from penstock.testing import Broker
 from penstock.testing.fixtures import broker as broker
 

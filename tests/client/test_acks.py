@@ -6,8 +6,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from penstock.client.messages.ack_batcher import GATHER_MAX, AckBatcher, Settlement, joined
-from penstock.peers.errors import LeaseLost
-from penstock.peers.limits import RANGES_MAX
+from penstock.common.errors import LeaseLost
+from penstock.protocol.limits import RANGES_MAX
 
 
 def test_acks_of_one_lease_become_one_request_with_joined_ranges() -> None:

@@ -13,7 +13,7 @@ import penstock
 from penstock.client.jobs import array_reading
 from penstock.client.jobs.outcomes import JobOutcome
 from penstock.client.session.request import Request
-from penstock.peers import operations
+from penstock.protocol import operations
 from penstock.testing import Broker
 
 LIMIT_S = 20.0

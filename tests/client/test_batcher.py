@@ -4,7 +4,7 @@ import pytest
 
 from penstock.client.messages.batcher import IN_FLIGHT_BYTES, IN_FLIGHT_MAX, Batch, Batcher
 from penstock.client.types.headers import Header
-from penstock.peers.errors import InvalidArgument, QueueFull
+from penstock.common.errors import InvalidArgument, QueueFull
 
 
 def leave(batcher: Batcher, now_ms: int = 0) -> Batch | None:

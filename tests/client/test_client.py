@@ -15,7 +15,7 @@ import numpy
 import pytest
 
 import penstock
-from penstock.peers import values
+from penstock.protocol import values
 
 LIMIT_S = 20.0
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from penstock.client.login.coming_daemon import refuse_coming, starts_after
-from penstock.peers.errors import Timeout
+from penstock.common.errors import Timeout
 
 HERE = "tcp://127.0.0.1:7470"
 

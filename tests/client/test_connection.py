@@ -17,7 +17,7 @@ from penstock.client.connection.connection import Connection
 from penstock.client.connection.io_loop import IoLoop
 from penstock.client.session.request import Request
 from penstock.client.session.session import Session
-from penstock.peers import wire
+from penstock.protocol import wire
 
 from .conftest import Answer, FakeDaemon
 

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from penstock.client.messages.consumer import Consumer, Message
 from penstock.client.messages.delivery import Delivery
 from penstock.client.messages.message import runs_of
-from penstock.peers import wire
+from penstock.protocol import wire
 
 
 class Onlooker:

@@ -21,7 +21,7 @@ import penstock
 from penstock import Executor, InvalidArgument, JobFailed, NotFound
 from penstock.client.jobs.functions import FUNCTIONS_QUEUE
 from penstock.client.messages.receipt import Receipt
-from penstock.peers.headers import FUNCTION
+from penstock.protocol.headers import FUNCTION
 from penstock.testing import Broker
 from penstock.testing.fixtures import broker as broker
 

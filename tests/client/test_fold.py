@@ -12,7 +12,7 @@ from kit.waiting import wait_until
 
 import penstock
 from penstock.client.tables import fold
-from penstock.peers.values import pack, unpack
+from penstock.protocol.values import pack, unpack
 from penstock.testing import Broker
 
 WAIT = "50ms"

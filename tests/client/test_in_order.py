@@ -10,7 +10,7 @@ import pytest
 
 import penstock
 from penstock.cli.local.private_daemon import PrivateDaemon
-from penstock.peers import values
+from penstock.protocol import values
 
 COUNT = 12_000
 

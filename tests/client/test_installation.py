@@ -6,8 +6,8 @@ import sys
 import pytest
 from kit.project import DIRECTORIES, ROOT
 
-from penstock.peers import installation
-from penstock.peers.installation import PACKAGE, install_hint
+from penstock.common import installation
+from penstock.common.installation import PACKAGE, install_hint
 
 
 def test_a_hint_names_the_libraries_of_the_extra_and_this_python() -> None:

@@ -15,7 +15,7 @@ from kit.waiting import wait_until
 import penstock
 from penstock import Client, InvalidArgument, JobCancelled, JobFailed, LeaseLost, NotFound, QueueFull, Timeout
 from penstock.client.messages.consumer import Message
-from penstock.peers import values
+from penstock.protocol import values
 from penstock.testing import Broker
 
 

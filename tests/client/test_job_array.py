@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 import penstock
-from penstock.peers import values
+from penstock.protocol import values
 
 LIMIT_S = 20.0
 

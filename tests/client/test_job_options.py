@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 import penstock
-from penstock.peers import values
+from penstock.protocol import values
 from penstock.testing import Broker
 
 LIMIT_S = 20.0

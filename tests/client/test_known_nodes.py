@@ -6,9 +6,9 @@ from typing import Any
 from penstock.client.session.known_nodes import KnownNodes
 from penstock.client.session.request import Request
 from penstock.client.session.session import Session
-from penstock.peers import wire
-from penstock.peers.errors import NoQuorum, NotPrimary
-from penstock.peers.users.addresses import Address
+from penstock.common.errors import NoQuorum, NotPrimary
+from penstock.protocol import wire
+from penstock.protocol.users.addresses import Address
 
 
 def hello(index: int, **nodes: str) -> dict[str, Any]:

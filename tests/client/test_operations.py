@@ -13,8 +13,8 @@ from penstock.client.connection.steps import AllOf, Steps
 from penstock.client.jobs.call import call
 from penstock.client.jobs.spec import JobSpec
 from penstock.client.session.request import Request
-from penstock.peers.errors import AlreadyExists, InvalidArgument, NotFound, PenstockError
-from penstock.peers.units import Duration
+from penstock.common.errors import AlreadyExists, InvalidArgument, NotFound, PenstockError
+from penstock.common.units import Duration
 
 GROUP = {
     "name": "billing",

@@ -9,7 +9,7 @@ import pytest
 
 from penstock.client.jobs.outcomes import JobOutcome
 from penstock.client.types.job_errors import job_failed, original, pack_error, reason_of
-from penstock.peers.errors import JobFailed
+from penstock.common.errors import JobFailed
 
 
 def test_an_uncaught_job_failure_shows_where_the_job_failed() -> None:

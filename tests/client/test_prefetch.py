@@ -13,7 +13,7 @@ from kit.waiting import wait_until
 
 import penstock
 from penstock.client.messages import prefetch
-from penstock.peers import wire
+from penstock.protocol import wire
 from penstock.testing import Broker
 
 LIMIT_S = 20.0

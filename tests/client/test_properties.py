@@ -13,8 +13,8 @@ from hypothesis import strategies as st
 
 from penstock.client.types.job_ids import array_id, parse_array_id, parse_id, spans_of
 from penstock.client.types.message_options import Properties, Shape, after_args, pack_batch, pack_properties
-from penstock.peers.errors import InvalidArgument
-from penstock.peers.queue_options import pack_options
+from penstock.common.errors import InvalidArgument
+from penstock.protocol.queue_options import pack_options
 
 
 def job(name: str) -> Any:

@@ -9,8 +9,7 @@ from penstock.client.session.failure_detector import CONNECT_MS, SILENCE_MS
 from penstock.client.session.request import Request
 from penstock.client.session.session import LEARN_MS, Session, State
 from penstock.client.session.window import LARGE_BYTES
-from penstock.peers import wire
-from penstock.peers.errors import (
+from penstock.common.errors import (
     Closed,
     InternalError,
     InvalidArgument,
@@ -26,7 +25,8 @@ from penstock.peers.errors import (
     TooLarge,
     Unauthenticated,
 )
-from penstock.peers.users.addresses import Address
+from penstock.protocol import wire
+from penstock.protocol.users.addresses import Address
 
 A, B, C = "tcp://a:1", "tcp://b:1", "tcp://c:1"
 RETRY_FOR_MS = 25_000

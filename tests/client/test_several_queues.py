@@ -6,7 +6,7 @@ import pytest
 
 import penstock
 from penstock import AsyncClient, Room
-from penstock.peers.limits import DEMAND_MAX
+from penstock.protocol.limits import DEMAND_MAX
 
 from .conftest import FakeDaemon
 from .loops import Play

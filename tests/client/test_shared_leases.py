@@ -8,7 +8,7 @@ import pytest
 
 import penstock
 from penstock import AsyncClient, Client
-from penstock.peers.errors import InvalidArgument, LeaseLost, NotFound, TooLarge
+from penstock.common.errors import InvalidArgument, LeaseLost, NotFound, TooLarge
 from penstock.testing import Broker
 
 from .loops import LIMIT_S, Play

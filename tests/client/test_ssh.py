@@ -23,8 +23,8 @@ from penstock.client.connection import ssh_link
 from penstock.client.connection.credentials import mechanism_of
 from penstock.client.connection.ssh_command import command, failure
 from penstock.client.connection.ssh_link import SshLogins
-from penstock.peers.errors import InvalidArgument, NotFound, PenstockError, Unauthenticated
-from penstock.peers.texts.ssh_addresses import read_ssh
+from penstock.common.errors import InvalidArgument, NotFound, PenstockError, Unauthenticated
+from penstock.common.text.ssh_addresses import read_ssh
 
 pytestmark = pytest.mark.slow
 

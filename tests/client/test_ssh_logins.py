@@ -24,8 +24,8 @@ from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.client.connection import ssh_link
 from penstock.client.connection.ssh_command import command
 from penstock.client.connection.ssh_link import SshLink, SshLogins
-from penstock.peers.errors import NotFound, Unauthenticated
-from penstock.peers.texts.ssh_addresses import read_ssh
+from penstock.common.errors import NotFound, Unauthenticated
+from penstock.common.text.ssh_addresses import read_ssh
 
 pytestmark = pytest.mark.slow
 

@@ -9,7 +9,7 @@ from penstock.client.stats import report, timeline
 from penstock.client.stats.reading import Attempt, Part, Period
 from penstock.client.stats.summary import Summary
 from penstock.client.stats.time_left import time_left
-from penstock.peers.runs import ALONE, Run, within
+from penstock.protocol.runs import ALONE, Run, within
 from penstock.testing import Broker
 from penstock.web.study_html import study_file
 

@@ -11,8 +11,8 @@ import pytest
 
 import penstock
 from penstock.client.jobs.spec import JobSpec
-from penstock.peers import values, wire
-from penstock.peers.errors import AlreadyExists, to_body
+from penstock.common.errors import AlreadyExists, to_body
+from penstock.protocol import values, wire
 from penstock.testing import Broker
 
 Answer = tuple[str, dict[str, Any], bytes | None]

@@ -16,7 +16,7 @@ from penstock import Client, Table
 from penstock.client.connection import operations
 from penstock.client.session.request import Request
 from penstock.client.tables import rows
-from penstock.peers import wire
+from penstock.protocol import wire
 from penstock.testing import Broker
 
 from .conftest import FakeDaemon

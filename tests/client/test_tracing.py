@@ -18,8 +18,8 @@ import penstock
 from penstock import InvalidArgument, NotFound, current_job, task
 from penstock.client import trace_choice
 from penstock.client.tracing import Tracing, _names_of_system
-from penstock.peers import wire
-from penstock.peers.installation import install_hint
+from penstock.common.installation import install_hint
+from penstock.protocol import wire
 from penstock.testing import Broker, Ran
 
 from .loops import Run

@@ -24,7 +24,7 @@ from penstock.compute.dispatch.placement import ProcessKind
 from penstock.compute.tasks import bundles
 from penstock.compute.tasks.job_metadata import JobMetadata
 from penstock.compute.tasks.saved_values import JobOrigin
-from penstock.peers.bundles import TABLE_OPTIONS, code_of_owner, pool_client_name, reference_in
+from penstock.protocol.bundles import TABLE_OPTIONS, code_of_owner, pool_client_name, reference_in
 from penstock.testing.fixtures import broker as broker
 
 

@@ -20,7 +20,7 @@ from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.cli.local.processes import stop
 from penstock.client.connection.operations import ask
 from penstock.client.large import parts
-from penstock.peers.large_values import listed_in
+from penstock.protocol.large_values import listed_in
 
 pytestmark = pytest.mark.slow
 

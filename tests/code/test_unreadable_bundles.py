@@ -8,7 +8,7 @@ from upgrade.old_release import FOURTH, OldRelease
 
 import penstock
 from penstock.cli.local.processes import PENSTOCK
-from penstock.peers.users.addresses import ADDRESS_FILE, LOGIN_FILE
+from penstock.protocol.users.addresses import ADDRESS_FILE, LOGIN_FILE
 
 MODEL = """
 import penstock

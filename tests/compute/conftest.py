@@ -17,6 +17,7 @@ from kit.waiting import wait_until
 
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.client import Client, connect
+from penstock.common.installation import install_hint
 from penstock.compute.dispatch.job_source import JobSpec
 from penstock.compute.dispatch.settlement import Counters
 from penstock.compute.pool.config import PoolConfig, plan_of
@@ -26,9 +27,8 @@ from penstock.compute.pool.supervisor import Supervisor
 from penstock.compute.tasks.job_metadata import BatchMetadata
 from penstock.compute.tasks.progress import JobReport
 from penstock.compute.tasks.task_module import load_tasks
-from penstock.peers.installation import install_hint
-from penstock.peers.job_needs import Room
-from penstock.peers.values import pack, unpack
+from penstock.protocol.job_needs import Room
+from penstock.protocol.values import pack, unpack
 
 HERE = str(Path(__file__).parent)
 LIMIT_S = 30.0

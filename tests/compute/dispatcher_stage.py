@@ -22,10 +22,10 @@ from penstock.compute.tasks.ending import NEVER, Ending
 from penstock.compute.tasks.job_metadata import BatchMetadata
 from penstock.compute.tasks.progress import JobReport
 from penstock.compute.tasks.task import Task
-from penstock.peers.headers import COMMAND
-from penstock.peers.job_needs import NOTHING, Needs, Room
-from penstock.peers.runs import Run
-from penstock.peers.values import pack
+from penstock.protocol.headers import COMMAND
+from penstock.protocol.job_needs import NOTHING, Needs, Room
+from penstock.protocol.runs import Run
+from penstock.protocol.values import pack
 
 JOBS = 10
 ERROR = pack({"type": "E", "message": "", "traceback": "", "rank": 0, "arguments": None})

@@ -7,9 +7,9 @@ import time
 from pathlib import Path
 from typing import Any
 
+from penstock.common.errors import JobCancelled
 from penstock.compute.tasks.current_job import JobLogHandler, current_job, current_jobs
 from penstock.compute.tasks.task import task
-from penstock.peers.errors import JobCancelled
 
 QUEUE = "reports"
 log = logging.getLogger("reporting")

@@ -25,7 +25,7 @@ from penstock.compute.tasks.commands import run_command
 from penstock.compute.tasks.current_job import Running, current_job
 from penstock.compute.tasks.job_metadata import JobMetadata
 from penstock.compute.tasks.saved_values import JobOrigin
-from penstock.peers.headers import COMMAND
+from penstock.protocol.headers import COMMAND
 from penstock.testing import Broker, Ran
 from penstock.testing.fixtures import broker as broker
 

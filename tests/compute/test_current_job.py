@@ -12,11 +12,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from penstock.client.messages.delivery import Span
+from penstock.common.errors import InvalidArgument
 from penstock.compute.tasks.current_job import JobLogHandler, Running, current_job, current_jobs
 from penstock.compute.tasks.job_metadata import BatchMetadata, JobMetadata
 from penstock.compute.tasks.saved_values import JobOrigin
-from penstock.peers.errors import InvalidArgument
-from penstock.peers.job_needs import Needs
+from penstock.protocol.job_needs import Needs
 
 ORIGIN = JobOrigin(("tcp://a:1",))
 few = st.integers(1, 3)

@@ -17,6 +17,7 @@ from kit.waiting import wait_until
 
 import penstock
 from penstock.client import Client
+from penstock.common.errors import Interrupted, InvalidArgument, JobFailed
 from penstock.compute.dispatch.leasing import TimeLeft
 from penstock.compute.pool.config import PoolConfig, ending_of
 from penstock.compute.pool.pool import PoolProcess
@@ -25,7 +26,6 @@ from penstock.compute.tasks.current_job import Running
 from penstock.compute.tasks.ending import NEVER, Ending
 from penstock.compute.tasks.job_metadata import JobMetadata
 from penstock.compute.tasks.saved_values import JobOrigin
-from penstock.peers.errors import Interrupted, InvalidArgument, JobFailed
 from penstock.testing import Broker
 from penstock.testing.run_tasks import Ran
 

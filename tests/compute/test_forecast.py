@@ -14,13 +14,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import penstock.compute.forecast as package
+from penstock.common.errors import InvalidArgument, NotFound
 from penstock.compute.forecast import backtest, forecast
 from penstock.compute.forecast.demo import largest_error, plot, random_jobs
 from penstock.compute.forecast.line import Lines, past_errors
 from penstock.compute.forecast.store import VARIABLE, made_up, read_csv
 from penstock.compute.forecast.tasks import forecast_all
 from penstock.compute.tasks.task_module import load_tasks
-from penstock.peers.errors import InvalidArgument, NotFound
 
 MACRO = Path(package.__file__).parent / "us_macro.csv"
 

@@ -16,7 +16,7 @@ from penstock.compute.pool.config import PoolConfig, plan_of
 from penstock.compute.tasks.functions import AllowedModules
 from penstock.compute.tasks.task import Task
 from penstock.compute.tasks.task_module import default_task, tasks_by_queue
-from penstock.peers.headers import FUNCTION, PICKLED
+from penstock.protocol.headers import FUNCTION, PICKLED
 from penstock.testing import Broker
 from penstock.testing.fixtures import broker as broker
 

@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
+from penstock.common.errors import InvalidArgument
 from penstock.compute.pool import hosts
 from penstock.compute.pool.config import PoolConfig, plan_of
 from penstock.compute.protocol.pool_settings import PoolSettings
-from penstock.peers.errors import InvalidArgument
 
 
 def test_the_launcher_gets_the_hosts_in_a_file_or_finds_those_of_the_allocation(tmp_path: Path) -> None:

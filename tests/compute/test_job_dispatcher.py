@@ -19,8 +19,8 @@ from penstock.compute.dispatch.processes import Death
 from penstock.compute.protocol.frames import Fault, Frame, Kind, pack_reports, pack_results
 from penstock.compute.tasks.ending import Ending
 from penstock.compute.tasks.progress import JobReport
-from penstock.peers.headers import COMMAND
-from penstock.peers.job_needs import Needs
+from penstock.protocol.headers import COMMAND
+from penstock.protocol.job_needs import Needs
 
 
 @pytest.fixture

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 from kit.waiting import wait_until
 
+from penstock.common.errors import TooLarge
 from penstock.compute.pool.queue_source import QueueSource
-from penstock.peers.errors import TooLarge
-from penstock.peers.values import pack
+from penstock.protocol.values import pack
 from penstock.testing import Broker
 
 

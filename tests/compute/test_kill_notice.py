@@ -18,7 +18,7 @@ from penstock.compute.pool.config import PoolConfig, ending_of
 from penstock.compute.process.process_table import family
 from penstock.compute.protocol.frames import Fault
 from penstock.compute.tasks.ending import NEVER, Ending
-from penstock.peers.headers import COMMAND
+from penstock.protocol.headers import COMMAND
 
 slow, mpi = pytest.mark.slow, pytest.mark.mpi
 TOLD = {"tasks": "told_tasks"}

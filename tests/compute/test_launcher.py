@@ -13,10 +13,10 @@ from pathlib import Path
 import pytest
 from kit.waiting import wait_until
 
+from penstock.common.errors import InvalidArgument, NotFound
 from penstock.compute.pool.launcher import command_of, environment, start_mpi
 from penstock.compute.process import program_runner
 from penstock.compute.process.process_table import started_ticks
-from penstock.peers.errors import InvalidArgument, NotFound
 
 pytestmark = pytest.mark.mpi
 RANK = [sys.executable, "-m", "mpi4py", "-m", "penstock.compute.rank"]

@@ -16,8 +16,8 @@ from kit.examples import write_files
 from kit.waiting import wait_until
 
 from penstock.cli.local.processes import PENSTOCK
+from penstock.common.errors import JobFailed
 from penstock.compute.forecast import forecast
-from penstock.peers.errors import JobFailed
 
 pytestmark = [pytest.mark.mpi, pytest.mark.slow]
 

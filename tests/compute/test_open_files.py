@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
+from penstock.common.errors import LimitReached
 from penstock.compute.pool.config import PoolConfig, plan_of
-from penstock.peers.errors import LimitReached
 
 pytestmark = pytest.mark.slow
 

@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
+from penstock.common.errors import InvalidArgument
 from penstock.compute.dispatch.placement import Shape, shape_of
 from penstock.compute.pool.config import PoolConfig, resources_of
 from penstock.compute.process.resources import Resources, cores_of, gpus_of, gpus_of_mpi_process, memory_of
-from penstock.peers.errors import InvalidArgument
-from penstock.peers.job_needs import Needs
+from penstock.protocol.job_needs import Needs
 
 HOST = Resources(cores=16, memory_bytes=64 << 30, gpus=("0", "1", "2", "3"))
 

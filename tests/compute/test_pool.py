@@ -42,10 +42,10 @@ from waiting_tasks import fetch, polls
 
 from penstock import Executor
 from penstock.client import Client, Job
+from penstock.common.errors import InvalidArgument, JobCancelled, JobFailed, PenstockError
 from penstock.compute.pool.config import PoolConfig, PoolPlan, plan_of
 from penstock.compute.pool.pool import PoolProcess
 from penstock.compute.pool.registry import PoolState, pool_status, stop_pool
-from penstock.peers.errors import InvalidArgument, JobCancelled, JobFailed, PenstockError
 
 pytestmark = [pytest.mark.mpi, pytest.mark.slow]
 Spawn = Callable[..., PoolProcess]

@@ -15,11 +15,11 @@ from sample_tasks import nap
 
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.client import Client, Job, connect
+from penstock.common.errors import JobCancelled
 from penstock.compute.pool.pool import PoolProcess
 from penstock.compute.pool.queue_source import QueueSource
 from penstock.compute.pool.registry import PoolState
 from penstock.compute.tasks.progress import JobReport
-from penstock.peers.errors import JobCancelled
 
 pytestmark = [pytest.mark.mpi, pytest.mark.slow]
 Spawn = Callable[..., PoolProcess]

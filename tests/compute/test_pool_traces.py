@@ -11,8 +11,8 @@ import pytest
 from kit.waiting import wait_until
 
 from penstock.client import Client, Job
+from penstock.common.errors import JobFailed
 from penstock.compute.pool.pool import PoolProcess
-from penstock.peers.errors import JobFailed
 
 pytestmark = [pytest.mark.mpi, pytest.mark.slow]
 HERE = str(Path(__file__).parent)

@@ -10,7 +10,7 @@ from penstock.compute.pool.queue_watch import QueueWatch
 from penstock.compute.pool.task_queues import prepare_queues
 from penstock.compute.tasks.job_metadata import JobMetadata
 from penstock.compute.tasks.saved_values import JobOrigin, SavedValues
-from penstock.peers.values import pack
+from penstock.protocol.values import pack
 from penstock.testing import Broker
 
 

@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
+from penstock.common.errors import InvalidArgument, NotFound, PermissionDenied, Timeout
 from penstock.compute.pool.registry import FOLDER_PREFIX, PoolState, StateFile, own_folder, pool_status, stop_pool
 from penstock.compute.process.process_table import started_ticks
-from penstock.peers.errors import InvalidArgument, NotFound, PermissionDenied, Timeout
 
 
 def state_of(pid: int, name: str = "work") -> PoolState:

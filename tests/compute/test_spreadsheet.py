@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from penstock.common.errors import InvalidArgument
 from penstock.compute.forecast.store import read_csv
-from penstock.peers.errors import InvalidArgument
 
 RIGHT = ["EUR", "Gold"], [[1.08, 1.09], [1950.5, 1951.0]]
 

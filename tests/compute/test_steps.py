@@ -19,7 +19,7 @@ from penstock.compute.tasks import saved_values
 from penstock.compute.tasks.current_job import Running
 from penstock.compute.tasks.job_metadata import JobMetadata
 from penstock.compute.tasks.saved_values import JobOrigin
-from penstock.peers.headers import AFTER, PARENT_QUEUES
+from penstock.protocol.headers import AFTER, PARENT_QUEUES
 from penstock.testing import Broker
 from penstock.testing.run_tasks import Ran
 

@@ -17,7 +17,7 @@ from kit.waiting import wait_until
 from penstock.compute.dispatch import collective_jobs
 from penstock.compute.pool import supervisor
 from penstock.compute.process.process_table import started_ticks
-from penstock.peers.headers import FUNCTION
+from penstock.protocol.headers import FUNCTION
 
 pytestmark = [pytest.mark.mpi, pytest.mark.slow]
 Start = Callable[..., Any]

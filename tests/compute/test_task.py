@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
+from penstock.common.errors import InvalidArgument
 from penstock.compute.tasks.task import Task, task
-from penstock.peers.errors import InvalidArgument
 
 
 @task(queue="outlook", max_failures=3, time_limit="10m")

@@ -17,7 +17,7 @@ from penstock.compute.rank.task_caller import HeldResults, TaskCaller
 from penstock.compute.tasks.current_job import current_jobs
 from penstock.compute.tasks.job_metadata import BatchMetadata
 from penstock.compute.tasks.task import Task
-from penstock.peers.values import pack, unpack
+from penstock.protocol.values import pack, unpack
 
 FIRST = 10  # the place of the first job in its batch
 

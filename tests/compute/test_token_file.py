@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
+from penstock.common.errors import NoQuorum, PenstockError, Unauthenticated
 from penstock.compute.pool import pool
 from penstock.compute.pool.config import PoolConfig
-from penstock.peers.errors import NoQuorum, PenstockError, Unauthenticated
 
 
 @pytest.mark.parametrize("fault", [NoQuorum("nobody answers"), Unauthenticated("the key was revoked")])

@@ -15,7 +15,7 @@ from penstock.compute.protocol.running_slots import RunningSlots
 from penstock.compute.rank.worker_process import WorkerProcess
 from penstock.compute.tasks.job_metadata import BatchMetadata
 from penstock.compute.tasks.task import Task
-from penstock.peers.values import pack, unpack
+from penstock.protocol.values import pack, unpack
 
 LIMIT_S = 20
 

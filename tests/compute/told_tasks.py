@@ -8,8 +8,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import penstock
+from penstock.common.system import system
 from penstock.compute.tasks.ending import CLEANUP_S
-from penstock.peers.system import system
 
 task = penstock.task
 

@@ -18,7 +18,7 @@ from penstock.cli.local.private_cluster import PrivateCluster
 from penstock.client.connection.operations import ask
 from penstock.client.session.request import Request
 from penstock.client.types.job_ids import spans_of
-from penstock.peers import values, wire
+from penstock.protocol import values, wire
 
 COUNT, BODY_BYTES, SPARE_BYTES = 100, 2_500, 16 << 20
 HOURS_MS = 6 * 3_600_000

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 import penstock
-from penstock.peers.errors import InternalError
+from penstock.common.errors import InternalError
 
 pytestmark = pytest.mark.slow
 TESTS = Path(__file__).parents[1]

@@ -19,7 +19,7 @@ from penstock.broker.node.checkpoint_policy import KEPT_ENTRIES
 from penstock.broker.offline.check import check_folder
 from penstock.cli.common.exit_codes import Refused
 from penstock.cli.local.private_daemon import PrivateDaemon
-from penstock.peers.errors import PenstockError
+from penstock.common.errors import PenstockError
 
 pytestmark = pytest.mark.slow
 

@@ -19,7 +19,7 @@ import penstock
 from faults.cluster import NODES, Cluster
 from faults.conftest import a_folder
 from penstock import Client, Room
-from penstock.peers import values
+from penstock.protocol import values
 
 pytestmark = pytest.mark.slow
 

@@ -12,7 +12,7 @@ from kit.waiting import wait_until
 import penstock
 from faults.cluster import NODES, Cluster
 from faults.conftest import a_folder
-from penstock.peers import wire
+from penstock.protocol import wire
 
 pytestmark = pytest.mark.slow
 

@@ -14,7 +14,7 @@ from kit.waiting import wait_until
 import penstock
 from faults.workers import daemon_at
 from penstock.cli.local.private_daemon import PrivateDaemon
-from penstock.peers import wire
+from penstock.protocol import wire
 
 pytestmark = pytest.mark.slow
 

@@ -18,7 +18,7 @@ from upgrade.old_release import THIRD, OldRelease, unpack_release
 from faults.disk import fill_at_once, small_disk
 from faults.machines import OWN_LINES, Machine
 from faults.namespaces import Hosts
-from penstock.peers.version import PROTOCOL
+from penstock.protocol.version import PROTOCOL
 
 pytestmark = pytest.mark.slow
 

@@ -13,9 +13,9 @@ from urllib.parse import urlsplit
 import zmq
 from kit.raw_client import RawClient
 
-from penstock.peers import wire
-from penstock.peers.operations import OPERATIONS
-from penstock.peers.users.addresses import Token
+from penstock.protocol import wire
+from penstock.protocol.operations import OPERATIONS
+from penstock.protocol.users.addresses import Token
 
 from .requests import Requests
 

@@ -7,10 +7,10 @@ from random import Random
 
 from kit.raw_client import RawClient
 
-from penstock.peers import wire
-from penstock.peers.errors import InvalidArgument
-from penstock.peers.transport.curve import new_keys, pair_of, raw
-from penstock.peers.users.addresses import TOKEN_PREFIX, Address, Token, _pack
+from penstock.common.errors import InvalidArgument
+from penstock.common.sockets.curve import new_keys, pair_of, raw
+from penstock.protocol import wire
+from penstock.protocol.users.addresses import TOKEN_PREFIX, Address, Token, _pack
 
 from .actors import BURST, REPLY_S, Actor
 

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 from kit.wrong import CATALOGUE, FRAMES, cases, frames
 
-from penstock.peers.operations import COUNTED
+from penstock.protocol.operations import COUNTED
 
 # Requests of these operations that succeed would end the broker, change its cluster, or cut off the honest client, as
 # they should.

@@ -15,8 +15,8 @@ import zmq
 from kit.waiting import wait_until
 from kit.zmtp import COMMAND, GREETING_BYTES, LONG, Tap, dial, exchange_all, frame, greeting, metadata, names
 
-from penstock.peers import wire
-from penstock.peers.transport.curve import new_keys
+from penstock.common.sockets.curve import new_keys
+from penstock.protocol import wire
 
 from .actors import Actor
 from .requests import damaged

@@ -15,8 +15,8 @@ import penstock
 from penstock.cli.local.private_cluster import PrivateCluster
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.client.login.keys import log_in
-from penstock.peers.transport.curve import pair_of, raw
-from penstock.peers.users.addresses import Address, Token
+from penstock.common.sockets.curve import pair_of, raw
+from penstock.protocol.users.addresses import Address, Token
 
 from .actors import ACTORS, SECRET, Actor, WithoutRight
 from .keys import Guesser, KeyTaker

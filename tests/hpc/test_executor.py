@@ -212,8 +212,8 @@ def test_no_allocation_outlives_ctrl_c_and_strangers_cannot_connect(guest):
         port = read(guest, "study/penstock-study/data/endpoint").rpartition(":")[2].strip()
         strangers = f"""
             import glob, penstock, pytest
-            from penstock.peers.transport.curve import new_keys
-            from penstock.peers.users.addresses import Token
+            from penstock.common.sockets.curve import new_keys
+            from penstock.protocol.users.addresses import Token
 
             token = Token.parse(open(*glob.glob("study/*/run/*/pools.key")).read())
             other_broker = token.address._replace(nodes={{"tcp://head:{port}": new_keys().public}})

@@ -14,7 +14,7 @@ from hpc.site import Site
 from hpc.wide import fails, hosts
 from kit.waiting import wait_until
 
-from penstock.peers.errors import JobFailed
+from penstock.common.errors import JobFailed
 
 pytestmark = pytest.mark.slow
 

@@ -19,7 +19,7 @@ from kit.examples import write_files
 from kit.waiting import wait_until
 
 from penstock.client import Job, connect
-from penstock.peers.errors import JobFailed
+from penstock.common.errors import JobFailed
 
 pytestmark = pytest.mark.slow
 

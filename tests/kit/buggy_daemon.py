@@ -8,9 +8,9 @@ from penstock.broker.commands import state_machine
 from penstock.broker.config_file import load
 from penstock.broker.daemon.loop import serve
 from penstock.broker.requests import reads
+from penstock.common.stderr_log import log_to_stderr
 from penstock.peers.commands import AppendMessages
 from penstock.peers.entry import Entry
-from penstock.peers.stderr_log import log_to_stderr
 
 
 def main() -> None:

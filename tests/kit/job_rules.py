@@ -10,7 +10,7 @@ from kit.naive_jobs import NaiveJobs
 from kit.random_steps import StepMachine, always, integers, one_of, step
 from penstock.broker.state.job_status import Jobs
 from penstock.peers import commands as cmd
-from penstock.peers.wire import pack_payload
+from penstock.protocol.wire import pack_payload
 
 picks = integers(0, 1 << 16)
 EACH = 10

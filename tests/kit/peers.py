@@ -7,9 +7,9 @@ from collections.abc import Callable, Mapping
 
 import zmq
 
+from penstock.common.sockets.curve import KeyPair
 from penstock.peers.raft.messages import StaleTerm
 from penstock.peers.transport.codec import PeerMessage
-from penstock.peers.transport.curve import KeyPair
 from penstock.peers.transport.messages import DiskReport
 from penstock.peers.transport.node_identity import NodeIdentities
 from penstock.peers.transport.transport import PeerTransport

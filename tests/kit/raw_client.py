@@ -9,9 +9,9 @@ from typing import Any, Self
 
 import zmq
 
-from penstock.peers import wire
-from penstock.peers.transport.curve import pair_of
-from penstock.peers.users.addresses import Token
+from penstock.common.sockets.curve import pair_of
+from penstock.protocol import wire
+from penstock.protocol.users.addresses import Token
 
 PATIENCE_S = 20.0
 

@@ -16,8 +16,8 @@ from __future__ import annotations
 from typing import Any
 
 from kit.world import START_MS, Client, Reply, World
-from penstock.peers import wire
-from penstock.peers.units import duration_ms
+from penstock.common.units import duration_ms
+from penstock.protocol import wire
 
 DASHES = "----"
 LIST_COUNTS = ("ready", "delayed", "leased", "done", "dead")

@@ -12,7 +12,7 @@ from kit.random_steps import always, lists, one_of, step, tuples
 from penstock.broker.rows.cells import BOUND, ROW, ROW_EXPIRY, TABLE
 from penstock.broker.tables.table import ONCE
 from penstock.peers import commands as cmd
-from penstock.peers.wire import pack_payload
+from penstock.protocol.wire import pack_payload
 
 TABLES = {"rows": {}, "few": {"max_rows": 3}, "brief": {"ttl_ms": 30}}
 KEYS = ("a", "a/1", "a/2", "b", "ä", "c")

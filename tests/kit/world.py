@@ -11,10 +11,10 @@ from penstock.broker.node.node import Node, Turn
 from penstock.broker.node.turn_context import Limits, Surroundings
 from penstock.broker.storage.recovery import recover
 from penstock.broker.storage.store import Store
-from penstock.peers import wire
-from penstock.peers.operations import COUNTED
 from penstock.peers.raft.core import Timing
 from penstock.peers.raft.messages import Members
+from penstock.protocol import wire
+from penstock.protocol.operations import COUNTED
 from penstock.testing.memory_disk import MemoryDisk
 
 START_MS = 1_000_000

@@ -10,11 +10,11 @@ from typing import Any
 
 import msgpack
 
-from penstock.peers import kinds, wire
-from penstock.peers.limits import OFFSET_MAX
-from penstock.peers.operations import OPERATIONS, Operation
-from penstock.peers.queue_options import OPTIONS
-from penstock.peers.runs import Runs
+from penstock.protocol import kinds, wire
+from penstock.protocol.limits import OFFSET_MAX
+from penstock.protocol.operations import OPERATIONS, Operation
+from penstock.protocol.queue_options import OPTIONS
+from penstock.protocol.runs import Runs
 
 NAN = float("nan")
 HUGE = 2**64 - 1

@@ -20,7 +20,7 @@ from types import TracebackType
 from typing import Any, Self
 from urllib.parse import urlsplit
 
-from penstock.peers.transport.curve import KeyPair, new_keys, raw
+from penstock.common.sockets.curve import KeyPair, new_keys, raw
 
 GREETING_BYTES = 64
 MORE, LONG, COMMAND = 1, 2, 4  # flags of a frame

@@ -8,11 +8,11 @@ import msgpack
 import pytest
 
 from penstock.client.connection.credentials import Credentials
-from penstock.peers.errors import InvalidArgument
-from penstock.peers.transport.curve import new_keys
-from penstock.peers.users import passwords
-from penstock.peers.users.addresses import Address, Token
-from penstock.peers.users.passwords import check_password, password_keys
+from penstock.common.errors import InvalidArgument
+from penstock.common.sockets.curve import new_keys
+from penstock.protocol.users import passwords
+from penstock.protocol.users.addresses import Address, Token
+from penstock.protocol.users.passwords import check_password, password_keys
 
 KEYS = new_keys()
 ADDRESS = Address("ab" * 16, {"tcp://host:7470": KEYS.public}, 7)

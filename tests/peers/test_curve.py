@@ -13,10 +13,10 @@ import zmq
 from kit.peers import Make, Node, has_published, join, report, until
 from kit.zmtp import COMMAND, GREETING_BYTES, LONG, dial, exchange, greeting
 
-from penstock.peers.errors import AlreadyExists, InvalidArgument
+from penstock.common.errors import AlreadyExists, InvalidArgument
+from penstock.common.sockets.curve import KeyPair, make_keys, read_keys
 from penstock.peers.raft.messages import StaleTerm
 from penstock.peers.transport.codec import encode_message
-from penstock.peers.transport.curve import KeyPair, make_keys, read_keys
 from penstock.peers.transport.refusals import CLOSED, STARTING_S, Refusals
 
 pytestmark = pytest.mark.slow

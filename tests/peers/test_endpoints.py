@@ -8,8 +8,8 @@ import string
 
 import pytest
 
-from penstock.peers.errors import InvalidArgument
-from penstock.peers.texts.endpoints import parse, read_all, to_connect, to_listen
+from penstock.common.errors import InvalidArgument
+from penstock.common.text.endpoints import parse, read_all, to_connect, to_listen
 
 LONG = "x" * 64
 SAME = {

@@ -2,7 +2,7 @@
 
 import pytest
 
-from penstock.peers.errors import AlreadyExists, NotPrimary, PenstockError, QueueFull, from_body, to_body
+from penstock.common.errors import AlreadyExists, NotPrimary, PenstockError, QueueFull, from_body, to_body
 
 
 @pytest.mark.parametrize(

@@ -8,8 +8,8 @@ from collections.abc import Iterator
 import pytest
 from kit.waiting import wait_until
 
-from penstock.peers.transport import host_search
-from penstock.peers.transport.host_search import HostSearch
+from penstock.common.sockets import host_search
+from penstock.common.sockets.host_search import HostSearch
 
 DEAD, ALIVE = "127.0.0.21", "127.0.0.22"
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from penstock.peers.errors import InvalidArgument
-from penstock.peers.job_needs import JobKind, Needs, Room, kind_of, pack_needs, rounded_down, rounded_ms, text_of
+from penstock.common.errors import InvalidArgument
+from penstock.protocol.job_needs import JobKind, Needs, Room, kind_of, pack_needs, rounded_down, rounded_ms, text_of
 
 MINUTE_MS = 60_000
 

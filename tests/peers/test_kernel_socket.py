@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from kit.waiting import wait_until
 
-from penstock.peers.transport.kernel_socket import KernelSocket
+from penstock.common.sockets.kernel_socket import KernelSocket
 
 Pair = tuple[socket.socket, socket.socket]
 

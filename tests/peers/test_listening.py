@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 import zmq
 
-from penstock.peers.transport import host_search
-from penstock.peers.transport.listening import CannotListen, as_asked, bind
+from penstock.common.sockets import host_search
+from penstock.common.sockets.listening import CannotListen, as_asked, bind
 
 HOSTS = {"node1": [(socket.AF_INET, "127.0.1.1")], "six": [(socket.AF_INET6, "::1")]}
 Socket = zmq.Socket[bytes]

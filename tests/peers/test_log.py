@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from penstock.peers import commands as cmd
 from penstock.peers.entry import CorruptEntry, Entry, decode, encode
-from penstock.peers.users.audit import Act
+from penstock.protocol.users.audit import Act
 
 numbers = st.integers(0, 2**53)
 ranges = st.lists(st.tuples(numbers, numbers), min_size=1, max_size=3).map(tuple)

@@ -8,8 +8,8 @@ import msgpack
 import numpy
 import pytest
 
-from penstock.peers.errors import ProtocolError
-from penstock.peers.values import MADE_OF_ARRAYS, pack, unpack
+from penstock.common.errors import ProtocolError
+from penstock.protocol.values import MADE_OF_ARRAYS, pack, unpack
 from penstock.web.plain import json_text
 
 

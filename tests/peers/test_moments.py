@@ -9,9 +9,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from penstock.peers.errors import InvalidArgument
-from penstock.peers.texts.moments import distance_of, next_moment, past_moment
-from penstock.peers.units import moment_ms, moment_text
+from penstock.common.errors import InvalidArgument
+from penstock.common.text.moments import distance_of, next_moment, past_moment
+from penstock.common.units import moment_ms, moment_text
 
 NOW = datetime(2030, 6, 12, 14, 30, 15, tzinfo=ZoneInfo("Europe/Berlin"))  # two hours before UTC
 IN_BOTH = {

@@ -7,7 +7,8 @@ import socket
 import pytest
 from kit.waiting import wait_until
 
-from penstock.peers.transport import host_search, named_hosts
+from penstock.common.sockets import host_search
+from penstock.peers.transport import named_hosts
 from penstock.peers.transport.named_hosts import NamedHosts
 
 LISTEN, PUBLISH = "tcp://n2:7471", "tcp://n2:7472"

@@ -9,9 +9,9 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from penstock.peers.errors import InvalidArgument
-from penstock.peers.texts.moments import next_moment, past_moment
-from penstock.peers.units import (
+from penstock.common.errors import InvalidArgument
+from penstock.common.text.moments import next_moment, past_moment
+from penstock.common.units import (
     UNIT_BYTES,
     UNIT_MS,
     UNIT_WORDS,

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from penstock.peers.operations import OPERATIONS
+from penstock.protocol.operations import OPERATIONS
 
 
 @pytest.mark.parametrize(

@@ -6,8 +6,8 @@ import msgpack
 import numpy
 import pytest
 
-from penstock.peers.errors import InvalidArgument, ProtocolError
-from penstock.peers.values import MADE_OF_ARRAYS, pack, unpack
+from penstock.common.errors import InvalidArgument, ProtocolError
+from penstock.protocol.values import MADE_OF_ARRAYS, pack, unpack
 
 pytestmark = pytest.mark.slow
 

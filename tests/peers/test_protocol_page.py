@@ -11,11 +11,11 @@ from typing import Any
 import pytest
 from kit.world import World
 
-from penstock.peers import limits, wire
-from penstock.peers.kinds import Kind, Name
-from penstock.peers.message_options import PROPERTIES
-from penstock.peers.operations import OPERATIONS, Operation
-from penstock.peers.queue_options import OPTIONS
+from penstock.protocol import limits, wire
+from penstock.protocol.kinds import Kind, Name
+from penstock.protocol.message_options import PROPERTIES
+from penstock.protocol.operations import OPERATIONS, Operation
+from penstock.protocol.queue_options import OPTIONS
 from penstock.testing import Broker
 
 pytestmark = pytest.mark.slow

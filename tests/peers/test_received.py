@@ -8,9 +8,9 @@ from collections.abc import Iterator
 import msgpack
 import pytest
 
-from penstock.peers import received, wire
-from penstock.peers.errors import ProtocolError
-from penstock.peers.limits import HEADER_BYTES, HEADER_BYTES_EACH, NESTING_MAX, PARENTS_MAX, RANGES_MAX
+from penstock.common.errors import ProtocolError
+from penstock.protocol import received, wire
+from penstock.protocol.limits import HEADER_BYTES, HEADER_BYTES_EACH, NESTING_MAX, PARENTS_MAX, RANGES_MAX
 
 pytestmark = pytest.mark.slow
 

@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-from penstock.peers.texts.secret_files import mode_if_open
+from penstock.common.text.secret_files import mode_if_open
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import zmq
 from zmq.utils.monitor import parse_monitor_message
 
-from penstock.peers.transport.sockets import Sockets
+from penstock.common.sockets.sockets import Sockets
 
 LIMIT_MS = 20_000
 

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from penstock.peers.job_status import kind_of_error
-from penstock.peers.texts.plain_values import jsonable
-from penstock.peers.texts.spreadsheet import CELL_MAX, Spreadsheet, cell
+from penstock.common.spreadsheets.csv_writer import CELL_MAX, Spreadsheet, cell
+from penstock.common.text.json_values import jsonable
+from penstock.protocol.job_status import kind_of_error
 
 TAKEN_FOR_SOMETHING_ELSE = [
     "=1+1", "+49 30 1", "-", "@sum", "\tx", "'x", "007", "1-2", "3/4", "12:30", "1e5", "1,5", "2030-01-31", "12 %",

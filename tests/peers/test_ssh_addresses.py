@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from penstock.peers.errors import InvalidArgument
-from penstock.peers.texts.endpoints import read_all, to_listen
-from penstock.peers.texts.ssh_addresses import SshAddress, read_ssh, to_reach
+from penstock.common.errors import InvalidArgument
+from penstock.common.text.endpoints import read_all, to_listen
+from penstock.common.text.ssh_addresses import SshAddress, read_ssh, to_reach
 
 READ = {
     "ssh://login.example.org": SshAddress("login.example.org"),

@@ -9,8 +9,8 @@ import threading
 
 import pytest
 
-from penstock.peers import stderr_log
-from penstock.peers.stderr_log import log_to_stderr
+from penstock.common import stderr_log
+from penstock.common.stderr_log import log_to_stderr
 
 
 def test_a_text_of_somebody_else_is_no_line_of_the_log(capsys: pytest.CaptureFixture[str]) -> None:

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from penstock.cli.common.json_text import LEVELS_MAX, parse_json, parse_value
-from penstock.peers.errors import InvalidArgument
-from penstock.peers.texts.decoding import byte_lines, text_lines, text_of
+from penstock.common.errors import InvalidArgument
+from penstock.common.text.decoding import byte_lines, text_lines, text_of
 
 PAIRS = 400  # as deep as Python reads without a higher limit, which the command line sets
 TEXT = "Köln €\nzwei 😀\n"

@@ -13,9 +13,10 @@ import pytest
 import zmq
 from kit.peers import ANY, LIMIT_S, Make, Node, has_published, join, report, until
 
+from penstock.common.errors import InvalidArgument
+from penstock.common.sockets.listening import CannotListen
 from penstock.peers.commands import AppendMessages
 from penstock.peers.entry import Entry
-from penstock.peers.errors import InvalidArgument
 from penstock.peers.raft.messages import (
     AppendEntries,
     AppendEntriesResponse,
@@ -27,7 +28,6 @@ from penstock.peers.raft.messages import (
 )
 from penstock.peers.transport.codec import MAGIC, PeerMessage, encode_message
 from penstock.peers.transport.entry_cache import EntryCache
-from penstock.peers.transport.listening import CannotListen
 from penstock.peers.transport.message_filter import MessageFilter
 from penstock.peers.transport.messages import IdentityMessage, SnapshotChunkAck, make_chunk
 from penstock.peers.transport.node_identity import IdentityConflict, NodeIdentities

@@ -7,8 +7,8 @@ import typing
 from penstock.client.jobs.schedules import ScheduleOptions
 from penstock.client.types import message_options, queues
 from penstock.compute.tasks.task import Policy
-from penstock.peers.message_options import PROPERTIES
-from penstock.peers.queue_options import OPTIONS, QUEUE, TABLE, TOPIC, Options
+from penstock.protocol.message_options import PROPERTIES
+from penstock.protocol.queue_options import OPTIONS, QUEUE, TABLE, TOPIC, Options
 
 
 def names(of: tuple[str, ...], fixed: bool) -> set[str]:

@@ -7,9 +7,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from penstock.peers.errors import InvalidArgument
-from penstock.peers.kinds import Memory
-from penstock.peers.units import (
+from penstock.common.errors import InvalidArgument
+from penstock.common.units import (
     UNIT_BYTES,
     UNIT_MS,
     Duration,
@@ -22,6 +21,7 @@ from penstock.peers.units import (
     size_bytes,
     size_text,
 )
+from penstock.protocol.kinds import Memory
 
 
 @pytest.mark.parametrize(

@@ -18,9 +18,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from penstock.peers import values
-from penstock.peers.errors import InvalidArgument, ProtocolError
-from penstock.peers.values import ARRAY, NESTED_MAX, pack, unpack
+from penstock.common.errors import InvalidArgument, ProtocolError
+from penstock.protocol import values
+from penstock.protocol.values import ARRAY, NESTED_MAX, pack, unpack
 
 plain = st.recursive(
     st.none() | st.booleans() | st.integers(-(2**63), 2**64 - 1) | st.floats(allow_nan=False) | st.text() | st.binary(),

@@ -13,11 +13,11 @@ import click
 import pytest
 
 from penstock.cli.main import cli
-from penstock.peers.errors import InvalidArgument
-from penstock.peers.texts.endpoints import read_all
-from penstock.peers.texts.moments import next_moment, past_moment
-from penstock.peers.texts.ssh_addresses import to_reach
-from penstock.peers.units import (
+from penstock.common.errors import InvalidArgument
+from penstock.common.text.endpoints import read_all
+from penstock.common.text.moments import next_moment, past_moment
+from penstock.common.text.ssh_addresses import to_reach
+from penstock.common.units import (
     UNIT_BYTES,
     UNIT_MS,
     UNIT_WORDS,

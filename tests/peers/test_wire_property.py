@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from penstock.peers import wire
-from penstock.peers.errors import ERRORS, InvalidArgument, PenstockError, ProtocolError, from_body, shown, to_body
+from penstock.common.errors import ERRORS, InvalidArgument, PenstockError, ProtocolError, from_body, shown, to_body
+from penstock.protocol import wire
 
 Batch = tuple[list[bytes], wire.Headers]
 values = st.none() | st.booleans() | st.integers(-(2**63), 2**63 - 1) | st.text(max_size=5) | st.binary(max_size=5)

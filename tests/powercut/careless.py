@@ -10,7 +10,7 @@ import lmdb
 
 from penstock.broker.storage import journal_file, store
 from penstock.cli.main import main
-from penstock.peers import durable_file
+from penstock.common import durable_file
 
 open_data = lmdb.open
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from penstock.broker import config_file
 from penstock.broker.daemon import loop
-from penstock.peers.stderr_log import log_to_stderr
+from penstock.common.stderr_log import log_to_stderr
 
 LOG_FILE = "image.log"
 

@@ -20,6 +20,10 @@ from typing import Any
 from .promises import Promise, default
 
 EXPORTING = ("penstock", "penstock.testing")
+WITH_CLASSES = tuple(
+    f"penstock.{name}"
+    for name in ("capture", "client", "common", "compute", "executor", "peers", "protocol", "testing")
+)
 FIXTURES = "penstock.testing.fixtures"
 PLAIN = re.compile(r"^(list|tuple|dict|set|int|float|str|bytes|bool|Iterator|Sequence)\b(?!.*\| )")
 NAME = re.compile(r"[A-Za-z_]\w*")
@@ -60,7 +64,7 @@ def _classes() -> dict[str, type]:
     """The classes of the package that have a name for themselves."""
     found: dict[str, set[type]] = {}
     for module_name, module in [*sys.modules.items()]:
-        if module_name.startswith(("penstock.client", "penstock.compute", "penstock.testing", "penstock.peers")):
+        if module_name.startswith(WITH_CLASSES):
             for name, thing in vars(module).items():
                 if inspect.isclass(thing) and thing.__module__.startswith("penstock") and not name.startswith("_"):
                     found.setdefault(name, set()).add(thing)

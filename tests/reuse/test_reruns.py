@@ -9,7 +9,7 @@ from kit.world import Client, World
 
 import penstock
 from penstock import current_job, task
-from penstock.peers.wire import pack_payload
+from penstock.protocol.wire import pack_payload
 
 state = {"factor": 1}
 

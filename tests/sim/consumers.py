@@ -6,8 +6,8 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from penstock.client.session.request import Request
-from penstock.peers.runs import Run
-from penstock.peers.wire import pack_payload, unpack_payload
+from penstock.protocol.runs import Run
+from penstock.protocol.wire import pack_payload, unpack_payload
 
 from .clients import Client
 from .ledger import DONE, REFUSED, UNKNOWN, Asked, Delivery

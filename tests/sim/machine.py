@@ -16,9 +16,9 @@ from penstock.broker.node.node import Node, Turn
 from penstock.broker.node.outbox import Message
 from penstock.broker.node.turn_context import Limits, Surroundings
 from penstock.broker.storage.recovery import first_members, load_state_machine, recover
+from penstock.common.errors import InternalError
 from penstock.peers.commands import OpenSession
 from penstock.peers.entry import Entry
-from penstock.peers.errors import InternalError
 from penstock.peers.node_address import Address
 from penstock.peers.raft.core import Timing
 from penstock.peers.raft.messages import Members

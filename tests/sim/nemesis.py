@@ -13,7 +13,7 @@ from penstock.broker.node.turn_context import Limits
 from penstock.broker.storage.damaged_entries import record_damage
 from penstock.broker.storage.rows import CorruptRow
 from penstock.peers.entry import CorruptEntry
-from penstock.peers.wire import pack_payload
+from penstock.protocol.wire import pack_payload
 
 from .checks import Broken
 from .disk import Disk

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from faults.history import Event
 
-from penstock.peers import wire
+from penstock.protocol import wire
 
 from .host import Host
 from .machine import Config, address_of

@@ -291,7 +291,10 @@ def _(right, tasks, wanted):
 
 
 @plant(
-    "a pull gets jobs for which it has no room", 28, "penstock.peers.job_needs.JobKind.fits", feature="pulls for tasks"
+    "a pull gets jobs for which it has no room",
+    28,
+    "penstock.protocol.job_needs.JobKind.fits",
+    feature="pulls for tasks",
 )
 def _(right, kind, room):
     return True

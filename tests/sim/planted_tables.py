@@ -5,8 +5,8 @@ from __future__ import annotations
 from penstock.broker.commands import transact
 from penstock.broker.rows.cells import ROW
 from penstock.broker.tables.table import ONCE
-from penstock.peers.errors import PenstockError
-from penstock.peers.wire import unpack_payload
+from penstock.common.errors import PenstockError
+from penstock.protocol.wire import unpack_payload
 
 from .planting import plant
 

@@ -7,7 +7,7 @@ import pytest
 from penstock.peers.commands import AppendMessages, ExpireLease, Extend, Pull, SetProtocol
 from penstock.peers.entry import Entry
 from penstock.peers.raft.messages import TimeoutNow
-from penstock.peers.wire import pack_payload
+from penstock.protocol.wire import pack_payload
 from sim.checks import Broken, Checks
 from sim.features import moments
 from sim.features.tasks import PULLS_FOR_TASKS

@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING
 from penstock.broker.node.node import Turn
 from penstock.broker.storage.data_folder import StartError
 from penstock.broker.storage.rows import CorruptRow
-from penstock.peers import wire
 from penstock.peers.entry import CorruptEntry
 from penstock.peers.raft.messages import RequestVoteResponse
+from penstock.protocol import wire
 
 from .checks import Broken
 from .host import Host

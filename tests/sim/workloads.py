@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from penstock.client.session.request import Request
-from penstock.peers.wire import pack_payload, unpack_payload
+from penstock.protocol.wire import pack_payload, unpack_payload
 
 from .clients import Client
 from .consumers import LATER_MS, REFUSALS, Holding

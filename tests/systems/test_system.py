@@ -18,10 +18,10 @@ from kit.waiting import wait_until
 
 import penstock
 from penstock.cli.common.options import Options
-from penstock.peers.errors import Closed
-from penstock.peers.system import darwin, linux, windows
-from penstock.peers.transport import host_search
-from penstock.peers.transport.shared_context import _Shared
+from penstock.common.errors import Closed
+from penstock.common.sockets import host_search
+from penstock.common.sockets.shared_context import _Shared
+from penstock.common.system import darwin, linux, windows
 
 both = pytest.mark.parametrize("system", [linux, darwin], ids=["linux", "darwin"])
 DIFFERENT = re.compile(r"[\"']/proc\b|\bos\.(fsync|fdatasync|killpg|sched_getaffinity|eventfd|waitid)\(|select\.epoll")

@@ -18,7 +18,7 @@ from kit.waiting import wait_until
 
 import penstock
 from penstock import Client, Message
-from penstock.peers import values, wire
+from penstock.protocol import values, wire
 from penstock.testing import Broker
 
 LIMIT_S = 20.0

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 from kit.command_line import run_command
 
-from penstock.peers.errors import InvalidArgument
+from penstock.common.errors import InvalidArgument
 from penstock.testing import SimulationFailed, simulate
 from penstock.testing.simulation.application import Application
 from penstock.testing.simulation.faults import Kind

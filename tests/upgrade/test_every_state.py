@@ -17,7 +17,7 @@ from penstock.cli.local.private_cluster import PrivateCluster
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.cli.local.processes import PENSTOCK
 from penstock.client.connection.operations import ask
-from penstock.peers.transport.curve import read_keys
+from penstock.common.sockets.curve import read_keys
 
 from . import arrays, content, keep, large_values, long_life, reading, studies
 

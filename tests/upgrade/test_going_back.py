@@ -10,7 +10,7 @@ import penstock
 from penstock.cli.common.exit_codes import Refused
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.cli.local.processes import PENSTOCK
-from penstock.peers.version import PROTOCOL, PROTOCOLS
+from penstock.protocol.version import PROTOCOL, PROTOCOLS
 
 from . import content
 from .old_release import FIRST, LAST, unpack_release

@@ -20,10 +20,10 @@ from penstock.broker.queues.ranges import RangeSet
 from penstock.broker.storage.recovery import recover
 from penstock.broker.storage.store import Store
 from penstock.cli.local.processes import PENSTOCK
-from penstock.peers import values
 from penstock.peers.commands import KINDS
 from penstock.peers.raft.messages import Members
-from penstock.peers.version import PROTOCOL, PROTOCOLS
+from penstock.protocol import values
+from penstock.protocol.version import PROTOCOL, PROTOCOLS
 
 from .old_release import FIFTH, FIRST, FOURTH, LAST, PREVIEW, SECOND, THIRD, OldRelease, unpack_release
 

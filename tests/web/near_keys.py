@@ -10,8 +10,8 @@ from typing import Any, NamedTuple
 import httpx2
 import msgpack
 
-from penstock.peers.transport.curve import new_keys
-from penstock.peers.users.addresses import TOKEN_PREFIX, Token
+from penstock.common.sockets.curve import new_keys
+from penstock.protocol.users.addresses import TOKEN_PREFIX, Token
 
 ODD = (None, -1, 2**63, 0.5, True, "", "x", "#" * 40, "\u00e9" * 40, b"x", [1], {}, [[]], [["tcp://127.0.0.1:1", "x"]])
 ODD_NAMES = ("", " ", "\u0430na", "ANA", "ana\0", "ana:", "x" * 300, "../ana", "ana,bob")  # the third one is Cyrillic

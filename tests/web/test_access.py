@@ -16,9 +16,9 @@ from starlette.testclient import TestClient
 from starlette.types import Message
 
 from penstock.cli.commands.web import key_of, name_in
-from penstock.peers.errors import InvalidArgument, LimitReached, Unauthenticated
-from penstock.peers.transport.curve import new_keys
-from penstock.peers.users.addresses import Address, Token
+from penstock.common.errors import InvalidArgument, LimitReached, Unauthenticated
+from penstock.common.sockets.curve import new_keys
+from penstock.protocol.users.addresses import Address, Token
 from penstock.testing import Broker
 from penstock.web import access, attempts, callers, connections
 from penstock.web.app import new_app

@@ -14,7 +14,7 @@ import pytest
 from starlette.testclient import TestClient
 
 import penstock
-from penstock.peers import values
+from penstock.protocol import values
 from penstock.testing import Broker
 
 from .conftest import PASSWORD, Lab

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from penstock.peers.errors import Unauthenticated
+from penstock.common.errors import Unauthenticated
 from penstock.web import attempts
 
 

@@ -19,7 +19,7 @@ import httpx2
 import pytest
 
 import penstock
-from penstock.peers.users.addresses import Token
+from penstock.protocol.users.addresses import Token
 from penstock.web.settings import Settings
 
 from . import near_keys

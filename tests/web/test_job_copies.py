@@ -14,8 +14,8 @@ from starlette.testclient import TestClient
 
 import penstock
 from penstock.client.connection.operations import job_message
-from penstock.peers import wire
-from penstock.peers.headers import BUNDLE, CHECKED, ONLY_TASK, REUSE, TYPED
+from penstock.protocol import wire
+from penstock.protocol.headers import BUNDLE, CHECKED, ONLY_TASK, REUSE, TYPED
 from penstock.testing import Broker
 from penstock.web.api.jobs import OF_JOBS
 

@@ -19,8 +19,8 @@ import penstock
 from penstock.broker.rows.row_store import READ_WORK
 from penstock.client.connection.operations import report_pool
 from penstock.client.types.info import PoolInfo, WorkerInfo
-from penstock.peers import values, wire
-from penstock.peers.operations import OPERATIONS
+from penstock.protocol import values, wire
+from penstock.protocol.operations import OPERATIONS
 from penstock.testing import Broker
 from penstock.web.app import new_app
 from penstock.web.console.templates import linked

@@ -14,9 +14,9 @@ import pytest
 from kit.waiting import wait_until
 from starlette.testclient import TestClient
 
-from penstock.peers.errors import LimitReached, Unauthenticated
-from penstock.peers.transport.curve import new_keys
-from penstock.peers.users.addresses import Address, Token
+from penstock.common.errors import LimitReached, Unauthenticated
+from penstock.common.sockets.curve import new_keys
+from penstock.protocol.users.addresses import Address, Token
 from penstock.web import attempts, callers, connections, proxies
 from penstock.web.app import new_app
 from penstock.web.callers import Callers, Credential

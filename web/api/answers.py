@@ -16,7 +16,7 @@ from fastapi.dependencies.models import Dependant
 from fastapi.routing import APIRoute
 from pydantic import BaseModel, create_model
 
-from ...peers.errors import shown
+from ...common.errors import shown
 from ..errors import PROBLEM, Malformed
 from ..plain import json_text
 

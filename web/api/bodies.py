@@ -15,8 +15,8 @@ from fastapi import Depends, Header, Request
 
 from ...client.messages.message import BaseMessage
 from ...client.types.headers import TRACE, TRACE_STATE, trace_id
-from ...peers import values
-from ...peers.errors import ProtocolError, TooLarge
+from ...common.errors import ProtocolError, TooLarge
+from ...protocol import values
 from ..errors import Malformed
 
 JSON: Final = "application/json"

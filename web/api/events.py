@@ -10,7 +10,7 @@ from typing import Annotated, Final
 from fastapi import Header, Query
 from fastapi.responses import StreamingResponse
 
-from ...peers.errors import PenstockError
+from ...common.errors import PenstockError
 from ..access import Caller, Waiting
 from ..errors import Problem
 from ..plain import json_text

@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Annotated, Any, Final
 
 from ...client.types.queues import GroupInfo
-from ...peers.errors import AlreadyExists
-from ...peers.kinds import Moment, OneOf
-from ...peers.operations import EARLIEST, LATEST, POSITION
-from ...peers.queue_options import TOPIC
+from ...common.errors import AlreadyExists
+from ...protocol.kinds import Moment, OneOf
+from ...protocol.operations import EARLIEST, LATEST, POSITION
+from ...protocol.queue_options import TOPIC
 from ..access import Caller
 from .answers import Answer, Api, Page, page_of
 from .bodies import Once

@@ -11,11 +11,11 @@ from fastapi.responses import PlainTextResponse
 from ...client.types.info import Reason
 from ...client.types.job_details import JobDetails
 from ...client.types.job_search import JobRow
-from ...peers.errors import JobFailed, Timeout, TooLarge
-from ...peers.headers import SET_BY_CLIENTS, TASK, TIME_LIMIT
-from ...peers.job_needs import NEED_OPTIONS
-from ...peers.job_status import JobStatus
-from ...peers.operations import OPERATIONS
+from ...common.errors import JobFailed, Timeout, TooLarge
+from ...protocol.headers import SET_BY_CLIENTS, TASK, TIME_LIMIT
+from ...protocol.job_needs import NEED_OPTIONS
+from ...protocol.job_status import JobStatus
+from ...protocol.operations import OPERATIONS
 from ..access import Caller
 from ..plain import apart
 from .answers import Answer, Api

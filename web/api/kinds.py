@@ -14,11 +14,11 @@ from fastapi import Depends, Request
 from pydantic import GetCoreSchemaHandler, GetJsonSchemaHandler
 from pydantic_core import CoreSchema, PydanticCustomError, core_schema
 
-from ...peers import kinds, limits
-from ...peers.errors import shown
-from ...peers.kinds import Integer, Kind
-from ...peers.operations import NAME, NUMBER, OPERATIONS, OTHER_NAME, POSITION
-from ...peers.units import MOMENT_SECONDS, RATE_MAX, RATE_PERIOD_MAX_MS, SECONDS_MAX
+from ...common.errors import shown
+from ...common.units import MOMENT_SECONDS, RATE_MAX, RATE_PERIOD_MAX_MS, SECONDS_MAX
+from ...protocol import kinds, limits
+from ...protocol.kinds import Integer, Kind
+from ...protocol.operations import NAME, NUMBER, OPERATIONS, OTHER_NAME, POSITION
 from ..access import caller_of
 from ..errors import Malformed
 

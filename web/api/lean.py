@@ -17,7 +17,7 @@ from starlette.middleware.exceptions import ExceptionMiddleware
 from starlette.routing import compile_path
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from ...peers.errors import PenstockError
+from ...common.errors import PenstockError
 from . import jobs, messages
 
 # The parameters of these POST routes must be single, immutable values. Their dependencies must not read the body or

@@ -13,13 +13,13 @@ from fastapi import Depends, Query, Request, Response
 from ...client.async_client import AsyncClient
 from ...client.messages.message import BaseMessage
 from ...client.messages.shared_leases import LeasedMessage
-from ...peers.errors import InvalidArgument
-from ...peers.headers import KEY, SET_BY_CLIENTS
-from ...peers.kinds import FLAG, MAP, ListOf, Text
-from ...peers.limits import ANSWER_BYTES, LEASES_MAX, REASON_MAX
-from ...peers.message_options import PROPERTIES
-from ...peers.operations import OPERATIONS
-from ...peers.queue_options import QUEUE, TOPIC
+from ...common.errors import InvalidArgument
+from ...protocol.headers import KEY, SET_BY_CLIENTS
+from ...protocol.kinds import FLAG, MAP, ListOf, Text
+from ...protocol.limits import ANSWER_BYTES, LEASES_MAX, REASON_MAX
+from ...protocol.message_options import PROPERTIES
+from ...protocol.operations import OPERATIONS
+from ...protocol.queue_options import QUEUE, TOPIC
 from ..access import Caller
 from ..errors import Problem
 from ..plain import apart

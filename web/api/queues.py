@@ -14,9 +14,9 @@ from ...client.async_client import AsyncClient
 from ...client.overview import QueueCounts
 from ...client.types.demand import KindDemand
 from ...client.types.queues import QueueInfo, TableInfo, TopicInfo
-from ...peers.errors import AlreadyExists, NotFound
-from ...peers.kinds import ListOf, OneOf, Text
-from ...peers.queue_options import OPTIONS, QUEUE, TABLE, TOPIC, changeable
+from ...common.errors import AlreadyExists, NotFound
+from ...protocol.kinds import ListOf, OneOf, Text
+from ...protocol.queue_options import OPTIONS, QUEUE, TABLE, TOPIC, changeable
 from ..access import Caller, caller_of
 from .answers import Answer, Api, Page, page_of
 from .bodies import Once

@@ -6,7 +6,7 @@ from typing import Annotated, Any, Final
 
 from ...client.jobs.schedules import ScheduleOptions
 from ...client.types.info import ScheduleInfo
-from ...peers.operations import OPERATIONS
+from ...protocol.operations import OPERATIONS
 from ..access import Caller
 from .answers import Api, Page, page_of
 from .bodies import Once

@@ -8,10 +8,10 @@ from typing import Annotated
 from fastapi import Request, Response
 
 from ...client.tables.rows import Row
-from ...peers.errors import NotFound
-from ...peers.kinds import Text
-from ...peers.limits import ROW_KEY_BYTES
-from ...peers.operations import VERSION
+from ...common.errors import NotFound
+from ...protocol.kinds import Text
+from ...protocol.limits import ROW_KEY_BYTES
+from ...protocol.operations import VERSION
 from ..access import Caller
 from ..plain import APART_MIN, apart
 from .answers import Answer, Api, Page

@@ -8,9 +8,9 @@ from typing import Annotated, Any, Final
 from fastapi import Request
 
 from ...client.types.users import Identity, RoleInfo, TokenInfo, UserInfo
-from ...peers.errors import AlreadyExists
-from ...peers.kinds import FLAG, Text
-from ...peers.operations import OPERATIONS, OTHER_NAME
+from ...common.errors import AlreadyExists
+from ...protocol.kinds import FLAG, Text
+from ...protocol.operations import OPERATIONS, OTHER_NAME
 from ..access import Caller
 from ..callers import Callers
 from ..proxies import host_of

@@ -6,8 +6,8 @@ import json
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-from ...peers import values
-from ...peers.errors import ProtocolError, visible
+from ...common.errors import ProtocolError, visible
+from ...protocol import values
 from .templates import cut
 
 ITEMS_MAX: Final = 200  # The most items to show from one list or dictionary.

@@ -7,8 +7,8 @@ from itertools import pairwise
 from typing import Any, Final, NamedTuple
 
 from ...client.connection.operations import ask
-from ...peers.errors import ProtocolError
-from ...peers.units import rate_text
+from ...common.errors import ProtocolError
+from ...common.units import rate_text
 from .sampler import CHART_S, GAP_S, Sample
 from .view import View
 

@@ -13,9 +13,9 @@ from ...client.connection import operations
 from ...client.connection.queue_ref import QueueRef
 from ...client.types.headers import TRACE, TRACE_STATE
 from ...client.types.job_ids import array_id
-from ...peers import wire
-from ...peers.errors import InvalidArgument, NotFound
-from ...peers.headers import (
+from ...common.errors import InvalidArgument, NotFound
+from ...protocol import wire
+from ...protocol.headers import (
     AFTER,
     CHECKED,
     FROM_PARENTS,
@@ -29,8 +29,8 @@ from ...peers.headers import (
     TASK,
     TIME_LIMIT,
 )
-from ...peers.incarnations import INCARNATIONS
-from ...peers.job_needs import NEED_OPTIONS
+from ...protocol.incarnations import INCARNATIONS
+from ...protocol.job_needs import NEED_OPTIONS
 
 # These headers describe one submission and its arguments, so they would be wrong on a copy.
 OF_ORIGINAL: Final = frozenset((CHECKED, ONLY_TASK, RECORDED, REUSE, STUDY, TRACE, TRACE_STATE))

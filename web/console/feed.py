@@ -11,10 +11,10 @@ from typing import Any, Final, NamedTuple
 from ...client.async_client import AsyncClient
 from ...client.connection.operations import ask
 from ...client.messages.events import DROPPED, Event, subject_of
-from ...peers.access import DEAD_SUFFIX
-from ...peers.errors import InvalidArgument
-from ...peers.limits import ITEMS_MAX
-from ...peers.units import duration_text, moment_text
+from ...common.errors import InvalidArgument
+from ...common.units import duration_text, moment_text
+from ...protocol.access import DEAD_SUFFIX
+from ...protocol.limits import ITEMS_MAX
 
 KEPT: Final = 200
 MOMENT_MIN_MS: Final = 10**12  # A smaller number of milliseconds in an event is a duration.

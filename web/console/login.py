@@ -7,7 +7,7 @@ from typing import Annotated
 from fastapi import APIRouter, Form, Request
 from fastapi.responses import HTMLResponse, RedirectResponse, Response
 
-from ...peers.errors import PenstockError
+from ...common.errors import PenstockError
 from ..access import Caller, cookie_name, set_cookie
 from ..callers import Callers, Credential
 from ..errors import Problem

@@ -7,10 +7,10 @@ from typing import Any, NamedTuple
 
 from starlette.datastructures import FormData
 
-from ...peers.errors import InvalidArgument
-from ...peers.kinds import Bytes, Integer, Kind, Milliseconds, Nullable, OneOf, Rate
-from ...peers.queue_options import OPTIONS
-from ...peers.units import UNIT_BYTES, duration_text
+from ...common.errors import InvalidArgument
+from ...common.units import UNIT_BYTES, duration_text
+from ...protocol.kinds import Bytes, Integer, Kind, Milliseconds, Nullable, OneOf, Rate
+from ...protocol.queue_options import OPTIONS
 
 
 class Field(NamedTuple):

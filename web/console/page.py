@@ -20,7 +20,7 @@ from fastapi import APIRouter, Request
 from fastapi.responses import HTMLResponse, RedirectResponse, Response, StreamingResponse
 from starlette.datastructures import FormData
 
-from ...peers.errors import Closed, InvalidArgument, PenstockError, Unauthenticated
+from ...common.errors import Closed, InvalidArgument, PenstockError, Unauthenticated
 from ..callers import Caller
 from .sampler import Sampler, next_interval
 from .templates import cut, templates

@@ -15,8 +15,8 @@ from typing import Final, NamedTuple
 from markupsafe import Markup
 
 from ...client.jobs.summaries import Neighbours, Part
-from ...peers.job_status import RETRIED, JobStatus
-from ...peers.units import age_text
+from ...common.units import age_text
+from ...protocol.job_status import RETRIED, JobStatus
 
 # Pairs of (maximum number of squares, squares per line). Larger arrays use COLUMNS_MAX.
 COLUMNS: Final = ((200, 25), (2_000, 50))

@@ -18,9 +18,9 @@ from ...client.stats.reading import Period, read_periods
 from ...client.stats.summary import Summary
 from ...client.stats.timeline import Timeline
 from ...client.types.job_ids import Span, array_id, parse_array_id
-from ...peers.access import DEAD_SUFFIX
-from ...peers.errors import InvalidArgument, NotFound, PermissionDenied, ProtocolError
-from ...peers.queue_options import QUEUE
+from ...common.errors import InvalidArgument, NotFound, PermissionDenied, ProtocolError
+from ...protocol.access import DEAD_SUFFIX
+from ...protocol.queue_options import QUEUE
 from ..study_html import study_panels
 from .sampler import FRESH_S
 from .view import View

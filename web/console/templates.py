@@ -13,9 +13,9 @@ from fastapi.templating import Jinja2Templates
 from jinja2 import Environment, FileSystemLoader, StrictUndefined
 from markupsafe import Markup, escape
 
-from ...peers.errors import visible
-from ...peers.units import age_text, count_text, datetime_of, duration_text, rate_text, size_text
-from ...peers.version import VERSION
+from ...common.errors import visible
+from ...common.units import age_text, count_text, datetime_of, duration_text, rate_text, size_text
+from ...protocol.version import VERSION
 
 # Matches job ids in text: QUEUE/OFFSET, or QUEUE/FIRST-LAST with further ranges. A fraction such as 3/4 does not match.
 JOB_IDS: Final = re.compile(r"(?<![\w/.-])(?!\d+/)([\w.][\w.-]*)/\d+(?:-\d+)?(?:,\d+(?:-\d+)?)*(?![\w/]|[.,-]\w)")

@@ -7,8 +7,8 @@ from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from typing import Any, Final
 from zoneinfo import ZoneInfo
 
-from ...peers.errors import InvalidArgument, shown
-from ...peers.texts.moments import past_moment
+from ...common.errors import InvalidArgument, shown
+from ...common.text.moments import past_moment
 
 # Two distant time zones. A time that means the same in both is either relative or includes its own zone.
 FAR_APART: Final = (timezone(timedelta(hours=-12)), timezone(timedelta(hours=14)))

@@ -8,9 +8,9 @@ from typing import Any, TypeVar
 from fastapi import Request
 
 from ...client.types.users import Identity
-from ...peers.access import EVERYTHING, Grant, rights_on
-from ...peers.errors import NotFound
-from ...peers.operations import OPERATIONS
+from ...common.errors import NotFound
+from ...protocol.access import EVERYTHING, Grant, rights_on
+from ...protocol.operations import OPERATIONS
 from ..settings import Settings
 from .sampler import Sampler
 from .templates import query_text

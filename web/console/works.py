@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 from itertools import count
 from typing import Final
 
-from ...peers.errors import PenstockError
+from ...common.errors import PenstockError
 
 SHOWN_S: Final = 60.0  # Seconds for which the console still shows a bulk action after it has finished.
 

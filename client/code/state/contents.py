@@ -14,6 +14,7 @@ from hashlib import sha256
 from types import CellType, CodeType, FunctionType, ModuleType
 from typing import Any, Final
 
+from ....common.moved import stored_name
 from ..definitions import is_dispatcher
 from ..digests import Digester, hashed
 from ..modules import attributes_of, codes_in, is_own, sources_of
@@ -174,7 +175,7 @@ class Contents(Digester):
     def of_code(self, value: FunctionType | type | ModuleType) -> bytes:
         self.code.append(value)
         if isinstance(value, ModuleType):
-            return hashed(f"module {attributes_of(value).get('__name__')}", ())
+            return hashed(f"module {stored_name(str(attributes_of(value).get('__name__')))}", ())
         if isinstance(value, type):
             members = [it for it in vars(value).items() if it[0][:2] != "__" or type(it[1]) is FunctionType]
             name = f"{value.__module__}:{value.__qualname__}"
@@ -192,7 +193,9 @@ class Contents(Digester):
         if module == "__main__" or code.co_name in ("<lambda>", "_"):
             constants = ([it for it in each.co_consts if type(it) is not type(code)] for each in codes_in(code))
             parts += [[(each.co_code, each.co_names) for each in codes_in(code)], *constants]
-        return self.of_all(f"{module}:{code.co_qualname} {_rank(str(module), code)}", vars(value), *parts)
+        return self.of_all(
+            f"{stored_name(str(module))}:{code.co_qualname} {_rank(str(module), code)}", vars(value), *parts
+        )
 
 
 @lru_cache(maxsize=10_000)

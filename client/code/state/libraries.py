@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from types import FunctionType, ModuleType
 from typing import Any, NamedTuple
 
-from ...jobs.support import warn_once
+from ....common.warnings import warn_once
 from ..statements import CALLED, MISSING, SETTER, Key, arguments_of, assigned_keys, setter_calls, value_at
 from .contents import Contents, is_own_module
 from .reach import uses_of

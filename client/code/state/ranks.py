@@ -20,8 +20,8 @@ from logging import Logger
 from types import FunctionType, ModuleType
 from typing import Any
 
-from ....peers.errors import InvalidArgument
-from ...jobs.support import warn_once
+from ....common.errors import InvalidArgument
+from ....common.warnings import warn_once
 from ..modules import imports_in, loaded_modules, reachable, sources_of
 from ..statements import (
     MISSING,

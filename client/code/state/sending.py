@@ -18,8 +18,8 @@ from typing import Any, Final
 
 import msgpack
 
-from ....peers.large_values import LARGE_BYTES
-from ...jobs.support import warn_once
+from ....common.warnings import warn_once
+from ....protocol.large_values import LARGE_BYTES
 from ..modules import imports_in, loaded_modules, sources_of
 from ..statements import (
     CALLED,

@@ -14,7 +14,7 @@ import msgpack
 
 from penstock.client.session.request import Request
 from penstock.peers import commands as cmd
-from penstock.peers.wire import pack_payload, unpack_payload
+from penstock.protocol.wire import pack_payload, unpack_payload
 
 from ..clients import Client
 from ..consumers import LATER_MS, Asker, LeaseConsumer, Sender

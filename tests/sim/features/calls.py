@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from penstock.client.session.request import Request
-from penstock.peers.wire import pack_payload, unpack_payload
+from penstock.protocol.wire import pack_payload, unpack_payload
 
 from ..consumers import LATER_MS, Asker, LeaseConsumer
 from ..ledger import DONE, SETTLING, Asked, Ledger, one_at_a_time

@@ -2,8 +2,8 @@
 
 from hashlib import md5
 
-from penstock.peers.large_values import Ref, ids_in, pack_stub
-from penstock.peers.wire import pack_payload, unpack_payload
+from penstock.protocol.large_values import Ref, ids_in, pack_stub
+from penstock.protocol.wire import pack_payload, unpack_payload
 
 from ..consumers import LeaseConsumer, Sender
 from ..ledger import DONE

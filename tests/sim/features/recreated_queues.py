@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from penstock.peers import values
-from penstock.peers.headers import AFTER, FROM_PARENTS
-from penstock.peers.incarnations import INCARNATIONS_REVISION
-from penstock.peers.wire import pack_payload, unpack_payload
+from penstock.protocol import values
+from penstock.protocol.headers import AFTER, FROM_PARENTS
+from penstock.protocol.incarnations import INCARNATIONS_REVISION
+from penstock.protocol.wire import pack_payload, unpack_payload
 
 from ..clients import Client
 from ..consumers import LATER_MS

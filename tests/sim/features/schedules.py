@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 from penstock.peers.commands import AddSchedule, Create, FireSchedule, Noop
-from penstock.peers.wire import pack_payload
+from penstock.protocol.wire import pack_payload
 
 from ..consumers import LATER_MS, REFUSALS, Asker, LeaseConsumer
 from ..ledger import DONE, Asked, Ledger, one_at_a_time

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from penstock.client.session.request import Request
 from penstock.peers.commands import SeekGroup
-from penstock.peers.wire import unpack_payload
+from penstock.protocol.wire import unpack_payload
 
 from ..consumers import LATER_MS, Asker, LeaseConsumer, Sender
 from ..ledger import Ledger, one_at_a_time

@@ -1,6 +1,6 @@
 """Batches of which a few messages or results stay behind. Thinning must not lose or change any of them."""
 
-from penstock.peers.wire import pack_payload, unpack_payload
+from penstock.protocol.wire import pack_payload, unpack_payload
 
 from ..consumers import LeaseConsumer, Sender
 from ..ledger import DONE, SETTLING

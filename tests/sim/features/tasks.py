@@ -8,7 +8,7 @@ from typing import Any
 
 from penstock.client.session.request import Request
 from penstock.peers.commands import AppendMessages, SetProtocol
-from penstock.peers.wire import unpack_payload
+from penstock.protocol.wire import unpack_payload
 
 from ..consumers import LeaseConsumer, Sender
 from ..ledger import Delivery, Ledger, none_lost, one_at_a_time

@@ -104,7 +104,7 @@ sys.addaudithook(audit)
 assert not hasattr(ctypes.CDLL(None), "prctl")
 sys.platform = "darwin"
 if not is_runner:
-    import penstock.peers.system
+    import penstock.common.system
 
-    assert penstock.peers.system.system.__name__.endswith("darwin")
+    assert penstock.common.system.system.__name__.endswith("darwin")
     sys.platform = "linux"  # Other packages would look for their macOS libraries.

@@ -9,7 +9,7 @@ from starlette.datastructures import FormData
 from ....client.alerts import LOW_ROOM
 from ....client.types.cluster_info import ClusterInfo
 from ....client.types.histogram import Histogram
-from ....peers.errors import PenstockError, PermissionDenied
+from ....common.errors import PenstockError, PermissionDenied
 from ..page import Done, action, confirm, page
 from ..view import View
 from .overview import cluster_of

@@ -9,9 +9,9 @@ from typing import Any, NamedTuple
 from starlette.datastructures import FormData
 
 from ....client.types.job_details import JobDetails, masked
-from ....peers.errors import InvalidArgument, NotFound, PenstockError, PermissionDenied
-from ....peers.job_status import UNFINISHED, JobStatus, step_word
-from ....peers.units import age_text
+from ....common.errors import InvalidArgument, NotFound, PenstockError, PermissionDenied
+from ....common.units import age_text
+from ....protocol.job_status import UNFINISHED, JobStatus, step_word
 from ..bodies import BYTES_MAX, json_text, value_text
 from ..copies import commands_for, copy_of, in_python
 from ..page import Done, action, page

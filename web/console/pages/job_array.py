@@ -20,10 +20,10 @@ from ....client.jobs.keeping import missing_results
 from ....client.jobs.summaries import BLOCK, Neighbours, job_parts, job_status_runs
 from ....client.types.job_ids import Span, array_id, distinct, parse_array_id, parse_id
 from ....client.types.job_search import JobRow
-from ....peers.errors import InvalidArgument, NotFound, ProtocolError
-from ....peers.job_status import RETRIED, UNFINISHED, JobStatus
-from ....peers.queue_options import QUEUE
-from ....peers.texts.spreadsheet import Spreadsheet
+from ....common.errors import InvalidArgument, NotFound, ProtocolError
+from ....common.spreadsheets.csv_writer import Spreadsheet
+from ....protocol.job_status import RETRIED, UNFINISHED, JobStatus
+from ....protocol.queue_options import QUEUE
 from ..page import Done, action, confirm, in_background, page, router, view_of
 from ..squares import by_duration, by_status, by_worst
 from ..studies import latest_spans, study_of

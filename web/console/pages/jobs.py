@@ -15,11 +15,11 @@ from ....client.jobs.outcomes import JobOutcome
 from ....client.jobs.summaries import count_matches
 from ....client.types.job_ids import parse_id
 from ....client.types.job_search import JobFilter, JobPage, JobRow
-from ....peers.errors import InvalidArgument, ProtocolError
-from ....peers.job_status import SEARCHED, UNFINISHED, JobStatus
-from ....peers.limits import ITEMS_MAX
-from ....peers.queue_options import QUEUE
-from ....peers.units import duration_ms
+from ....common.errors import InvalidArgument, ProtocolError
+from ....common.units import duration_ms
+from ....protocol.job_status import SEARCHED, UNFINISHED, JobStatus
+from ....protocol.limits import ITEMS_MAX
+from ....protocol.queue_options import QUEUE
 from ...plain import apart, json_text, shallow
 from ..bodies import LINE_MAX, value_text
 from ..page import Done, action, in_background, page, router, view_of

@@ -10,8 +10,8 @@ from typing import Any, Final
 from ....client.alerts import CLUSTER, LOW_ROOM, Alert, explained, of_cluster, of_queues
 from ....client.overview import QueueCounts
 from ....client.types.cluster_info import ClusterInfo
-from ....peers.errors import NotFound
-from ....peers.queue_options import QUEUE, TOPIC
+from ....common.errors import NotFound
+from ....protocol.queue_options import QUEUE, TOPIC
 from ..charts import chart_of, spark_of
 from ..feed import Feed, Line
 from ..page import page

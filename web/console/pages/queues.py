@@ -13,10 +13,10 @@ from ....client.messages.message import BaseMessage
 from ....client.overview import AsyncOverview, QueueCounts, matcher
 from ....client.types.job_details import masked, value_of
 from ....client.types.queues import QueueInfo
-from ....peers.errors import InvalidArgument, ProtocolError
-from ....peers.headers import COMMAND, TASK
-from ....peers.queue_options import QUEUE
-from ....peers.values import pack
+from ....common.errors import InvalidArgument, ProtocolError
+from ....protocol.headers import COMMAND, TASK
+from ....protocol.queue_options import QUEUE
+from ....protocol.values import pack
 from ..bodies import BYTES_MAX, body_text
 from ..charts import chart_of, day_chart
 from ..options import changes_in, fields_of

@@ -15,11 +15,11 @@ from starlette.datastructures import FormData
 
 from ....client.types.info import ScheduleInfo
 from ....client.types.job_details import masked, value_of
-from ....peers import values
-from ....peers.errors import InvalidArgument, NotFound, PermissionDenied, ProtocolError
-from ....peers.headers import COMMAND, TASK
-from ....peers.job_status import UNFINISHED, JobStatus
-from ....peers.units import duration_text
+from ....common.errors import InvalidArgument, NotFound, PermissionDenied, ProtocolError
+from ....common.units import duration_text
+from ....protocol import values
+from ....protocol.headers import COMMAND, TASK
+from ....protocol.job_status import UNFINISHED, JobStatus
 from ..bodies import body_text, json_text
 from ..copies import in_python, options_of
 from ..page import Done, action, confirm, page

@@ -9,8 +9,8 @@ from starlette.datastructures import FormData
 from ....client.overview import matcher
 from ....client.tables.rows import Row
 from ....client.types.queues import TableInfo
-from ....peers.errors import NotFound
-from ....peers.queue_options import TABLE
+from ....common.errors import NotFound
+from ....protocol.queue_options import TABLE
 from ..bodies import json_text, value_text
 from ..options import fields_of
 from ..page import Done, action, confirm, page

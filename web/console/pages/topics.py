@@ -14,8 +14,8 @@ from starlette.datastructures import FormData
 from ....client.messages.replay import Start
 from ....client.overview import matcher
 from ....client.types.queues import TopicInfo
-from ....peers.errors import NotFound
-from ....peers.queue_options import TOPIC
+from ....common.errors import NotFound
+from ....protocol.queue_options import TOPIC
 from ..bodies import BYTES_MAX, body_text
 from ..charts import chart_of, day_chart
 from ..options import fields_of

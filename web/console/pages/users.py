@@ -9,7 +9,7 @@ from starlette.datastructures import FormData
 
 from ....client.overview import matcher
 from ....client.types.users import TokenInfo, UserInfo
-from ....peers.errors import NotFound
+from ....common.errors import NotFound
 from ..bodies import value_text
 from ..page import Done, Secret, action, confirm, page
 from ..selection import part_of

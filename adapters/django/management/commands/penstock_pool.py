@@ -19,9 +19,9 @@ from .....cli.local.first_process import leave_process_one
 from .....cli.main import main
 from .....client import Client, set_default_client
 from .....client.process_client import defaults
+from .....common.errors import PenstockError
 from .....compute.tasks.task import Task
 from .....compute.tasks.task_module import imported_with
-from .....peers.errors import PenstockError
 from ...relay import Sweeper, databases, has_outbox
 
 TASKS: Final = "penstock.adapters.django.worker"

@@ -15,6 +15,7 @@ from functools import lru_cache
 from math import ceil
 from typing import Any, Final, NamedTuple
 
+from ..common.moved import keep_stored_names
 from .kinds import Integer, Memory, Nullable, Row
 from .limits import INTEGER_MAX
 
@@ -187,3 +188,6 @@ def rounded_down(room: Room) -> Room:
 
 def _step_ms(time_ms: int) -> int:
     return next(step_ms for most_ms, step_ms in STEPS_MS if time_ms <= most_ms)
+
+
+keep_stored_names(__name__)

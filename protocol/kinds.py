@@ -12,9 +12,9 @@ from functools import lru_cache
 from operator import call
 from typing import Any
 
-from .errors import InvalidArgument, shown
-from .limits import INTEGER_MAX, OFFSET_MAX, RANGES_MAX, ROW_KEY_BYTES
-from .units import (
+from ..common.errors import InvalidArgument, shown
+from ..common.moved import keep_stored_names
+from ..common.units import (
     MOMENT_MAX_MS,
     MOMENT_SECONDS,
     RATE_MAX,
@@ -27,6 +27,7 @@ from .units import (
     refusal,
     size_bytes,
 )
+from .limits import INTEGER_MAX, OFFSET_MAX, RANGES_MAX, ROW_KEY_BYTES
 
 # The `.dead` suffixes do not count towards the length limit, so that even the longest name can have dead-letter queues.
 NAME_PATTERN = re.compile(r"[A-Za-z0-9._][A-Za-z0-9._-]{0,199}(?:\.dead){0,4}")
@@ -326,3 +327,6 @@ def _is_range(value: Any) -> bool:
         type(value) is tuple and len(value) == 2 and type(value[0]) is int and type(value[1]) is int
         and 0 <= value[0] <= OFFSET_MAX and 0 < value[1] <= OFFSET_MAX
     )  # fmt: skip
+
+
+keep_stored_names(__name__)

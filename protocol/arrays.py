@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgpack
 
-from .errors import InvalidArgument, ProtocolError
+from ..common.errors import InvalidArgument, ProtocolError
 
 if TYPE_CHECKING:
     import numpy

@@ -13,6 +13,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import BinaryIO
 
+from .moved import keep_stored_names
 from .system import system
 
 try:
@@ -84,3 +85,6 @@ def alone_in(folder: Path) -> Iterator[None]:
         yield
     finally:
         os.close(descriptor)
+
+
+keep_stored_names(__name__)

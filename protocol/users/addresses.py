@@ -14,9 +14,10 @@ from typing import Any, NamedTuple
 
 import msgpack
 
-from ..errors import InvalidArgument
+from ...common.errors import InvalidArgument
+from ...common.moved import keep_stored_names
+from ...common.units import MOMENT_MAX_MS
 from ..limits import INTEGER_MAX
-from ..units import MOMENT_MAX_MS
 
 ADDRESS_PREFIX, TOKEN_PREFIX = "penstock1:", "pstk1_"  # The fixed token prefix lets secret scanners find tokens.
 CRC_BYTES = 4
@@ -145,3 +146,6 @@ def _unpack(text: str, prefix: str, kind: str, count: int) -> list[Any]:
     if len(fields) != count:
         raise InvalidArgument(f"this {kind} is from another version of Penstock", "use the same version as the broker")
     return fields
+
+
+keep_stored_names(__name__)

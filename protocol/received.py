@@ -13,7 +13,7 @@ from typing import Any, Final
 
 import msgpack
 
-from .errors import ProtocolError
+from ..common.errors import ProtocolError
 from .limits import LIST_MAX, NAMES_MAX, PLACES_MAX
 
 SMALL_BYTES: Final = 1024  # Data up to this size takes less than a millisecond to decode, whatever it contains.

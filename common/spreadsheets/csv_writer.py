@@ -16,7 +16,7 @@ from tempfile import TemporaryFile
 from types import TracebackType
 from typing import Any, Final, Self
 
-from .plain_values import jsonable
+from ..text.json_values import jsonable
 
 CELL_MAX: Final = 32_000  # The maximum number of characters per cell. Spreadsheets drop anything beyond 32,767.
 EXACT_MAX: Final = 10**15  # Spreadsheets keep only 15 digits of a number.

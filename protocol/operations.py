@@ -1,7 +1,7 @@
 """Declares the operations that clients can request: who may request them, and their arguments.
 
-Each entry starts with a rule that says who may request the operation (`peers/access.py`). No request reaches a handler
-without passing its rule.
+Each entry starts with a rule that says who may request the operation (`protocol/access.py`). No request reaches a
+handler without passing its rule.
 
 To add an operation that changes the state:
 
@@ -25,9 +25,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
+from ..common.errors import InvalidArgument, shown
 from . import limits
 from .access import ADMINS, ANYONE, HOLDER, KINDS_OF_KEYS, MANAGE, OVERSEER, PULL, PUSH, READ, SEE, Rule, may
-from .errors import InvalidArgument, shown
 from .headers import SET_BY_CLIENTS, TASK, TIME_LIMIT
 from .job_needs import NEED_OPTIONS, ROOM
 from .job_status import ENDED, SEARCHED

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from enum import StrEnum
 from typing import Any, Final
 
+from ..common.moved import keep_stored_names
 from .limits import REASON_LISTED_MAX
 
 
@@ -73,3 +74,6 @@ def step_word(what: str, attempt: int | None) -> str:
 
 # The start of the reason of a job that was cancelled because of a parent. Clients match this text.
 PARENT_FAILED = "a job that it waited for has failed"
+
+
+keep_stored_names(__name__)

@@ -17,7 +17,7 @@ from contextlib import ExitStack
 from selectors import EVENT_WRITE, DefaultSelector
 from typing import Any
 
-from ..texts.endpoints import Endpoint, parse
+from ..text.endpoints import Endpoint, parse
 
 NEXT_S = 0.25  # The delay before the next address is tried in parallel (RFC 8305).
 CONNECT_S = 5.0

@@ -22,8 +22,8 @@ from openpyxl.worksheet._reader import FORMULA_TAG, WorkSheetParser
 
 from ..errors import InvalidArgument
 from .csv_rows import Line
+from .csv_writer import Text
 from .numerals import Number
-from .spreadsheet import Text
 
 UNPACKED_MAX: Final = 2 << 30
 # A program that writes formulas without calculating them asks the spreadsheet to do so. XlsxWriter then stores 0.

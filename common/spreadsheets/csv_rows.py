@@ -14,7 +14,7 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from ..errors import InvalidArgument
-from .decoding import WIDE, text_of
+from ..text.decoding import WIDE, text_of
 from .numerals import is_number
 
 DELIMITERS: Final = (";", "\t", ",")

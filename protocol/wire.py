@@ -14,7 +14,7 @@ from zlib import crc32
 
 from msgpack import Packer
 
-from .errors import InvalidArgument, PenstockError, ProtocolError, shown, to_body
+from ..common.errors import InvalidArgument, PenstockError, ProtocolError, shown, to_body
 from .limits import HEADER_BYTES, HEADER_BYTES_EACH, LIST_MAX, NESTING_MAX
 from .received import LEVELS_MAX, SMALL_BYTES, check_levels, unpack
 from .version import PROTOCOL, PROTOCOLS

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
-from .errors import NotFound, shown
+from ..common.errors import NotFound, shown
 
 NOTICES: Final = "penstock.notices"
 WATCHES: Final = "watch/"  # The key of a watch continues with the user's id, the destination and a digest of the jobs.

@@ -17,9 +17,9 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgpack
 
-from .errors import InvalidArgument, NotFound, TooLarge
+from ..common.errors import InvalidArgument, NotFound, TooLarge
+from ..common.units import size_text
 from .headers import VALUES
-from .units import size_text
 from .version import PROTOCOLS, RESULTS_PROTOCOL
 
 LARGE_BYTES: Final = 128 << 10  # A value of at least this size is stored only once if several calls use it.

@@ -8,6 +8,8 @@ from collections.abc import Mapping, Sequence
 from textwrap import indent
 from typing import Any, Final
 
+from .moved import keep_stored_names
+
 
 class PenstockError(Exception):
     """The base class of all Penstock errors.
@@ -313,3 +315,6 @@ def from_body(code: str, body: Mapping[str, Any]) -> PenstockError:
     if error_class is LimitReached:
         return LimitReached(message, hint, body.get("retryable") is True)
     return error_class(message, hint)
+
+
+keep_stored_names(__name__)

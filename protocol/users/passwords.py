@@ -11,8 +11,9 @@ import unicodedata
 
 from zmq.utils import z85
 
-from ..errors import InvalidArgument
-from ..transport.curve import KeyPair, pair_of
+from ...common.errors import InvalidArgument
+from ...common.moved import keep_stored_names
+from ...common.sockets.curve import KeyPair, pair_of
 
 LENGTH_MIN = 12  # The minimum number of characters in a password.
 N, R, P = 2**17, 8, 1
@@ -39,3 +40,6 @@ def check_password(password: str) -> None:
         raise InvalidArgument(
             f"the password has {len(password)} characters", f"use at least {LENGTH_MIN}, such as four random words"
         )
+
+
+keep_stored_names(__name__)

@@ -17,12 +17,12 @@ from functools import partial
 from types import NoneType
 from typing import Annotated, Any, NamedTuple, get_args, get_type_hints
 
+from ..common.errors import InvalidArgument, shown
+from ..common.units import duration_text
 from .access import PUSH
-from .errors import InvalidArgument, shown
 from .kinds import Bytes, Integer, Kind, Milliseconds, Nullable, OneOf, QueueName, Rate
 from .limits import DELAY_MAX_MS, KEPT_ARGUMENTS_MAX, VALUE_MAX
 from .option_hints import use_instead
-from .units import duration_text
 
 QUEUE, TOPIC, TABLE = "queue", "topic", "table"
 BY_USER, BY_TENANT = "user", "tenant"  # Who takes turns in a fair queue.

@@ -16,8 +16,9 @@ from zmq.utils import z85
 
 from ..durable_file import write_durably
 from ..errors import AlreadyExists, InvalidArgument
-from ..texts.decoding import text_of
-from ..texts.secret_files import mode_if_open
+from ..moved import keep_stored_names
+from ..text.decoding import text_of
+from ..text.secret_files import mode_if_open
 
 UNLISTED, REMOVED = 400, 500  # ZAP status codes (RFC 27), which libzmq passes to the refused node.
 
@@ -136,3 +137,6 @@ class ZapAuthenticator:
             reply = [version, number, b"%d" % status, b"this key is not accepted", b"", b""]
             self._refused(address.decode(), key, self._removed.get(key, 0))
         self.socket.send_multipart(reply, zmq.NOBLOCK)
+
+
+keep_stored_names(__name__)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from .errors import NotFound
+from ..common.errors import NotFound
 from .version import LONG_LIFE_PROTOCOL, PROTOCOLS
 
 INCARNATION: Final = "incarnation"  # The key in replies.

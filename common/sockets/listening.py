@@ -16,7 +16,7 @@ import stat
 import zmq
 
 from ..errors import PenstockError
-from ..texts.endpoints import ANY_HOSTS, ANY_PORT, Endpoint, parse
+from ..text.endpoints import ANY_HOSTS, ANY_PORT, Endpoint, parse
 
 BACKLOG = 1024  # The number of connections that the kernel queues until libzmq accepts them.
 PROBE_S = 1.0  # The timeout for probing an existing Unix socket. A listener accepts at once unless its queue is full.

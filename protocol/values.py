@@ -22,8 +22,9 @@ from typing import Any, NamedTuple, Self
 
 import msgpack
 
+from ..common.errors import InvalidArgument, ProtocolError, shown
+from ..common.moved import keep_stored_names
 from .arrays import array_buffers, made_of, parts_of, unpack_array
-from .errors import InvalidArgument, ProtocolError, shown
 from .large_values import STUB, Buffer
 
 ARRAY = 78  # The msgpack extension code for NumPy arrays ("N" in ASCII).
@@ -351,3 +352,6 @@ def _unpack_other(depth: int, code: int, data: bytes) -> Any:
 
 _unpack_outermost = _unpacker(0)
 _idle_packers: list[msgpack.Packer] = []
+
+
+keep_stored_names(__name__)

@@ -1,0 +1,92 @@
+"""Keeps the old paths of moved modules working, for programs, stored pickles and fingerprints.
+
+Importing an old path gives the same module object as the new path. In the other direction, whatever can appear in a
+pickle or a fingerprint keeps its old path as its *stored name*. Stored results then stay valid, and older pools can
+load new calls. See docs/internals/decisions/0046-promises.md.
+"""
+
+from __future__ import annotations
+
+import sys
+from importlib import import_module
+from importlib.machinery import ModuleSpec
+from types import FunctionType, ModuleType
+from typing import Final
+
+# The modules that have moved since release 0.5.0: first by their old and new package, and then those with a new name.
+_MOVED: Final = {
+    ("peers", "common"): "durable_file errors installation lazy_names stderr_log system units",
+    ("peers", "protocol"): (
+        "access arrays bundles headers job_needs job_status kinds large_values limits log_lines message_options "
+        "notices operations option_hints queue_options received reuse runs users values version wire"
+    ),
+    ("peers.system", "common.system"): "darwin linux windows",
+    ("peers.texts", "common.spreadsheets"): "csv_rows numerals table_file workbook",
+    ("peers.texts", "common.text"): "decoding endpoints moments secret_files settings_files ssh_addresses",
+    ("peers.transport", "common.sockets"): (
+        "curve host_search kernel_socket listening machine monitor open_files shared_context sockets"
+    ),
+    ("peers.users", "protocol.users"): "addresses audit passwords",
+}
+_RENAMED: Final = {
+    "compute.process.audit": "common.audit_hook",
+    "peers.texts": "common.text",
+    "peers.texts.plain_values": "common.text.json_values",
+    "peers.texts.spreadsheet": "common.spreadsheets.csv_writer",
+}
+# No release up to 0.5.0 has these packages.
+_NEW_PACKAGES: Final = tuple(
+    f"penstock.{name}." for name in ("capture", "common", "compute.calls", "compute.loading", "executor", "protocol")
+)
+
+NEW_NAMES: Final = {
+    f"penstock.{old}.{name}": f"penstock.{new}.{name}" for (old, new), names in _MOVED.items() for name in names.split()
+} | {f"penstock.{old}": f"penstock.{new}" for old, new in _RENAMED.items()}
+_OLD_NAMES: Final = {new: old for old, new in NEW_NAMES.items()}
+
+
+def stored_name(module: str) -> str:
+    """Return the name that stands for a module in pickles and fingerprints."""
+    return _OLD_NAMES.get(module, module)
+
+
+def is_in_new_package(module: str) -> bool:
+    """Return whether a module's name leads through a package that older pools lack."""
+    return f"{module}.".startswith(_NEW_PACKAGES)
+
+
+def keep_stored_names(module: str) -> None:
+    """Give the classes, functions and methods of a moved module their old `__module__`. Call this in its last line."""
+    old = _OLD_NAMES[module]
+    sys.modules[old] = sys.modules[module]  # An import of the old path would load the old package, too.
+    values = [*vars(sys.modules[module]).values()]
+    for value in values:  # The loop also visits the members that it appends.
+        if isinstance(value, classmethod | staticmethod):
+            values.append(value.__func__)
+        elif isinstance(value, type | FunctionType) and value.__module__ == module:
+            members = dict(vars(value))
+            value.__module__ = old
+            values += members.values()
+            if line := members.get("__firstlineno__"):  # Python 3.13 has just deleted it, but `inspect` needs it.
+                setattr(value, "__firstlineno__", line)  # noqa: B010
+
+
+class _OldPaths:
+    """The finder and loader of the old paths."""
+
+    def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
+        return ModuleSpec(name, self) if name in NEW_NAMES else None  # type: ignore[arg-type]
+
+    def create_module(self, spec: ModuleSpec) -> ModuleType:
+        module = import_module(NEW_NAMES[spec.name])
+        spec.loader_state = module.__spec__
+        return module
+
+    def exec_module(self, module: ModuleType) -> None:
+        """Restore the module's own spec, which the import system has replaced with the spec of the old path."""
+        assert module.__spec__ is not None
+        module.__spec__ = module.__spec__.loader_state
+
+
+# `import penstock` runs this. Python's own finder must come later, or it would load a moved package's modules again.
+sys.meta_path.insert(0, _OldPaths())

@@ -1,0 +1,1 @@
+"""Reads CSV files and Excel workbooks, and writes CSV. Start reading at `table_file.py`."""

@@ -1,0 +1,30 @@
+"""Shows warnings that the user must see, however the program has configured logging."""
+
+from __future__ import annotations
+
+import logging
+import sys
+from functools import lru_cache
+
+log = logging.getLogger("penstock")
+
+
+@lru_cache(maxsize=1_000)
+def warn_once(message: str) -> None:
+    warn(message)
+
+
+def warn(message: str) -> None:
+    """Log a warning that the user must see."""
+    log.warning("%s", message)
+    print_if_hidden(log, logging.WARNING, message)
+
+
+def print_if_hidden(logger: logging.Logger, level: int, message: str) -> None:
+    """Print a logged message if it has gone only to a file or nowhere, unless the program has configured our logger."""
+    if log.level or log.handlers or log.filters or not log.propagate or logging.root.manager.disable >= level:
+        return
+    handlers = [*logger.handlers, *logging.root.handlers] or [logging.lastResort or logging.NullHandler()]
+    shown = (it for it in handlers if not isinstance(it, logging.FileHandler | logging.NullHandler))
+    if not (logger.isEnabledFor(level) and any(it.level <= level for it in shown)) and sys.stderr is not None:
+        sys.stderr.write(f"penstock: {message}\n")
