@@ -19,6 +19,8 @@ from operator import index, length_hint
 from types import FunctionType, TracebackType
 from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack
 
+from ..capture.code.surroundings import matching_files, named_variables
+from ..capture.objects import namesakes
 from ..common.errors import Closed, InvalidArgument, PenstockError, shown
 from ..common.units import Duration
 from ..common.warnings import warn_once
@@ -35,12 +37,10 @@ from .code.private_lifetime import Parts, close_broker, take_over, watch
 from .code.program import Wishes, delay_of
 from .code.stages import Stage, WithOptions, linked
 from .code.study import study_in
-from .code.surroundings import matching_files, named_variables
 from .connection.forks import after_fork_in_child
 from .connection.operations import describe
 from .connection.steps import Deadline
 from .factory import connect
-from .jobs import namesakes
 from .jobs.functions import FUNCTIONS_QUEUE
 from .jobs.futures import Begun, FutureReader, JobFuture, as_future
 from .jobs.inputs import Handle, check_broker, contains, with_references

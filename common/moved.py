@@ -15,6 +15,18 @@ from typing import Final
 
 # The modules that have moved since release 0.5.0: first by their old and new package, and then those with a new name.
 _MOVED: Final = {
+    ("client.code", "capture"): "state",
+    ("client.code", "capture.code"): "autoreload bundle constants modules statements surroundings variables",
+    ("client.code", "capture.objects"): "definitions digests imported pickling reducers unpickling",
+    ("client.code.state", "capture.objects"): "contents",
+    ("client.code.state", "capture.state"): (
+        "imports libraries loggers merging packing ranks reach receiving seeds sending settings"
+    ),
+    ("client.jobs", "capture.objects"): "namesakes",
+    ("client.reuse", "capture.inputs"): "declared_files",
+    ("compute", "capture"): "inputs",
+    ("compute.inputs", "capture.inputs"): "commands footprint libraries objects observer origins recorder",
+    ("compute.tasks", "capture.code"): "frozen",
     ("peers", "common"): "durable_file errors installation lazy_names stderr_log system units",
     ("peers", "protocol"): (
         "access arrays bundles headers job_needs job_status kinds large_values limits log_lines message_options "
@@ -29,6 +41,9 @@ _MOVED: Final = {
     ("peers.users", "protocol.users"): "addresses audit passwords",
 }
 _RENAMED: Final = {
+    "client.reuse.code": "capture.fingerprint",
+    "client.reuse.input_checks": "capture.inputs.checks",
+    "client.reuse.inputs": "capture.inputs.record",
     "compute.process.audit": "common.audit_hook",
     "peers.texts": "common.text",
     "peers.texts.plain_values": "common.text.json_values",

@@ -7,7 +7,6 @@
 | `rank/` | worker processes and MPI processes | calls the tasks |
 | `protocol/` | all pool processes | the frames and shared files through which these processes communicate |
 | `tasks/` | all pool processes, and applications | `@task`, `current_job()` and argument validation |
-| `inputs/` | worker processes and MPI processes | records the files, variables and libraries that a call uses |
 | `process/` | all pool processes | operating system helpers, such as exiting with the parent process |
 | `forecast/` | - | the tasks of the demo |
 

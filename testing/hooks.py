@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 from functools import cache
 from typing import Any
 
-from ..client.code import modules
+from ..capture.code import modules
 from ..compute.tasks.hooks import Hook
 
 

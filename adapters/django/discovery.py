@@ -10,7 +10,7 @@ from typing import Any
 from django.conf import settings
 from django.utils.module_loading import autodiscover_modules
 
-from ...client.code.modules import attributes_of
+from ...capture.code.modules import attributes_of
 from ...common.errors import InvalidArgument
 from ...compute.tasks.task import Task
 

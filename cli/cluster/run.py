@@ -18,11 +18,11 @@ from ...alloc.allocator import Allocator
 from ...alloc.demand import STARTED_MS
 from ...alloc.manager import Manager, Node, passed_on, run_program
 from ...alloc.managers import MANAGERS, check_options, found_manager
+from ...capture.code.variables import SETUP
 from ...client import Client, connect
 from ...client.code.cluster import Nodes
 from ...client.code.node_setup import digest_of_setup
 from ...client.code.study import LOGS, READERS_KEY
-from ...client.code.variables import SETUP
 from ...client.login.keys import KEY_FILE
 from ...common.errors import InvalidArgument
 from ...common.sockets.curve import new_keys

@@ -17,7 +17,7 @@ from importlib.machinery import PathFinder
 from tempfile import TemporaryFile
 from typing import Final
 
-from ...client.code.variables import (
+from ...capture.code.variables import (
     LIBRARY_PATH_BEFORE,
     OF_SETUP,
     PATH_BEFORE,
@@ -27,9 +27,9 @@ from ...client.code.variables import (
     SETUP_WARNINGS,
     digest_of_variable,
 )
-from ...client.reuse.inputs import LINK, LISTED, READ, Record, state_of, text_in
+from ...capture.inputs.origins import is_data
+from ...capture.inputs.record import LINK, LISTED, READ, Record, state_of, text_in
 from ...common.errors import InvalidArgument
-from ...compute.inputs.origins import is_data
 
 _SOURCED: Final = "PENSTOCK_SOURCED"  # Each of its lines has a working directory, a tab, and a file that bash has run.
 _ASSIGNS: Final = re.compile(r"""\s*(export\s+)?(\w+=[\w$/:.,+~{}"'-]*(\s+|$))*""")

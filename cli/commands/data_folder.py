@@ -172,7 +172,8 @@ def look(options: Options, folder: Path, command: tuple[str, ...]) -> int:
       penstock look /backup/today
     """
     from ...broker.storage import data_folder
-    from ...client.code.study import DATA, OWN
+    from ...capture.code.own_files import OWN
+    from ...client.code.study import DATA
     from ..local.look import run_in, shown  # Imported late, so that --help does not load lmdb.
     from ..local.look_at_study import followed_study
 

@@ -25,6 +25,13 @@ from operator import is_
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from ...capture.code.bundle import digest_of
+from ...capture.code.constants import constants_of
+from ...capture.code.modules import Sources
+from ...capture.code.statements import script_texts
+from ...capture.code.surroundings import warn_of_unsent_variables
+from ...capture.state.ranks import check_mpi_call
+from ...capture.state.sending import StateSender
 from ...common.errors import InvalidArgument, PenstockError
 from ...common.warnings import warn_once
 from ...protocol import values
@@ -38,18 +45,11 @@ from ..jobs.inputs import CLASSES, Inputs
 from ..jobs.spec import JobSpec, PackedJob
 from ..large.parts import has_values
 from ..types.info import PoolOffer
-from .bundle import digest_of
-from .constants import constants_of
-from .modules import Sources
 from .program import Program, Wishes, may_take_code
 from .shared_values import SharedValues
-from .state.ranks import check_mpi_call
-from .state.sending import StateSender
-from .statements import script_texts
-from .surroundings import warn_of_unsent_variables
 
 if TYPE_CHECKING:
-    from .pickling import Findings, Pickled
+    from ...capture.objects.pickling import Findings, Pickled
 
 log = logging.getLogger("penstock")
 
@@ -92,7 +92,7 @@ class Prepared(NamedTuple):
 
 @cache
 def _pickling() -> ModuleType:
-    from . import pickling  # imported here because cloudpickle is slow to import
+    from ...capture.objects import pickling  # imported here because cloudpickle is slow to import
 
     return pickling
 
@@ -338,7 +338,7 @@ class CallMaker:
 
     def _dump(self, value: Any, findings: Findings, kwargs: Mapping[str, Any] | None) -> Pickled:
         """Pickle `value`, which is a function or, if `kwargs` is given, the positional arguments of a call."""
-        from .pickling import dump_arguments, dump_function
+        from ...capture.objects.pickling import dump_arguments, dump_function
 
         if kwargs is None and not callable(value):
             raise InvalidArgument(f"{value!r} is no function", "give a function, followed by its arguments")

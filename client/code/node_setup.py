@@ -16,9 +16,9 @@ from pathlib import Path
 from string import Template
 from typing import Final
 
+from ...capture.code.statements import script_texts, top_level
+from ...capture.code.variables import VOLATILE, digest_of_text
 from ...common.warnings import warn_once
-from .statements import script_texts, top_level
-from .variables import VOLATILE, digest_of_text
 
 # This matches a file that is read with `source`, or the name and the value of an assignment.
 _STEP: Final = re.compile(r"(?:^|[\s;&])(?:(?:source|\.)\s+([^\s;&]+)|(\w+)=([^\s;&]*))")

@@ -13,6 +13,17 @@ from operator import attrgetter, is_
 from types import CodeType, ModuleType
 from typing import Any, Final, NamedTuple
 
+from ...capture.code import autoreload
+from ...capture.code.bundle import BUNDLE_BYTES_MAX, Bundle, digest_of, only_digests
+from ...capture.code.modules import Source, Sources, loaded_modules, own_path, reachable, sources_of, stamp_of
+from ...capture.code.surroundings import (
+    definitions_in,
+    imports_of,
+    library_versions,
+    matching_files,
+    named_variables,
+    script,
+)
 from ...common.errors import InvalidArgument, LimitReached, PermissionDenied, ProtocolError, TooLarge
 from ...common.units import duration_ms, moment_ms, size_text
 from ...protocol.bundles import Reference
@@ -23,11 +34,7 @@ from ..connection.operations import pool_offers
 from ..connection.steps import Steps
 from ..jobs.functions import EVERYTHING
 from ..types.info import PoolOffer
-from . import autoreload
-from .bundle import BUNDLE_BYTES_MAX, Bundle, digest_of, only_digests
 from .kept import Kept
-from .modules import Source, Sources, loaded_modules, own_path, reachable, sources_of, stamp_of
-from .surroundings import definitions_in, imports_of, library_versions, matching_files, named_variables, script
 
 log = logging.getLogger("penstock")
 

@@ -9,13 +9,12 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from ...capture.code.own_files import LOCK, OWN
 from ...common.errors import AlreadyExists, InvalidArgument, NotFound
 from ...common.system import system
 from .cluster import START_ONCE, copies_of_script
 
-OWN: Final = "penstock-study"  # Penstock's subdirectory of a study; the user may keep other files beside it
 DATA: Final = "data"  # the broker's data directory inside OWN
-LOCK: Final = "lock"
 LOGS: Final = "logs"  # the directory for what the batch jobs of `Executor.cluster` print
 RUN: Final = "run"  # the directory whose only subdirectory has the keys and settings of `Executor.cluster`
 READERS_KEY: Final = "readers.key"  # the file in that subdirectory with which `penstock look` connects
@@ -47,13 +46,6 @@ def has_earlier_results(study: Path) -> bool:
     if not (study / DATA).exists():
         (study / RECORDED).touch()
     return not (study / RECORDED).exists()
-
-
-def is_of_study(path: str) -> bool:
-    """Return whether a path is among Penstock's own files in a study, which are never the inputs of a call."""
-    places = (Path(path), *Path(path).parents) if OWN in path else ()
-    # A directory of the user may have the same name, but it has no lock file.
-    return any(each.name == OWN and os.path.isfile(each / LOCK) for each in places)
 
 
 def lock(study: Path) -> int:

@@ -11,6 +11,7 @@ retried if its process or pool is lost.
 
 from __future__ import annotations
 
+import io
 import re
 import sys
 from collections.abc import Callable, Mapping, Sequence
@@ -110,10 +111,10 @@ def unpicklable(error: Exception) -> InvalidArgument:
 
 
 def _pickle(call: tuple[Any, ...]) -> bytes:
-    import cloudpickle  # imported here because importing it is slow
+    from ...capture.objects.reducers import PortablePickler  # It imports cloudpickle, which is slow.
 
     try:
-        data: bytes = cloudpickle.dumps(call)
+        PortablePickler(file := io.BytesIO()).dump(call)
     except Exception as error:  # pickling runs user code, which can raise anything
         raise unpicklable(error) from error
-    return data
+    return file.getvalue()

@@ -18,6 +18,7 @@ from contextlib import suppress
 from functools import cache
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
+from ...capture.objects import namesakes
 from ...common.errors import NoQuorum, NotFound, PenstockError, SessionExpired, Timeout
 from ...common.warnings import warn_once
 from ...protocol.headers import CALL, FROM_PARENTS, TASK
@@ -33,7 +34,6 @@ from ..messages.producer import Producer
 from ..messages.receipt import Receipt
 from ..types.job_ids import spans_of
 from ..types.message_options import Shape
-from . import namesakes
 from .completions import WAIT_MS, OutcomeStream, ended_without_outcome, statuses
 from .first_errors import FirstError
 from .functions import VERSIONED_CALL

@@ -12,6 +12,7 @@ from copy import copy
 from functools import partial
 from typing import Any, BinaryIO, TypeVar
 
+from ...capture.objects import namesakes
 from ...common.errors import JobFailed, NoQuorum, PenstockError, SessionExpired, Timeout
 from ...protocol import values
 from ...protocol.large_values import MARK, MARK_AT, is_stub
@@ -21,7 +22,6 @@ from ..large.files import files_of
 from ..large.stubs import opened_pickle, saved_whole, whole
 from ..types.job_errors import INITIALIZER_FAILED, SAVED_ERROR, is_crash, kind_of, original
 from ..types.job_ids import parse_id
-from . import namesakes
 from .first_errors import FirstError
 from .outcomes import JobOutcome
 

@@ -7,6 +7,7 @@ import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
+from ...capture.inputs.record import trailer_of
 from ...protocol.job_status import JobStatus
 from ...protocol.large_values import is_stub, pieces_of, refs_in
 from ...protocol.reuse import CONTINUE, FOUND_MAX, SAVED_VALUES, Stored
@@ -22,7 +23,6 @@ from ..jobs.submit import SUBMIT_BYTES, Batch
 from ..large.files import Files, files_of
 from ..types.job_ids import spans_of
 from .earlier import find_earlier
-from .inputs import trailer_of
 from .reports import FORCED, Tally
 from .samples import Samples
 from .stored import StoredResults, Wanted, missing

@@ -13,26 +13,26 @@ from itertools import groupby, islice, zip_longest
 from operator import itemgetter
 from typing import Any
 
+from ...capture.code.modules import stamp_of
+from ...capture.code.surroundings import matching_files, named_variables, script
+from ...capture.fingerprint import Digests, Fingerprint, Parts, Scope, digest_of_parts, loaded_sources
+from ...capture.inputs.checks import Viewpoint
+from ...capture.inputs.declared_files import FileDigests
+from ...capture.objects import namesakes
+from ...capture.objects.digests import Doubt, hashed
 from ...common.warnings import warn_once
 from ...protocol import values
 from ...protocol.headers import RECORDED, REUSE, STUDY
 from ..code.calls import CallMaker, Made, Prepared
-from ..code.digests import Doubt, hashed
 from ..code.local_broker import LocalBroker
-from ..code.modules import stamp_of
 from ..code.stages import linked
-from ..code.surroundings import matching_files, named_variables, script
 from ..connection.operations import forget_jobs
 from ..connection.steps import Steps
-from ..jobs import namesakes
 from ..jobs.futures import JobFuture
 from ..jobs.inputs import Handle, Inputs, check_broker, contains, origins, repeats_in
 from ..jobs.spec import Arguments
 from ..session.request import Request
 from .calls import CALLS_MAX, Planned, Target
-from .code import Digests, Fingerprint, Parts, Scope, digest_of_parts, loaded_sources
-from .declared_files import FileDigests
-from .input_checks import Viewpoint
 from .reports import Tally
 from .stored import StoredResults, ids_of, with_options
 from .tasks import check_of, identify, record_key

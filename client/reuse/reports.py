@@ -9,9 +9,9 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import Final
 
+from ...capture.inputs.record import APPENDED, UNWATCHED
 from ...common.warnings import print_if_hidden
 from ...protocol.reuse import Stored
-from .inputs import APPENDED, UNWATCHED
 
 log = logging.getLogger("penstock.reuse")
 if log.level == logging.NOTSET:

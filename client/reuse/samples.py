@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from threading import get_ident
 
-from ..code.surroundings import script
+from ...capture.code.surroundings import script
 from ..jobs.futures import Unread
 from .reports import tell
 from .stored import job_id

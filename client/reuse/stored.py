@@ -12,6 +12,8 @@ from hashlib import sha256
 from typing import Any, Final
 from weakref import WeakValueDictionary
 
+from ...capture.fingerprint import Digests, Parts, digest_of_parts
+from ...capture.inputs.checks import InputCheck, Viewpoint, setup_warning
 from ...common.errors import AlreadyExists, InvalidArgument, LimitReached, NotFound, PermissionDenied, TooLarge
 from ...common.units import duration_text
 from ...common.warnings import warn
@@ -29,8 +31,6 @@ from ..jobs.submit import JOIN, Batch, check_revision
 from ..messages.in_order import args_of
 from ..messages.producer import BaseProducer
 from ..session.request import Request
-from .code import Digests, Parts, digest_of_parts
-from .input_checks import InputCheck, Viewpoint, setup_warning
 from .options import ANY_AGE_MS
 from .reports import CHANGED, FORCED, UNFIT
 

@@ -11,10 +11,12 @@ import os
 from collections.abc import Callable
 from typing import Any, Final
 
+from ...capture.fingerprint import Digests, Fingerprint, Scope, loaded_sources
+from ...capture.inputs.checks import Viewpoint
+from ...capture.objects.digests import Doubt
 from ...protocol import values
 from ...protocol.headers import FROM_PARENTS, LABELS, POSITIONAL, RECORDED, REUSE, TYPED
 from ...protocol.reuse import DECLARES_FILES, VERSIONED
-from ..code.digests import Doubt
 from ..connection.queue_ref import QueueRef
 from ..connection.steps import Steps
 from ..jobs.inputs import origins
@@ -23,9 +25,7 @@ from ..jobs.spec import JobSpec
 from ..jobs.submit import PackedJobs, batches_of, submit_many
 from ..messages.producer import BaseProducer
 from ..types.job_ids import Span, spans_of
-from .code import Digests, Fingerprint, Scope, loaded_sources
 from .earlier import find_earlier
-from .input_checks import Viewpoint
 from .reports import Tally
 from .stored import StoredResults, Wanted, ids_of, job_id, missing, part_of, with_options
 

@@ -17,13 +17,13 @@ from tempfile import TemporaryDirectory
 from types import FunctionType
 from typing import Any
 
-from ...client.code import modules
-from ...client.code.bundle import Bundle
-from ...client.code.modules import Source
+from ...capture.code import modules
+from ...capture.code.bundle import Bundle
+from ...capture.code.frozen import show_in_tracebacks
+from ...capture.code.modules import Source
 from ...common.errors import InvalidArgument
 from ..tasks import hooks
 from ..tasks.bundles import enter
-from ..tasks.frozen import show_in_tracebacks
 from ..tasks.known import find_task, full_name, remembering_tasks
 from ..tasks.pool_code import PoolCode
 from ..tasks.programs import Entered, programs

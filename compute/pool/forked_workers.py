@@ -21,8 +21,8 @@ from ...common.system import system
 
 # These are the modules that the first call of a study would import.
 _IMPORTED = (
-    "..rank.worker_process", "..tasks.program_state", "..tasks.large_results", "..inputs.recorder",
-    "...client.code.pickling",
+    "..rank.worker_process", "..tasks.program_state", "..tasks.large_results", "...capture.inputs.recorder",
+    "...capture.objects.pickling",
 )  # fmt: skip
 
 

@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Final, NoReturn
 
-from ...client.code.modules import files_below, stamp_of
+from ...capture.code.modules import files_below, stamp_of
 from ...common.errors import PenstockError
 from ...common.system import system
 from ..tasks.pool_code import VARIABLE, PoolCode

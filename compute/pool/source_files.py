@@ -6,7 +6,7 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
-from ...client.code.modules import Source, files_of, is_own, stamp_of
+from ...capture.code.modules import Source, files_of, is_own, stamp_of
 from ..tasks.pool_code import PoolCode
 
 

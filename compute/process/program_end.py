@@ -18,7 +18,7 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any
 
-from ...client.code.modules import is_own
+from ...capture.code.modules import is_own
 from .printing import flush_output
 from .unflushed import OpenFiles
 

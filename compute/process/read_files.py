@@ -7,7 +7,7 @@ import sys
 from collections.abc import Sequence
 from typing import Any, Final
 
-from ...client.code.modules import stamp_of
+from ...capture.code.modules import stamp_of
 from ...common.audit_hook import listen
 
 # The most files to track. Later files matter less, because modules usually read their settings on import.

@@ -17,7 +17,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
-from ...client.code.modules import is_own
+from ...capture.code.modules import is_own
 from ...common.system import system
 
 UNFINISHED: Final = "a worker process did not finish its hooks and exit handlers"

@@ -13,8 +13,8 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from ...capture.code.frozen import FrozenModules
 from ..tasks.ending import NEVER, Ending
-from ..tasks.frozen import FrozenModules
 from ..tasks.pool_code import PoolCode
 from ..tasks.saved_values import JobOrigin
 from ..tasks.task_module import Tasks, tasks_by_queue

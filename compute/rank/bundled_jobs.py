@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from ...capture.code.frozen import FrozenModules
 from ...common.errors import InvalidArgument, PermissionDenied
 from ...protocol.bundles import Reference
 from ...protocol.headers import BUNDLED, TARGET, without_suffix
@@ -15,7 +16,6 @@ from ..protocol.pool_settings import PoolSettings
 from ..tasks.bundles import bundled_task, enter, fetch_bundle
 from ..tasks.current_job import Running
 from ..tasks.forks import OnlyParent
-from ..tasks.frozen import FrozenModules
 from ..tasks.functions import bundle_to_enter
 from ..tasks.programs import Entered, programs
 from ..tasks.task import Task

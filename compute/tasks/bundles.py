@@ -19,13 +19,13 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from ...client.code import modules
-from ...client.code.bundle import Bundle
-from ...client.code.modules import Source, Sources
-from ...client.code.surroundings import definitions_in
+from ...capture.code import modules
+from ...capture.code.bundle import Bundle
+from ...capture.code.frozen import FrozenModules, root_of, show_in_tracebacks
+from ...capture.code.modules import Source, Sources
+from ...capture.code.surroundings import definitions_in
 from ...common.errors import InvalidArgument, shown
 from ...protocol.bundles import Reference
-from .frozen import FrozenModules, root_of, show_in_tracebacks
 from .job_metadata import JobMetadata
 from .listed_values import download
 from .saved_values import JobOrigin

@@ -320,7 +320,7 @@ def _no_batch(comm: Any, jobs: list[Any]) -> None:
 
 @cache
 def _result_pickler() -> Callable[[object], list[Any]]:
-    from ...client.code.pickling import dump_result  # cloudpickle is a slow import
+    from ...capture.objects.pickling import dump_result  # cloudpickle is a slow import
 
     return dump_result
 

@@ -11,9 +11,9 @@ from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 from typing import Any, Final
 
-from ...client.code.state.receiving import Comparison, Receiver, is_on_ranks, read_description
-from ...client.code.state.seeds import NEVER, Draws, repetition_warning, seed_warning
-from ...client.code.unpickling import Fetch, Namespace
+from ...capture.objects.unpickling import Fetch, Namespace
+from ...capture.state.receiving import Comparison, Receiver, is_on_ranks, read_description
+from ...capture.state.seeds import NEVER, Draws, repetition_warning, seed_warning
 from ...common.errors import InvalidArgument, PermissionDenied
 from ...protocol.headers import BUNDLE
 from ...protocol.log_lines import NOTE

@@ -12,10 +12,11 @@ from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from ...client.code import modules, unpickling
-from ...client.code.bundle import Bundle, digest_of
-from ...client.code.surroundings import library_versions
-from ...client.code.unpickling import Namespace
+from ...capture.code import modules
+from ...capture.code.bundle import Bundle, digest_of
+from ...capture.code.surroundings import library_versions
+from ...capture.objects import unpickling
+from ...capture.objects.unpickling import Namespace
 from ...common.errors import InvalidArgument, PermissionDenied
 from ...protocol import values
 from ...protocol.bundles import Reference, reference_in

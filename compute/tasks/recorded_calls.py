@@ -13,8 +13,9 @@ from operator import attrgetter
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from ...client.code.variables import MISSING
-from ...client.reuse.inputs import (
+from ...capture.code.variables import MISSING
+from ...capture.inputs.origins import task_packages
+from ...capture.inputs.record import (
     DRAWN,
     JOB_SIZE,
     JOB_SIZE_WARNING,
@@ -31,14 +32,13 @@ from ...protocol.headers import RECORDED
 from ...protocol.large_values import InPieces
 from ...protocol.limits import SAVED_BYTES
 from ...protocol.log_lines import NOTE
-from ..inputs.origins import task_packages
 from ..process.job_meter import meter
 from .current_job import Running
 from .program_state import process_doubts
 from .programs import programs
 
 if TYPE_CHECKING:
-    from ..inputs.recorder import Recorder
+    from ...capture.inputs.recorder import Recorder
 
 log = logging.getLogger("penstock")
 
@@ -50,7 +50,7 @@ _lock: Final = threading.Lock()
 
 def start_recorder(pool_directory: str) -> Recorder:
     """Start watching this process, unless that has already happened, and return its recorder."""
-    from ..inputs.recorder import Recorder  # Imported late to keep startup fast.
+    from ...capture.inputs.recorder import Recorder  # Imported late to keep startup fast.
 
     with _lock:
         if not _recorders:

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from ...client.code.digests import Doubt
+from ...capture.fingerprint import Fingerprint, Scope, loaded_sources
+from ...capture.objects.digests import Doubt
 from ...client.connection import operations
-from ...client.reuse.code import Fingerprint, Scope, loaded_sources
 from ...client.reuse.tasks import check_of, fingerprint_of
 from ...protocol.headers import REUSE
 from ...protocol.log_lines import NOTE

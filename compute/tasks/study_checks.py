@@ -8,7 +8,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-from ...client.code.modules import stamp_of
+from ...capture.code.modules import stamp_of
 
 log = logging.getLogger("penstock")
 

@@ -12,12 +12,14 @@ import pytest
 from kit.waiting import wait_for_log, wait_until
 
 import penstock
+from penstock.capture.code import modules
+from penstock.capture.code.bundle import Bundle
+from penstock.capture.code.modules import Source
+from penstock.capture.code.surroundings import definitions_in, matching_files
+from penstock.capture.objects import pickling, unpickling
 from penstock.cli.local.node_folder import node_token
 from penstock.cli.local.processes import PENSTOCK, stop
-from penstock.client.code import modules, pickling, program, unpickling
-from penstock.client.code.bundle import Bundle
-from penstock.client.code.modules import Source
-from penstock.client.code.surroundings import definitions_in, matching_files
+from penstock.client.code import program
 from penstock.client.jobs.spec import JobSpec
 from penstock.compute.dispatch.chunks import ChunkScheduler
 from penstock.compute.dispatch.placement import ProcessKind

@@ -1,4 +1,4 @@
-"""The private structures of cloudpickle on which client/code/pickling.py and reducers.py rely.
+"""The private structures of cloudpickle on which capture/objects/pickling.py and reducers.py rely.
 
 If a test here fails after an upgrade of cloudpickle, adapt those modules, or limit the version in pyproject.toml.
 """

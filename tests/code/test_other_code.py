@@ -11,10 +11,10 @@ from kit.waiting import wait_for_log
 from upgrade.old_release import FOURTH, OldRelease
 
 import penstock
+from penstock.capture.code.modules import Source
 from penstock.cli.local.node_folder import node_token
 from penstock.cli.local.processes import PENSTOCK, stop
 from penstock.client.code.comparing import digests_of
-from penstock.client.code.modules import Source
 from penstock.client.connection import operations
 from penstock.testing.fixtures import broker as broker
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from penstock.client.reuse.inputs import JOB_SIZE
-from penstock.compute.inputs.commands import used_by_command
+from penstock.capture.inputs.commands import used_by_command
+from penstock.capture.inputs.record import JOB_SIZE
 
 pytestmark = pytest.mark.slow
 

@@ -18,8 +18,8 @@ import numpy as np
 import pytest
 from kit.small_programs import SmallProgram
 
-from penstock.client.code.digests import Doubt
-from penstock.client.reuse.code import Fingerprint, Scope, loaded_sources
+from penstock.capture.fingerprint import Fingerprint, Scope, loaded_sources
+from penstock.capture.objects.digests import Doubt
 
 SCOPE = Scope(loaded_sources)
 KEYWORDS = [([], {"a": 1, "b": 2}), ([], {"b": 2, "a": 1})]
@@ -89,7 +89,7 @@ def test_data_frames_count_by_their_contents():
 STABLE = """
 import abc, dataclasses, enum, functools, logging, re, threading, typing
 import numpy, pandas, pydantic
-from penstock.client.reuse.code import Fingerprint, Scope, loaded_sources
+from penstock.capture.fingerprint import Fingerprint, Scope, loaded_sources
 
 class Colour(enum.Enum):
     RED = 1

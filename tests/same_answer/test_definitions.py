@@ -5,7 +5,7 @@ import pickle
 import pytest
 
 import penstock
-from penstock.client.code import unpickling
+from penstock.capture.objects import unpickling
 
 pytestmark = pytest.mark.slow
 

@@ -1,0 +1,11 @@
+"""The code of a program.
+
+| module | what it does |
+|---|---|
+| `modules` | finds and reads the program's own modules |
+| `surroundings` | reads the rest of a bundle: variables, files, the script and the versions of libraries |
+| `bundle` | defines the format of a bundle |
+| `frozen` | imports modules from the sources that were read, instead of from their files |
+| `statements` | reads what the statements of the script have done to imported modules |
+| `constants` | recognizes functions that need not be pickled again |
+"""

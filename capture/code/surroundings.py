@@ -1,0 +1,139 @@
+"""Reads the parts of a bundle besides modules: environment variables, data files, the script and library versions."""
+
+from __future__ import annotations
+
+import ast
+import dis
+import glob
+import logging
+import os
+import re
+import sys
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from functools import cache, lru_cache
+from types import CodeType
+from typing import Final
+
+from ...common.errors import InvalidArgument, shown
+from ...common.system import system
+from .modules import Source, attributes_of, codes_in
+from .own_files import is_of_study
+
+log = logging.getLogger("penstock")
+
+# Libraries, notebooks and test runners set these environment variables for their own use, so they cause no warning.
+_OF_LIBRARIES: Final = re.compile(
+    "(KMP|PYTEST|PYDEVD|PENSTOCK|TF2?|TPU|QT|JPY|COV_CORE|COVERAGE|SKLEARN|TORCHINDUCTOR|OPENBLAS_MAIN|GOTOBLAS)_|_"
+    "|(TERM|CLICOLOR|CLICOLOR_FORCE|FORCE_COLOR|PAGER|GIT_PAGER|MPLBACKEND|LC_CTYPE|LINES|COLUMNS|LD_LIBRARY_PATH)$"
+)
+_warned: set[str] = set()
+
+
+def named_variables(names: Iterable[str]) -> dict[str, str]:
+    """Return the values of these environment variables. Raises InvalidArgument if one is not set."""
+    for name in names:
+        if not isinstance(name, str) or name not in os.environ:
+            raise InvalidArgument(
+                f"env names the variable {shown(name)}, which this program does not have",
+                'give names of variables that are set, such as env=["DATA_SET"]',
+            )
+    return {name: os.environ[name] for name in names}
+
+
+def warn_of_unsent_variables(named: Collection[str]) -> None:
+    """Warn about environment variables that this program has set or changed, but does not send with its calls.
+
+    Each variable is reported only once.
+    """
+    names = sorted(name for name in changed_since_start(os.environ) if name not in named and name not in _warned)
+    if names:
+        _warned.update(names)
+        log.warning(
+            "this program has set %s, but its calls run with the environment of the pool: "
+            "to send variables, write Executor(env=%r)",
+            ", ".join(names),
+            names,
+        )
+
+
+def changed_since_start(variables: Mapping[str, str]) -> dict[str, str]:
+    """Return those of some environment variables that this program has set or changed itself."""
+    initial = _initial_environment()
+    return {name: it for name, it in variables.items() if initial.get(name) != it and not _OF_LIBRARIES.match(name)}
+
+
+@cache
+def _initial_environment() -> dict[str, str]:
+    """Return the environment with which this process started, or the current environment if that is unavailable."""
+    found = system.initial_environment()
+    return found if "PATH" in found else dict(os.environ)  # PATH is missing if `setproctitle` has overwritten it
+
+
+def matching_files(patterns: Sequence[str], directory: str) -> list[str]:
+    """Return the absolute paths of the files that match these patterns. A directory stands for the files in it.
+
+    As in a shell, a hidden file matches only if the pattern spells out its leading dot. Raises InvalidArgument if a
+    pattern matches no file.
+    """
+    found: list[str] = []
+    for pattern in patterns:
+        some = [*_matches(os.path.expanduser(pattern), directory)]
+        if not some:
+            raise InvalidArgument(
+                f"files has {pattern!r}, which matches no file in {directory}",
+                'give paths or patterns, such as files=["data/*.csv"]',
+            )
+        found += some
+    return sorted({*found})
+
+
+def _matches(pattern: str, directory: str) -> Iterator[str]:
+    is_literal = os.path.exists(os.path.join(directory, pattern))  # a real file name may contain glob characters
+    for name in [pattern] if is_literal else glob.glob(pattern, root_dir=directory, recursive=True):
+        path = os.path.normpath(os.path.join(directory, name))
+        inside = glob.glob(os.path.join(glob.escape(path), "**"), recursive=True) if os.path.isdir(path) else [path]
+        yield from (each for each in inside if os.path.isfile(each) and not is_of_study(each))
+
+
+@cache
+def script() -> Source | None:
+    """Return the source of the script that runs as `__main__`, or None in a notebook. The file is read only once."""
+    path = getattr(sys.modules.get("__main__"), "__file__", None)
+    if isinstance(path, str) and path.endswith(".py"):
+        with suppress(OSError), open(path, "rb") as file:
+            return Source(os.path.abspath(path), file.read())
+    return None
+
+
+@cache
+def definitions_in(text: bytes) -> bytes:
+    """Return a script with all lines blanked except its functions and classes.
+
+    Tracebacks need these lines. The rest is left out because it may contain a password.
+    """
+    lines = text.splitlines()
+    kept = [b""] * len(lines)
+    with suppress(SyntaxError, ValueError):
+        for node in ast.walk(ast.parse(text)):
+            if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef):
+                kept[node.lineno - 1 : node.end_lineno] = lines[node.lineno - 1 : node.end_lineno]
+    return b"\n".join(kept)
+
+
+@lru_cache(maxsize=1_000)
+def imports_of(code: CodeType) -> frozenset[str]:
+    """Return the names of the modules that the bytecode of a function imports."""
+    instructions = (each for inner in codes_in(code) for each in dis.get_instructions(inner))
+    return frozenset(each.argval for each in instructions if each.opname == "IMPORT_NAME")
+
+
+def library_versions() -> dict[str, str]:
+    """Return the `__version__` of each imported third-party package that has one."""
+    found = {}
+    for name, module in sys.modules.copy().items():
+        if "." not in name and name not in sys.stdlib_module_names and not name.startswith(("_", "penstock")):
+            version = attributes_of(module).get("__version__")
+            if isinstance(version, str):
+                found[name] = str(version)
+    return found

@@ -1,0 +1,437 @@
+"""Finds everything that a function's result depends on, and computes a digest for each of these parts.
+
+The parts are the function's bytecode and closure, the globals that it uses, and the syntax trees of the program's own
+modules that it can reach. The script counts only through the functions and globals that are used, so that an edit of
+the rest changes nothing. Installed libraries count only by name.
+"""
+
+from __future__ import annotations
+
+import ast
+import dis
+import inspect
+import os
+import re
+import sys
+from collections import deque
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from functools import cached_property, lru_cache
+from hashlib import file_digest, sha256
+from importlib.util import find_spec
+from types import CodeType, FunctionType, ModuleType
+from typing import Any, Final, NamedTuple
+
+from ..common.moved import stored_name
+from .code import modules
+from .code.constants import ATOMS, LOOK_UPS, names_in_strings, referenced
+from .code.modules import Source, Sources, attributes_of, codes_in
+from .code.surroundings import imports_of, script
+from .objects import definitions, namesakes
+from .objects.digests import Digester, Doubt, digest_of_atoms, hashed
+
+# Code that uses one of these names can reach code or variables that nothing else names.
+_OPAQUE_BUILTINS: Final = frozenset({"eval", "exec", "globals", "__import__"})
+_OPAQUE_NAMES: Final = frozenset(
+    {"import_module", "resolve_name", "run_path", "run_module", "spec_from_file_location", "f_globals", "pydoc"}
+)
+_IMPORTERS: Final = frozenset({"importlib:import_module", "pkgutil:resolve_name", "pydoc:locate", "runpy:run_path"})
+# Loading a pickle imports the modules that the pickle names, and no code mentions them.
+_UNPICKLERS: Final = frozenset({"pickle", "_pickle", "cloudpickle", "dill", "joblib", "torch", "shelve"})
+_OPAQUE_IMPORT: Final = re.compile(rb"\b(import_module|__import__|run_path|run_module|spec_from_file_location)\(")
+_ANY_ATTRIBUTE: Final = frozenset({"getattr", "vars", "__dict__", "attrgetter", "methodcaller"})
+# These class attributes are caches or positions, which differ between two runs of the same program.
+_UNSTABLE: Final = re.compile(
+    "__(module|doc|dict|weakref|slotnames|firstlineno|signature|annotat.*|pydantic_(?!fields__).*)__$|_abc_impl$"
+    "|__classdictcell__$"
+)
+_HEAP_TYPE: Final = 1 << 9  # the flag of classes that were created at run time
+
+Parts = dict[str, bytes]  # digests by a description for users, such as "the module helpers"
+ReadSources = Callable[[Collection[str]], Sources]  # returns at least the sources of the named modules that are loaded
+
+
+class Scope(NamedTuple):
+    """The settings that decide what belongs to a function's code.
+
+    `read` returns the sources that the jobs will run. `task_module` is the module of a task: its package counts even if
+    it is installed, and if it is the script, it counts as a module, because pools import it. With `is_versioned`, the
+    user's functions and classes count only by name. With `has_argv`, jobs see this program's `sys.argv`. With
+    `has_bundle`, `read` returns all modules of the program.
+    """
+
+    read: ReadSources
+    task_module: str = ""
+    is_versioned: bool = False
+    has_argv: bool = False
+    has_bundle: bool = False
+
+
+def loaded_sources(names: Collection[str]) -> Sources:
+    """Return the sources from which this process has imported the named modules."""
+    return modules.sources_of({name: sys.modules[name] for name in names if name in sys.modules})
+
+
+def digest_of_parts(parts: Parts) -> bytes:
+    return hashed("parts", [hashed(name, [digest]) for name, digest in sorted(parts.items())])
+
+
+@contextmanager
+def doubting(what: str) -> Iterator[None]:
+    """Turn any exception of the block into a Doubt about `what`. Pickling methods can raise anything."""
+    try:
+        yield
+    except Doubt:
+        raise
+    except Exception as error:
+        raise Doubt(f"{what} has no fingerprint ({type(error).__name__}: {error})") from error
+
+
+class Digests(NamedTuple):
+    """The digests of a call's arguments with and without the order of dictionaries, and whether they are plain data."""
+
+    ordered: bytes
+    is_plain: bool
+    unordered: bytes
+
+
+class Fingerprint:
+    """The parts of one function, as they are at this moment. Raises Doubt."""
+
+    def __init__(self, function: Any, scope: Scope, what: str = "the function") -> None:
+        walker = _CodeWalker(scope)
+        self.parts = walker.parts_of(function, what)
+        self.digest = digest_of_parts(self.parts)
+        self.function = function
+        self._scope, self._sentinels, self._unread = scope, walker.sentinels, walker.unread_globals()
+        self._of_arguments: dict[object, bytes] = {}  # the digests of the classes and functions in arguments
+
+    def of_arguments(self, args: Sequence[Any], kwargs: Mapping[str, Any], needs_unordered: bool = True) -> Digests:
+        """Return the digests of a call's arguments. Raises Doubt."""
+        names = [*kwargs] if len(kwargs) > 1 and self._sees_order_of_keywords else sorted(kwargs)
+        digest, is_plain, has_order = self._of_flat((len(args), *args, *names, *map(kwargs.get, names)), False)
+        if not needs_unordered or not (has_order or (kwargs and names != sorted(names))):
+            return Digests(digest, is_plain, digest)
+        names.sort()
+        return Digests(digest, is_plain, self._of_flat((len(args), *args, *names, *map(kwargs.get, names)), True)[0])
+
+    @cached_property
+    def _sees_order_of_keywords(self) -> bool:
+        try:
+            return any(it.kind is it.VAR_KEYWORD for it in inspect.signature(self.function).parameters.values())
+        except (TypeError, ValueError, NameError):  # The function has no signature, as `dict` has none.
+            return True
+
+    def _of_flat(self, flat: tuple[Any, ...], ignores_order: bool) -> tuple[bytes, bool, bool]:
+        if not self._unread and (digest := digest_of_atoms(flat)) is not None:
+            return digest, True, False
+        walker = _ArgumentWalker(self._of_code, self._sentinels, ignores_order)
+        with doubting("an argument"):
+            digest = walker.digest(flat)
+        # Such a global is not sent with the call, so the worker has whatever value an earlier call has left there.
+        if named := self._unread.intersection(referenced(walker.queries)):
+            raise Doubt(f"a query in its arguments reads the global {min(named)}")
+        return digest, walker.is_plain, walker.has_order
+
+    def forget_arguments(self) -> None:
+        """Drop the cached digests of classes and functions in arguments, because the user's code has run since."""
+        self._of_arguments.clear()
+
+    def _of_code(self, value: FunctionType | type | ModuleType) -> bytes:
+        if value not in self._of_arguments:
+            self._of_arguments[value] = Fingerprint(value, self._scope, "an argument").digest
+        return self._of_arguments[value]
+
+
+class _ArgumentWalker(Digester):
+    def __init__(self, of_code: Callable[[Any], bytes], sentinels: dict[int, int], ignores_order: bool) -> None:
+        super().__init__(ignores_order, sentinels)
+        self._of_code = of_code
+
+    def of_code(self, value: FunctionType | type | ModuleType) -> bytes:
+        return self._of_code(value)
+
+
+class _CodeWalker(Digester):
+    """Follows all references from one function. The order of dictionaries counts, since code may depend on it."""
+
+    def __init__(self, scope: Scope) -> None:
+        super().__init__(False)
+        self._scope, self.sends_definitions = scope, not scope.task_module
+        self._package = _name_of(sys.modules.get(scope.task_module)).partition(".")[0] if scope.task_module else ""
+        self._parts: Parts = {}
+        self._waiting: deque[tuple[dict[str, Any], str]] = deque()  # globals still to visit, as (namespace, name)
+        self._visited: set[tuple[int, str]] = set()
+        self._labels: dict[int, str] = {}  # by the id of a namespace
+        self._loaded: dict[str, str] = {}  # the labels of the user's modules that were reached, by their names
+        self._modules: list[dict[str, Any]] = []  # the namespaces of the user's modules that are used as objects
+        self._imported: set[str] = set()  # the modules that functions import when they run
+        self._packages: set[str] = set()  # the libraries that were reached
+        self._names: set[str] = set()  # all variable and attribute names in the user's code that was reached
+        self._queried: list[dict[str, Any]] = []  # the namespaces of the functions that may run a query of pandas
+
+    def parts_of(self, value: Any, what: str) -> Parts:
+        if isinstance(value, ModuleType):  # The code that receives a module may use any of its attributes.
+            self._names |= _ANY_ATTRIBUTE
+        with doubting(what):
+            self._parts[what] = self.digest(value)
+        if not self._scope.is_versioned:
+            while self._waiting or self._add_attributes() or self._add_settings() or self._add_queried():
+                namespace, name = self._waiting.popleft()
+                label = f"the value of {name} in {self._label(namespace)}"
+                with doubting(label):
+                    self._parts[label] = self.digest(namespace[name])
+            self._add_sources()
+        return self._parts
+
+    def unread_globals(self) -> frozenset[str]:
+        """Return the globals that a query could read, and that are not among the parts."""
+        return frozenset(name for each in self._queried for name in each if (id(each), name) not in self._visited)
+
+    def of_code(self, value: FunctionType | type | ModuleType) -> bytes:
+        if isinstance(value, ModuleType):
+            namespace = attributes_of(value)
+            # A package without `__init__.py` has no code of its own, but the user's modules may be its attributes.
+            if not self._reach(namespace) and (namespace.get("__file__") or "__path__" not in namespace):
+                return hashed(f"module {stored_name(str(namespace.get('__name__')))}", ())
+            self._modules.append(namespace)
+            return hashed(f"module {self._label(namespace)}", ())
+        home = attributes_of(sys.modules.get(value.__module__))
+        is_static = isinstance(value, type) and not value.__flags__ & _HEAP_TYPE
+        is_own = bool(home) and self._reach(home)
+        if is_static or (not is_own and _found_in(home, value.__qualname__) is value):
+            if (name := f"{value.__module__}:{value.__qualname__}") in _IMPORTERS and not self._scope.is_versioned:
+                raise Doubt(f"the code uses {value.__qualname__}, so it may run any other code")
+            self._packages.add(str(value.__module__).partition(".")[0])
+            return hashed(name, ())
+        name = f"{self._label(home) if is_own else value.__module__}:{value.__qualname__}"
+        if isinstance(value, type):
+            return namesakes.note(value, self._of_class(value, name))
+        if definitions.is_dispatcher(value):  # Its closure has a cache, and its module is part of `name`.
+            implementations, attributes = definitions.dispatcher_state(value)
+            return self.of_all(name, implementations, [it for it in attributes.items() if it[0] != "__module__"])
+        return self._of_function(value, name)
+
+    def _of_class(self, cls: type, name: str) -> bytes:
+        if self._scope.is_versioned:
+            return hashed(name, ())
+        attributes = sorted((key, value) for key, value in vars(cls).items() if not _UNSTABLE.match(key))
+        return self.of_all(name, type(cls), cls.__bases__, attributes)
+
+    def _of_function(self, function: FunctionType, name: str) -> bytes:
+        code, namespace = function.__code__, function.__globals__
+        cells = [_contents(cell) for cell in function.__closure__ or ()]
+        values = self.of_all(name, cells, function.__defaults__, function.__kwdefaults__, vars(function))
+        if self._scope.is_versioned and code.co_name != "<lambda>":
+            return values
+        if not self._scope.is_versioned and self._reach(namespace):
+            name = self._label(namespace)
+            self._follow(code, namespace)
+        return hashed(name, [values, _digest_of_bytecode(code)])
+
+    def _follow(self, code: CodeType, namespace: dict[str, Any]) -> None:
+        """Record the globals, attributes and imports that one of the user's functions uses."""
+        used, names = _names_in(code)
+        opaque = _OPAQUE_BUILTINS.intersection(used).difference(namespace) | _OPAQUE_NAMES & names
+        if opaque or {"sys", "modules"} <= names:
+            name = min(opaque, default="sys.modules")
+            raise Doubt(f"{code.co_qualname} uses {name}, so it may run any code or read any variable")
+        if {"sys", "path"} <= names and (missing := [name for name in imports_of(code) if not _can_import(name)]):
+            raise Doubt(f"{code.co_qualname} imports {min(missing)} from a directory that it adds to sys.path")
+        if LOOK_UPS & names:
+            if _builds_reference(code):
+                raise Doubt(f"{code.co_qualname} builds a query that may read any variable")
+            self._queried.append(namespace)
+        self._names |= names
+        self._imported |= imports_of(code)
+        for name in (*used, *sorted(names_in_strings(code))):
+            self._visit(namespace, name)
+
+    def _visit(self, namespace: dict[str, Any], name: str) -> None:
+        is_special = name.startswith("__") and name.endswith("__") and name != "__getattr__"
+        if name in namespace and not is_special and (id(namespace), name) not in self._visited:
+            self._visited.add((id(namespace), name))
+            self._waiting.append((namespace, name))
+
+    def _add_attributes(self) -> bool:
+        """Visit the attributes of the user's modules that the code may read, and return whether any are new."""
+        is_any = not self._names.isdisjoint(_ANY_ATTRIBUTE)
+        for namespace in self._modules:
+            for name in sorted(namespace if is_any else namespace.keys() & {*self._names, "__getattr__"}):
+                self._visit(namespace, name)
+        return bool(self._waiting)
+
+    def _add_queried(self) -> bool:
+        """Visit the globals that strings such as "x > @LIMIT" refer to, and return whether any are new."""
+        for namespace in self._queried:
+            for name in sorted(referenced(self.queries)):
+                self._visit(namespace, name)
+        return bool(self._waiting)
+
+    def _add_settings(self) -> bool:
+        """Visit the globals that the user's modules pass to calls when they are imported, as in `random.seed(SEED)`."""
+        for name, source in sorted(loaded_sources(self._loaded.keys() - {self._scope.task_module}).items()):
+            namespace, used = attributes_of(sys.modules[name]), _names_in_calls(source.text)
+            self._names |= {"argv"}.intersection(used)
+            for each in used:
+                if type(namespace.get(each, self)) in ATOMS:
+                    self._visit(namespace, each)
+        return bool(self._waiting)
+
+    def _reach(self, namespace: dict[str, Any]) -> bool:
+        """Record that code from this namespace is used, and return whether it is the user's own code."""
+        name, path = str(namespace.get("__name__")), namespace.get("__file__")
+        if attributes_of(sys.modules.get(name)) is not namespace:  # The code was generated, or loaded from a path.
+            return True
+        if name == "__main__" and self._scope.task_module != name:
+            return True
+        if name == "__main__" or (isinstance(path, str) and modules.is_own(name, path, self._package)):
+            self._loaded[name] = self._label(namespace)
+            return True
+        self._packages.add(name.partition(".")[0])
+        label = f"the compiled module {name}"
+        if isinstance(path, str) and label not in self._parts and modules.is_own_extension(name, path):
+            self._parts[label] = digest_of_file(path)
+        return False
+
+    def _label(self, namespace: dict[str, Any]) -> str:
+        """Return a name for a namespace that is the same in the submitter and in the pool."""
+        if id(namespace) not in self._labels:
+            name = str(namespace.get("__name__"))
+            if attributes_of(module := sys.modules.get(name)) is not namespace:
+                name = f"{name} ({len(self._labels)})"
+            elif name == self._scope.task_module:
+                name = _name_of(module)
+            self._labels[id(namespace)] = "the script" if name == "__main__" else name
+        return self._labels[id(namespace)]
+
+    def _add_sources(self) -> None:
+        known = self._scope.read({*self._loaded, *self._imported} - {"__main__"})
+        roots: Sources = {}
+        for name, label in self._loaded.items():
+            source = script() if name == "__main__" else known.get(name)
+            if source is None:
+                raise Doubt(f"the source of {label} cannot be read")
+            roots[label] = Source(source.path, _normalized(source.text))
+        # The functions of modules that are imported only when the job runs were not visited, so search their text.
+        late = modules.reachable({}, self._imported, known, self._package)
+        for name, source in sorted(late.items()):
+            if found := _OPAQUE_IMPORT.search(_normalized(source.text)):
+                raise Doubt(f"the module {name} uses {found[1].decode()}, so it may run any code")
+        loads_pickles = _UNPICKLERS & (self._packages | self._imported) or "read_pickle" in self._names
+        reached = (
+            late
+            | modules.reachable(roots, (), known, self._package)
+            | (known if loads_pickles and self._scope.has_bundle else {})
+        )
+        for name, source in reached.items():
+            self._parts[f"the module {name}"] = sha256(_normalized(source.text)).digest()
+        uses_argv = not self._names.isdisjoint({"argv", "parse_args", "parse_known_args"})
+        if self._scope.has_argv and (uses_argv or any(re.search(b"argv|parse_", it.text) for it in late.values())):
+            self._parts["the command line"] = self.digest(sys.argv[1:])
+
+
+def digest_of_file(path: str) -> bytes:
+    """Return the digest of a file's contents. A large file is read again only if its size or its times change."""
+    status = os.stat(path)
+    if status.st_size < 1 << 20:
+        return _read_digest.__wrapped__(path, ())
+    return _read_digest(path, (status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns))
+
+
+@lru_cache(maxsize=1_000)
+def _read_digest(path: str, stamp: tuple[int, ...]) -> bytes:
+    with open(path, "rb") as file:
+        return file_digest(file, "sha256").digest()
+
+
+def _name_of(module: ModuleType | None) -> str:
+    """Return the name under which a module can be imported, even if it runs as the script."""
+    namespace = attributes_of(module)
+    for name in (namespace.get("__name__"), getattr(namespace.get("__spec__"), "name", None)):
+        if isinstance(name, str) and not name.startswith("__"):
+            return name
+    return os.path.splitext(os.path.basename(str(namespace.get("__file__", "__main__"))))[0]
+
+
+def _builds_reference(code: CodeType) -> bool:
+    """Return whether a function has a string such as "x > @" or "x > @{}", to which it adds a variable's name."""
+    strings = (each for inner in codes_in(code) for each in inner.co_consts if isinstance(each, str))
+    return any(re.search(r"[^\w.]@($|[{%])", each) for each in strings)
+
+
+def _can_import(name: str) -> bool:
+    top = name.partition(".")[0]
+    return not top or top in sys.modules or find_spec(top) is not None
+
+
+@lru_cache(maxsize=10_000)
+def _names_in_calls(text: bytes) -> tuple[str, ...]:
+    """Return the variable and attribute names in the calls that a module makes only for their side effects."""
+    with suppress(SyntaxError, ValueError):
+        nodes = (it for node in ast.parse(text).body if isinstance(node, ast.Expr) for it in ast.walk(node))
+        return tuple(
+            it.id if isinstance(it, ast.Name) else it.attr for it in nodes if isinstance(it, ast.Name | ast.Attribute)
+        )
+    return ()
+
+
+def _found_in(namespace: Mapping[str, Any], qualname: str) -> object:
+    first, *rest = qualname.split(".")
+    found = namespace.get(first)
+    for name in rest:
+        found = getattr(found, name, None)
+    return found
+
+
+def _contents(cell: Any) -> tuple[Any, ...]:
+    try:
+        return (cell.cell_contents,)
+    except ValueError:  # The variable has no value yet.
+        return ()
+
+
+@lru_cache(maxsize=10_000)
+def _names_in(code: CodeType) -> tuple[tuple[str, ...], frozenset[str]]:
+    """Return the globals that a function reads, in order, and all its global and attribute names."""
+    codes = [*codes_in(code)]
+    instructions = (each for inner in codes for each in dis.get_instructions(inner))
+    loads = ("LOAD_GLOBAL", "LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS")
+    used = tuple(dict.fromkeys(each.argval for each in instructions if each.opname in loads))
+    return used, frozenset(name for inner in codes for name in inner.co_names)
+
+
+def _digest_of_bytecode(code: CodeType) -> bytes:
+    """Return a digest of a function's instructions, without its file name and line numbers."""
+    signature = code.co_argcount, code.co_posonlyargcount, code.co_kwonlyargcount, code.co_flags
+    names = code.co_names, code.co_varnames, code.co_freevars, code.co_cellvars
+    text = ascii((sys.implementation.cache_tag, signature, names, code.co_code, code.co_exceptiontable))
+    return hashed(text, map(_digest_of_constant, code.co_consts))
+
+
+def _digest_of_constant(value: Any) -> bytes:
+    if isinstance(value, CodeType):
+        return _digest_of_bytecode(value)
+    if isinstance(value, tuple):
+        return hashed("tuple", map(_digest_of_constant, value))
+    if isinstance(value, frozenset):
+        return hashed("set", sorted(map(_digest_of_constant, value)))
+    return hashed(hex(value) if type(value) is int else ascii(value), ())
+
+
+@lru_cache(maxsize=10_000)
+def _normalized(text: bytes) -> bytes:
+    """Return a module's source without comments, layout and the block under `if __name__ == "__main__":`."""
+    try:
+        tree = ast.parse(text)
+        tree.body = [kept for node in tree.body for kept in _when_imported(node)]
+        return ast.unparse(tree).encode(errors="backslashreplace")
+    except (SyntaxError, ValueError, RecursionError):
+        return text
+
+
+def _when_imported(node: ast.stmt) -> list[ast.stmt]:
+    match node:
+        case ast.If(ast.Compare(ast.Name("__name__"), [ast.Eq()], [ast.Constant("__main__")]), _, otherwise):
+            return otherwise
+    return [node]

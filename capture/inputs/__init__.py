@@ -1,0 +1,15 @@
+"""Records what a call depends on besides its arguments and its code, so that its result is reused only while it holds.
+
+| module | what it does |
+|---|---|
+| `origins` | decides whether code or a file belongs to the user, a library, the system or Penstock |
+| `observer` | turns audit events, calls of `os.stat` and reads of `os.environ` into notes |
+| `commands` | finds the files and variables that a subprocess may use |
+| `footprint` | collects the notes of one call |
+| `objects` | searches the user's objects for paths and libraries, and notices when they change |
+| `libraries` | finds the distributions and the compiled code behind modules |
+| `recorder` | keeps what later calls inherit, and builds each call's record |
+| `record` | defines the format of that record |
+| `checks` | checks whether the recorded inputs have changed |
+| `declared_files` | keeps the digests of the files that a study declares |
+"""

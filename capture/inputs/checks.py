@@ -1,0 +1,184 @@
+"""Checks whether the recorded inputs of stored results and checkpoints are still the same."""
+
+from __future__ import annotations
+
+import os
+import socket
+import sys
+from collections.abc import Callable, Collection, Mapping, Sequence
+from concurrent.futures import Future
+from functools import cache, cached_property
+from typing import Any, Final, NamedTuple
+
+from ..code.variables import MISSING, SETUP, digest_of_text, digest_of_variable
+from ..state.seeds import NEVER, seed_warning, seeds_of_program
+from . import record as inputs
+from .record import LIBRARY, TESTED, VARIABLE, WRITTEN, Record, State
+
+_REPEATED: Final = "this applies to reused results: "
+_LABELS: Final = {VARIABLE: "the environment variable ", LIBRARY: "the library "}
+
+
+class Viewpoint(NamedTuple):
+    """The function whose results a program looks up, and the program's directory.
+
+    `is_local` means that the pool is the program's own, so it has the program's files, variables and libraries. `setup`
+    is the digest of the commands that prepare its nodes, if there are any. `unwatched` gets the names of the UNWATCHED
+    and APPENDED inputs of the records that are reused.
+    """
+
+    name: str = ""
+    directory: str = ""
+    is_local: bool = False
+    setup: str = ""
+    unwatched: Callable[[str], object] = str
+    overridden: Collection[str] = ()  # the variables that the program has changed since it started its pool
+
+
+class Verdict(NamedTuple):
+    """The label of an input that has changed, or "" if there is none, and the paths of the call's outputs."""
+
+    changed: str = ""
+    outputs: Sequence[str] = ()
+
+
+def setup_warning(name: str, had_setup: bool) -> str:
+    return (
+        f"results of {name} are reused from a run {'with' if had_setup else 'without'} `setup`: "
+        "if that changes the libraries or programs that they use, pass reuse=False once"
+    )
+
+
+class InputCheck:
+    """Checks the records that one lookup has found. Each input is examined only once.
+
+    `writers` has the futures of the calls that run again, by the paths of their outputs.
+    """
+
+    def __init__(self, view: Viewpoint, warn: Callable[[str], None], writers: Mapping[str, Future[Any]]) -> None:
+        self._view, self._warn, self._writers = view, warn, writers
+        self._is_same = cache(self._compare)
+        self._of_setup = cache(self._changed_file_of_setup)
+
+    def verdicts(self, packed: Sequence[bytes]) -> list[Verdict]:
+        """Check the records of results.
+
+        If several calls of one lookup have written the same file, only one call's version can be left. So it is enough
+        that the file matches one record, and otherwise only the last of these calls runs again.
+        """
+        records = {data: Record.unpack(data) for data in {*packed}}
+        found = {data: self._of_reads(record) for data, record in records.items()}
+        verdicts, writers = [Verdict(found[data]) for data in packed], dict[str, list[tuple[int, bool]]]()
+        written = {data: [it for it in record.inputs if it[0] == WRITTEN] for data, record in records.items()}
+        for index, data in enumerate(packed):
+            if written[data]:
+                paths = [self._places(records[data], name)[0] for _, name, _ in written[data]]
+                verdicts[index] = Verdict(found[data], paths)
+                for path, each in zip(paths, written[data], strict=True):
+                    writers.setdefault(path, []).append((index, self._holds(records[data], *each)))
+        for path, calls in writers.items():
+            is_being_written = path in self._writers and not self._writers[path].done()
+            if not is_being_written and not any(holds or verdicts[index].changed for index, holds in calls):
+                verdicts[calls[-1][0]] = verdicts[calls[-1][0]]._replace(changed=self._label(WRITTEN, path))
+        return verdicts
+
+    def allows_checkpoint(self, packed: bytes) -> bool:
+        """Check the record of a checkpoint. Outputs only have to exist, since the call may have continued to write."""
+        record = Record.unpack(packed)
+        outputs = (self._places(record, name)[0] for kind, name, _ in record.inputs if kind == WRITTEN)
+        return not self._of_reads(record) and all(map(os.path.exists, outputs))
+
+    def _of_reads(self, record: Record) -> str:
+        if record.setup and self._view.setup not in ("", record.setup):
+            return self._label(VARIABLE, SETUP)
+        if self._view.setup and record.of_setup and (changed := self._of_setup(record.of_setup, record.directory)):
+            return changed
+        for kind, name, state in record.inputs:
+            if kind != WRITTEN and not self._holds(record, kind, name, state):
+                return self._label(kind, name)
+        if record.setup != (self._view.setup or os.environ.get(SETUP, "")):
+            self._warn(setup_warning(self._view.name, bool(record.setup)))
+        if record.is_incomplete:
+            self._warn(inputs.unseen_warning(self._view.name))
+        for kind, name, _ in record.inputs:
+            if kind == VARIABLE and name.startswith((inputs.UNWATCHED, inputs.APPENDED)):
+                self._view.unwatched(name)
+            elif (kind, name) == (VARIABLE, inputs.JOB_SIZE) and inputs.is_in_batch_job():
+                self._warn(_REPEATED + inputs.JOB_SIZE_WARNING)
+            elif kind == VARIABLE and name.startswith(inputs.WARNED):
+                self._warn(_REPEATED + name.removeprefix(inputs.WARNED))
+            elif kind == VARIABLE and name.startswith(inputs.DRAWN):
+                package, when = name.removeprefix(inputs.DRAWN).split()
+                if seeds_of_program().get(package, NEVER) > int(when):
+                    self._warn(seed_warning(self._view.name, package))
+        if record.of_setup and self._view.setup:
+            self._view.unwatched(f"{inputs.UNWATCHED}`setup`")
+        return ""
+
+    def _changed_file_of_setup(self, packed: bytes, directory: str) -> str:
+        """Check the files that a `setup` has used. Unlike the files of calls, they may exist only on the nodes."""
+        check = InputCheck(self._view._replace(is_local=False), self._warn, {})
+        record = Record.unpack(packed)._replace(directory=directory)  # The project may have been copied from there.
+        return next((self._label(*each[:2]) for each in record.inputs if not check._holds(record, *each)), "")
+
+    def _holds(self, record: Record, kind: int, name: str, state: State) -> bool:
+        """Return whether an input is unchanged. An input that this program cannot see passes with a warning."""
+        places = [name] if kind in _LABELS else self._places(record, name)
+        if all(self._is_same(kind, place, state) for place in places):
+            return True
+        if self._view.is_local or state == inputs.UNKNOWN or not self._is_hidden(record, kind, places[0], state):
+            return False
+        what = {VARIABLE: f"environment variable {name}", LIBRARY: "libraries"}.get(kind, "files")
+        self._warn(
+            f"this program cannot see the {what} with which the pool on {record.host} has computed results of "
+            f"{self._view.name}, so the results are reused without that check: after a change, pass reuse=False"
+        )
+        return True
+
+    def _is_hidden(self, record: Record, kind: int, name: str, state: State) -> bool:
+        is_other_host = record.host != socket.gethostname()
+        if kind == VARIABLE:
+            return name not in os.environ
+        if kind == LIBRARY:
+            return record.prefix != sys.prefix or name not in self._distributions
+        if self._is_same(kind, name, (None, inputs.UNREADABLE)):
+            return True
+        directory = name.partition("\0")[0] if kind == inputs.LISTED else os.path.dirname(name)
+        return is_other_host and self._is_same(TESTED, directory, (None, MISSING))
+
+    def _places(self, record: Record, name: str) -> list[str]:
+        """Return the paths that a recorded path may stand for.
+
+        In a copy of a project, an absolute path may have come from `__file__`, or may still lead to the original.
+        """
+        ours, theirs = self._view.directory, record.directory
+        if not os.path.isabs(name):
+            return [os.path.join(ours, name)]
+        if not theirs or theirs == ours or not name.startswith((theirs + os.sep, theirs + "\0")):
+            return [name]
+        return [ours + name.removeprefix(theirs), *([name] if os.path.isdir(theirs) else [])]
+
+    def _compare(self, kind: int, name: str, state: State) -> bool:
+        if kind == VARIABLE and name == SETUP and self._view.setup:
+            return digest_of_variable(name, self._view.setup) == state[1]
+        if kind == VARIABLE and name.startswith(inputs.FROM_SETUP):
+            return name.removeprefix(inputs.FROM_SETUP) not in self._view.overridden
+        if kind == VARIABLE and name.startswith(inputs.IN_PATH):
+            return inputs.digest_of_program(name.removeprefix(inputs.IN_PATH), None) == state[1]
+        if kind == VARIABLE and name.startswith(inputs.IN_LIBRARY_PATH):
+            return digest_of_text(inputs.library_file(name.removeprefix(inputs.IN_LIBRARY_PATH))) == state[1]
+        if kind == VARIABLE and name.endswith("*"):
+            return inputs.digest_of_variables(name[:-1], os.environ) == state[1]
+        if kind == VARIABLE:
+            return digest_of_variable(name, os.environ.get(name)) == state[1]
+        if kind == LIBRARY:
+            return name in self._distributions and inputs.version_in(self._distributions[name]) == state[1]
+        return inputs.is_unchanged(kind, name, state)
+
+    @cached_property
+    def _distributions(self) -> dict[str, str]:
+        return inputs.distributions()
+
+    def _label(self, kind: int, name: str) -> str:
+        path = os.path.join(*name.split("\0")).removeprefix(self._view.directory + os.sep).removeprefix(f".{os.sep}")
+        return "the setup of the nodes" if (kind, name) == (VARIABLE, SETUP) else _LABELS.get(kind, "") + path

@@ -1,0 +1,159 @@
+"""Finds the files and environment variables that a subprocess may use. No hook sees into the subprocess itself."""
+
+from __future__ import annotations
+
+import glob
+import os
+import re
+import shutil
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from functools import lru_cache
+from itertools import pairwise
+from typing import Any, Final
+
+from .origins import is_data
+from .record import IN_LIBRARY_PATH, IN_PATH, JOB_SIZE, Stamp, library_file, stamp_in
+
+SCRIPT_BYTES: Final = 256 << 10
+SCRIPTS_MAX: Final = 50
+ELF_BYTES: Final = 16 << 20  # Linkers put the names of the needed libraries near the start of a file.
+# The files with these endings are scripts or settings, whose text may name further files.
+_SCRIPTS: Final = re.compile(r"\.((ba)?sh|py|[rR]|jl|m|pl|awk|gp|tex|inp?|nml|cfg|conf|ini|toml|ya?ml)$")
+# After these words, any word of a shell command may name a program.
+_LAUNCHERS: Final = re.compile(r"(.*/)?(mpiexec|mpirun|srun|env|nice|time|timeout|exec|taskset|do|then|else|if)|\w+=.*")
+# This matches a launcher that is not told how many ranks to start.
+_UNSIZED: Final = re.compile(
+    r"(?m)^[^#\n]*?\b(?:mpiexec|mpirun|srun)(?:\.\w+)?\s"
+    r"(?![^;&|\n]*(?<!\S)(?:-np?[\s\d]|--(?:np?|ntasks)[\s=]|--version))"
+)
+_IMPORT: Final = re.compile(r"^\s*(?:from|import)\s+([\w.]+)", re.MULTILINE)
+_VARIABLE: Final = re.compile(r"""\$\{?([A-Z]\w+)|(?:environ|environ\.get|getenv|ENV)\s*[(\[{]\s*["'](\w+)""")
+_ORIGIN: Final = re.compile(r"\$\{?ORIGIN\}?")
+# A program has the names of its source files for debuggers, of its logs, and of files that describe the machine.
+_NOT_READ: Final = re.compile(r"\.([ch](c|h|pp|xx)?|f(or|\d\d)?|cu|rs|go|o|log)$|^/var/", re.IGNORECASE)
+
+# The libraries of a program, the directories that include its search path, and its strings by their first component.
+_Named = tuple[list[str], list[str], dict[str, list[str]]]
+
+
+def used_by_command(event: str, about: tuple[Any, ...]) -> tuple[list[str], list[str], list[str]]:
+    """Return what the command of an audit event, its scripts and its programs may use.
+
+    These are the paths that they name, the paths at which a new library would take effect, and their variables.
+    """
+    words = [*map(os.fsdecode, about[:1] if event == "os.system" else about[1])]
+    directory = os.fsdecode(about[2] or "") if event == "subprocess.Popen" else ""
+    parts = [
+        part.strip("'\"") for word in words for part in re.findall(r"""'[^']*'|"[^"]*"|[^\s=<>|;&()'"]+""", word[:4096])
+    ]
+    names = [os.path.join(directory, each) for each in dict.fromkeys([*words, *parts]) if 0 < len(each) < 4096]
+    places = [directory]
+    for place in [after for word, after in pairwise(parts) if word == "cd"][:SCRIPTS_MAX]:
+        places.append(os.path.join(places[-1], place))
+        names += filter(os.path.isfile, (os.path.join(places[-1], each) for each in parts))
+    names += [match for each in names if "*" in each for match in glob.glob(each)]
+    modules = [after.replace(".", "/") for word, after in pairwise(parts) if word == "-m"]
+    names += [os.path.join(directory, each + ending) for each in modules for ending in (".py", "/__main__.py")]
+    shell = words if event == "os.system" else [after for word, after in pairwise(words) if word == "-c"]
+    found = _programs_in("\n".join([" ".join(parts), *shell]))
+    names += found.values()
+    texts, seen = [*words], {*names}
+    for name in names:  # The list grows while the scripts are read.
+        if len(texts) - len(words) < SCRIPTS_MAX and (text := _script(name)):
+            texts.append(text)
+            places.append(os.path.dirname(name))
+            found |= _programs_in(text) if name.endswith("sh") or re.match(r"#!.*sh\b", text) else {}
+            named = [*_files_in(text, [directory, os.path.dirname(name)]), *found.values()]
+            names += (new := [each for each in named if each not in seen])
+            seen.update(new)
+    variables = {"".join(groups) for text in texts for groups in _VARIABLE.findall(text)}
+    variables.update(IN_PATH + name for name in found)
+    if _UNSIZED.search("\n".join([" ".join(words), *texts[len(words) :]]).replace("\\\n", " ")):
+        variables.add(JOB_SIZE)
+    searched = _library_directories(about[-1] if isinstance(about[-1], Mapping) else os.environ, texts, places)
+    tested = []
+    for name in names:  # The list grows again, since libraries need further libraries.
+        libraries, own, strings = _named_in_program(name)
+        named = [*filter(os.path.isfile, _paths_among(strings, places))]
+        for library in libraries:
+            copies = (library_file(library, each) for each in [*searched, *own])
+            if of_user := [it for it in copies if it and is_data(it, os.getcwd())]:
+                variables.add(IN_LIBRARY_PATH + library)
+                tested += [os.path.join(each, library) for each in own]
+                named += of_user
+        names += {*named} - seen
+        seen.update(named)
+    return [*names, *filter(None, [directory])], tested, sorted(variables)
+
+
+def _library_directories(environment: Mapping[Any, Any], texts: Sequence[str], places: Sequence[str]) -> list[str]:
+    """Return the directories that a command or its scripts may have in LD_LIBRARY_PATH.
+
+    An unknown start of a path, as in `$HERE/lib`, may stand for any of the directories in `places`.
+    """
+    inherited = next((environment[it] for it in environment if os.fsdecode(it) == "LD_LIBRARY_PATH"), "")
+    entries = [*filter(None, os.fsdecode(inherited).split(":"))]
+    for value in re.findall(r"\bLD_LIBRARY_PATH=(.*)", "\n".join(texts)):
+        unknown = re.sub(r"\$\w+", " ", value)
+        for word in [".", *re.findall(r"[\w.~/+-]+", f"{os.path.expandvars(value)} {unknown}")]:
+            entries += os.path.expanduser(word), f"./{word}"
+    return [*filter(os.path.isdir, dict.fromkeys(os.path.join(place, it) for it in entries for place in places))]
+
+
+def _named_in_program(name: str) -> _Named:
+    """Return what one of the user's ELF files names, or nothing for any other path."""
+    if not os.path.isfile(name) or not is_data(path := os.path.realpath(name), os.getcwd()):
+        return [], [], {}
+    return _named_in_elf(path, stamp_in(os.stat(path)))
+
+
+@lru_cache(maxsize=100)
+def _named_in_elf(path: str, stamp: Stamp) -> _Named:
+    text = ""
+    with suppress(OSError), open(path, "rb") as file:
+        text = file.read(ELF_BYTES).decode("latin-1") if file.read(4) == b"\x7fELF" else ""
+    entries = ":".join(re.findall(r"\0((?:[/.]|\$\{?ORIGIN)[ -~]*)(?=\0)", text)).split(":")
+    directories = [
+        _ORIGIN.sub(lambda _: os.path.dirname(path), it) for it in dict.fromkeys(entries)
+        if _ORIGIN.match(it) or os.path.isdir(it)
+    ]  # fmt: skip
+    strings: dict[str, list[str]] = {}
+    for string in {*re.findall(r"\0(?:\./)?([A-Za-z0-9./][\w./+-]{3,200})(?=\0)", text, re.ASCII)}:
+        if not _NOT_READ.search(string):
+            strings.setdefault(string.partition("/")[0], []).append(string)
+    return re.findall(r"\0(lib[\w.+-]+\.so[.\d]*)(?=\0)", text), directories, strings
+
+
+def _paths_among(strings: Mapping[str, list[str]], places: Sequence[str]) -> Iterator[str]:
+    """Yield the strings that may be paths. A program has too many strings to ask the file system about each."""
+    for place in {*places} if strings else ():
+        with suppress(OSError):
+            for start in ["", "..", *os.listdir(place or ".")]:
+                yield from (os.path.join(place, it) for it in strings.get(start, ()))
+
+
+def _programs_in(text: str) -> dict[str, str]:
+    """Return the programs that some shell commands find through PATH, with their paths."""
+    commands = filter(None, map(str.split, re.split(r"[;&|()`\n]", text[:SCRIPT_BYTES])))
+    names = {name for words in commands for name in words[: 20 if _LAUNCHERS.fullmatch(words[0]) else 1]}
+    return {name: path for name in sorted(names) if re.fullmatch(r"\w[\w.+-]*", name) and (path := shutil.which(name))}
+
+
+def _script(name: str) -> str:
+    """Return the text of one of the user's scripts, or "" for any other path."""
+    with suppress(OSError, ValueError):
+        is_small = os.path.isfile(name) and os.path.getsize(name) <= SCRIPT_BYTES
+        if is_small and is_data(os.path.abspath(name), os.getcwd()):
+            with open(name, "rb") as file:
+                if (start := file.read(2)) == b"#!" or _SCRIPTS.search(name):
+                    return os.fsdecode(start + file.read())
+    return ""
+
+
+def _files_in(text: str, directories: Sequence[str]) -> list[str]:
+    """Return the existing files that a script names or imports."""
+    modules = (name.replace(".", "/") + ending for name in _IMPORT.findall(text) for ending in (".py", "/__init__.py"))
+    words = dict.fromkeys([*re.findall(r"[\w./-]*[./][A-Za-z][\w./-]*", text), *modules])
+    paths = dict.fromkeys(os.path.join(directory, word) for word in words for directory in directories)
+    return [*filter(os.path.isfile, paths)]

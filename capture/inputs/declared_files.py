@@ -1,0 +1,46 @@
+"""Keeps the digests of a study's declared files between runs, so that unchanged files are not read again."""
+
+from __future__ import annotations
+
+import json
+import os
+import threading
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+
+from ..fingerprint import digest_of_file, doubting
+from .record import stamp_in, unsettled_s
+
+NAME: Final = "file-digests.json"
+
+
+class FileDigests:
+    """The digests of files, which are kept in the directory `study` unless that is None. Thread-safe."""
+
+    def __init__(self, study: Path | None) -> None:
+        self._path = None if study is None else study / NAME
+        self._lock = threading.Lock()
+        self._known: dict[str, list[Any]] = {}  # for each path, the digest in hexadecimal and the stamp
+        if self._path is not None:
+            with suppress(FileNotFoundError, ValueError):  # After a crash in mid-write, the files are read again.
+                self._known = json.loads(self._path.read_bytes())
+
+    def parts(self, paths: Sequence[str], directory: str) -> dict[str, bytes]:
+        """Return the part of a fingerprint for each file. Raises Doubt."""
+        parts, new = {}, dict[str, list[Any]]()
+        for path in paths:
+            with doubting(label := f"the file {os.path.relpath(path, directory)}"):
+                status = os.stat(path)
+                digest, *stamp = self._known.get(path, [""])
+                if stamp != [*stamp_in(status)]:
+                    is_settled = not unsettled_s(status)
+                    digest = digest_of_file(path).hex()
+                    new |= {path: [digest, *stamp_in(status)]} if is_settled else {}
+                parts[label] = bytes.fromhex(digest)
+        with self._lock:
+            self._known |= new
+            if new and self._path is not None:
+                self._path.write_text(json.dumps(self._known))
+        return parts

@@ -1,0 +1,157 @@
+"""Collects the files and variables that one call uses."""
+
+from __future__ import annotations
+
+import math
+import os
+import stat
+import time
+from collections.abc import Iterable
+from itertools import chain, islice
+from typing import Final
+
+from ..code.own_files import is_of_study
+from ..code.variables import MISSING
+from .origins import is_data
+from .record import (
+    DIRECTORY,
+    LINK,
+    LISTED,
+    MEASURED,
+    READ,
+    TESTED,
+    UNKNOWN,
+    VARIABLE,
+    WRITTEN,
+    State,
+    is_unchanged,
+    state_of,
+    status_of,
+)
+
+TREE_MAX: Final = 10_000  # A directory with more files is not recorded as a whole.
+VIRTUAL_BYTES: Final = 256 << 10  # The assumed size of a file of the kernel, which does not report one.
+REREADS: Final = 4  # A file explains the reading of this many times its size.
+
+Inputs = dict[tuple[int, str], State]  # by kind and name; all paths are absolute
+
+
+class Footprint:
+    """What one call has used so far. `directory` is its working directory, and `hashes` is as for `state_of`."""
+
+    def __init__(self, directory: str, hashes: bool = True) -> None:
+        self.directory, self._hashes = directory, hashes
+        self.began_ns = time.time_ns()
+        self.inputs: Inputs = {}  # each with its state when the call first used it
+        self.kept: set[tuple[int, str]] = set()  # the inputs of cached functions, late imports and the initializer
+        self.named: set[str] = set()  # the paths that C code or a command may have read or written
+        self.guessed: set[str] = set()  # the named paths that may be mere strings, such as the words of a command
+        self.commanded: set[str] = set()  # the paths that a command has named before Python code opened them
+        self.arguments: set[str] = set()  # the guessed paths that come from the call's arguments
+        self.absolute: set[str] = set()  # the paths that the call did not give relative to its directory
+        self.opened: set[str] = set()  # the paths that Python code has opened for reading
+        self.updated: set[str] = set()  # the opened paths that it may have written too
+        self.written: set[str] = set()
+        self.appended: set[str] = set()
+        self.links: dict[str, str] = {}  # the target of each link that the call has made
+        self.ignored: set[str] = set()  # logs, and temporary or deleted files and directories
+        self.explained: float = 0  # how many of the bytes that the process reads may come from known files
+        self.hides_reads = False  # true if the call runs a command or maps files, so that no counter shows its reads
+        self.has_command = False
+        self.extensions = 0  # the number of extension modules that the call has imported
+        self.user_state: int | None = None  # a hash of the user's objects from before the first input
+
+    def add(self, kind: int, path: str, is_kept: bool = False) -> None:
+        """Note that the call is about to read, test or list a path."""
+        for link in self.links.keys() & {*_with_parents(path)} if self.links else ():  # The link may be temporary.
+            path = self.links[link] + path.removeprefix(link)
+            self.absolute.update([path.partition("\0")[0]] if self.links[link] in self.absolute else [])
+            break
+        if path in self.written or not is_data(path, self.directory):
+            return
+        if (kind, path) not in self.inputs:
+            self.inputs[kind, path] = state_of(kind, path, self._hashes)
+        if is_kept:
+            self.kept.add((kind, path))
+
+    def name(self, path: str, is_kept: bool = False) -> None:
+        """Note a path that code outside Python may use in any way."""
+        self.named.add(path)
+        self.add(READ, path, is_kept)
+        self.explain(path)
+
+    def explain(self, path: str) -> None:
+        """Allow for the bytes that the process may read from a path."""
+        if (status := status_of(path)) is not None and not stat.S_ISDIR(status.st_mode):
+            size = VIRTUAL_BYTES if path.startswith(("/proc/", "/sys/")) else status.st_size
+            times = 1 if path.endswith((".py", ".pyc")) else REREADS
+            self.explained += times * size if stat.S_ISREG(status.st_mode) else math.inf
+
+    def write(self, path: str) -> None:
+        if is_data(path, self.directory):
+            self.written.add(path)
+            self.ignored.discard(path)
+
+    def append(self, path: str) -> None:
+        """Note a file that calls share, and that therefore does not decide about reuse."""
+        if is_data(path, self.directory) and not path.endswith(".log"):
+            self.appended.update(self._not_ignored([path]))
+        self.ignored.add(path)
+
+    def move(self, source: str, target: str) -> None:
+        for path in [source, *(path for path in self.written if path.startswith(source + os.sep))]:
+            self.write(target + path.removeprefix(source))
+        self.ignored.add(source)
+
+    def add_directories(self) -> bool:
+        """Note the files in the named directories as inputs, and return whether all of them could be noted."""
+        for directory in [path for path in self.named if self.inputs.get((READ, path)) == (None, DIRECTORY)]:
+            if f"{self.directory}/".startswith(os.path.realpath(directory).rstrip("/") + "/"):
+                continue  # A string such as "." or "/" does not mean that the call reads the whole project.
+            walked = (each for each in os.walk(directory) if not is_of_study(each[0]))
+            found = (os.path.join(parent, name) for parent, _, names in walked for name in names)
+            if len(paths := [*islice(found, TREE_MAX + 1)]) > TREE_MAX:
+                return False
+            # If files have appeared during the call, the directory is for outputs, and other calls write there too.
+            new = {path for path in paths if (it := status_of(path)) and it.st_mtime_ns > self.began_ns - 10**7}
+            for path in new:
+                self.write(path)
+            if directory in self.absolute:
+                self.absolute.update(paths)
+            if not new:
+                self.add(LISTED, f"{directory}\0**")
+                for path in paths:
+                    self.name(path)
+        return True
+
+    def settle(self, may_have_written: bool, is_final: bool = True) -> Inputs:
+        """Return the inputs and outputs. `may_have_written` says whether C code or a command may have written files."""
+        found: Inputs = {}
+        for (kind, path), state in [*self.inputs.items()]:
+            if kind in (VARIABLE, LISTED, LINK):
+                found[kind, path] = state
+            elif path in self.written or (kind in (TESTED, MEASURED) and (READ, path) in self.inputs):
+                continue
+            elif kind != READ or is_unchanged(kind, path, state):
+                is_guess = path in self.guessed and path not in self.opened and (TESTED, path) not in self.inputs
+                if not is_guess or state[1] not in (MISSING, DIRECTORY):
+                    found[kind, path] = state
+            elif path in self.updated | self.commanded or (
+                path in self.named and (state[1] == MISSING or (may_have_written and path not in self.opened))
+            ):
+                self.written.add(path)
+            else:  # The file has changed during the call, so nobody knows which version the call has seen.
+                found[kind, path] = UNKNOWN
+        for path in self._not_ignored([*self.written]):
+            if os.path.exists(path):
+                found[WRITTEN, path] = state_of(WRITTEN, path) if is_final else UNKNOWN
+        counted = {*self._not_ignored(path for _, path in found)}
+        return {key: state for key, state in found.items() if key[1] in counted}
+
+    def _not_ignored(self, paths: Iterable[str]) -> list[str]:
+        return [path for path in paths if not self.ignored or self.ignored.isdisjoint(_with_parents(path))]
+
+
+def _with_parents(name: str) -> Iterable[str]:
+    path = name.partition("\0")[0]
+    return chain([path], (path[:at] for at, character in enumerate(path) if character == os.sep))

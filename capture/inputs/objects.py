@@ -1,0 +1,134 @@
+"""Searches the user's objects for paths and libraries, and notices when these objects change."""
+
+from __future__ import annotations
+
+import gc
+import logging
+import os
+import sys
+from collections import deque
+from collections.abc import Iterable, Iterator
+from functools import lru_cache
+from types import BuiltinFunctionType, CodeType, FrameType, FunctionType, ModuleType
+from typing import Any, Final
+
+from ..code.modules import attributes_of, codes_in
+from ..code.surroundings import imports_of
+from .origins import is_users
+
+OBJECTS_MAX: Final = 20_000  # A search stops after this many objects that refer to others.
+NUMBERS: Final = frozenset({type(None), bool, int, float, complex})
+_LEAVES: Final = NUMBERS | {str, bytes, CodeType, FrameType, BuiltinFunctionType}
+_CONTAINERS: Final = (list, tuple, dict, set, frozenset, deque)
+_PACKAGE: Final = __name__.partition(".")[0]
+
+
+class Findings:
+    """The strings and the names of the modules that some values refer to.
+
+    With `follows_code`, the search includes the constants, imports and globals of the user's functions.
+    """
+
+    def __init__(self, values: Iterable[Any], follows_code: bool) -> None:
+        self.strings: set[str] = set()
+        self.modules: set[str] = set()
+        self.code: list[Any] = []  # the user's functions and classes that were not followed
+        waiting, seen = deque(values), dict[int, object]()
+        while waiting and len(seen) < OBJECTS_MAX:
+            value = waiting.popleft()
+            if issubclass(cls := type(value), str):
+                self.strings.add(str.__str__(value))
+            elif cls not in NUMBERS and id(value) not in seen:
+                seen[id(value)] = value
+                waiting += [each for each in self._inside(value, follows_code) if type(each) not in NUMBERS]
+
+    def _inside(self, value: Any, follows_code: bool) -> Iterable[Any]:
+        cls = type(value)
+        if cls is dict:
+            return [*value, *value.values()]
+        if cls in _CONTAINERS:
+            return [*value]
+        if issubclass(cls, ModuleType):
+            self.modules.add(str(attributes_of(value).get("__name__")))
+            return ()
+        if cls is FunctionType or cls is BuiltinFunctionType or issubclass(cls, type):
+            self.modules.add(str(value.__module__))
+            if not _is_users_code(value):
+                return _attached(value) if cls is FunctionType else ()
+            if not follows_code:
+                self.code.append(value)
+                return _attached(value) if cls is FunctionType else ()
+            return self._used_by(value) if cls is FunctionType else [*value.__bases__, *vars(value).values()]
+        if _is_opaque(cls):
+            return [value.function] if cls.__name__ == "Task" else ()
+        if cls.__module__.startswith("pathlib"):
+            return [os.fspath(value)] if issubclass(cls, os.PathLike) else ()
+        if cls.__module__ == "numpy" and cls.__name__ in ("ndarray", "memmap"):
+            has_strings = value.dtype.kind in "OU" and value.size <= OBJECTS_MAX
+            return [cls, getattr(value, "filename", None), value.tolist() if has_strings else None]
+        return [cls, *_referents(value)]
+
+    def _used_by(self, function: FunctionType) -> Iterator[Any]:
+        codes, imported = [*codes_in(function.__code__)], imports_of(function.__code__)
+        names = {name for code in codes for name in code.co_names if not name.startswith("__")}
+        self.modules |= imported
+        yield from _attached(function)
+        yield from (each for code in codes for each in code.co_consts if type(each) is not CodeType)
+        namespaces = [function.__globals__, *filter(is_users, map(attributes_of, map(sys.modules.get, imported)))]
+        for namespace in namespaces:  # The loop appends the user's modules whose attributes the code may read.
+            for value in [namespace[name] for name in names if name in namespace]:
+                yield value
+                if is_users(inner := attributes_of(value)) and all(inner is not each for each in namespaces):
+                    namespaces.append(inner)
+
+
+def user_state() -> int:
+    """Return a hash that changes when an object is stored anywhere in the globals of the user's modules."""
+    namespaces = [*_user_namespaces(len(sys.modules)), attributes_of(sys.modules.get("__main__"))]
+    waiting = deque(each for namespace in namespaces if is_users(namespace) for each in _values_in(namespace))
+    parts, seen = [hash((*map(id, waiting),))], {*map(id, namespaces)}
+    while waiting and len(seen) < OBJECTS_MAX:
+        value = waiting.popleft()
+        if (cls := type(value)) in _LEAVES or id(value) in seen or issubclass(cls, ModuleType) or _is_opaque(cls):
+            continue
+        seen.add(id(value))
+        if cls in _CONTAINERS and len(value) > OBJECTS_MAX:
+            parts.append(len(value))
+        elif not issubclass(cls, type) or _is_users_code(value):
+            look = _attached if cls is FunctionType else gc.get_referents if cls in _CONTAINERS else _referents
+            inside = look(value)
+            parts.append(hash((*map(id, inside),)))
+            waiting += () if _LEAVES.issuperset(map(type, inside)) else inside
+    return hash((*parts,))
+
+
+@lru_cache(maxsize=1)
+def _user_namespaces(count: int) -> list[dict[str, Any]]:
+    return [each for each in map(attributes_of, sys.modules.copy().values()) if is_users(each)]
+
+
+def _values_in(namespace: dict[str, Any]) -> list[Any]:
+    return [value for name, value in namespace.copy().items() if not name.startswith("__")]
+
+
+def _referents(value: Any) -> list[Any]:
+    """Return the objects that a value refers to, except the globals of modules, to which compiled functions refer."""
+    return [each for each in gc.get_referents(value) if type(each) is not dict or "__spec__" not in each]
+
+
+def _attached(function: FunctionType) -> list[Any]:
+    """Return the values in a function's closure, defaults and attributes."""
+    cells = gc.get_referents(*function.__closure__ or ())
+    return [*cells, function.__defaults__, function.__kwdefaults__, *vars(function).values()]
+
+
+def _is_users_code(value: Any) -> bool:
+    if type(value) is FunctionType:
+        return is_users(value.__globals__)
+    return isinstance(value, type) and is_users(attributes_of(sys.modules.get(str(value.__module__))))
+
+
+def _is_opaque(cls: type) -> bool:
+    """Return whether the objects of a class hold no data of the user, but lead to much of the process."""
+    is_ours = str(cls.__module__).partition(".")[0] == _PACKAGE
+    return is_ours or issubclass(cls, logging.Logger | logging.Handler | os._Environ) or cls is FrameType

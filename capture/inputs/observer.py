@@ -1,0 +1,372 @@
+"""Turns audit events, calls of `os.stat` and reads of `os.environ` into notes in the footprints of running calls."""
+
+from __future__ import annotations
+
+import functools
+import glob
+import math
+import os
+import re
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from threading import get_ident, get_native_id
+from types import FrameType
+from typing import Any, Final
+from urllib.parse import unquote
+
+from ...common.audit_hook import listen
+from ...common.system import system
+from ..code.modules import attributes_of, codes_in
+from ..code.variables import (
+    LIBRARY_PATH,
+    LIBRARY_PATH_BEFORE,
+    MISSING,
+    OF_SETUP,
+    PATH_BEFORE,
+    SETUP,
+    VOLATILE,
+    digest_of_text,
+    digest_of_variable,
+)
+from ..state.receiving import is_on_ranks
+from .commands import used_by_command
+from .footprint import Footprint, Inputs
+from .origins import Origin, is_resource, is_users, origin_of
+from .record import (
+    FROM_SETUP,
+    IN_LIBRARY_PATH,
+    IN_PATH,
+    IN_SUBPROCESS,
+    JOB_SIZE,
+    LINK,
+    LISTED,
+    MEASURED,
+    READ,
+    TESTED,
+    VARIABLE,
+    digest_of_program,
+    digest_of_variables,
+    library_file,
+)
+
+_EVENTS: Final = (
+    "open", "os.rename", "os.link", "os.symlink", "os.remove", "os.rmdir", "os.mkdir", "shutil.rmtree", "os.listdir",
+    "os.scandir", "glob.glob/2", "pathlib.Path.glob", "pathlib.Path.rglob", "tempfile.mkstemp", "tempfile.mkdtemp",
+    "sqlite3.connect", "subprocess.Popen", "os.system", "os.posix_spawn", "ctypes.dlopen", "os.putenv", "os.unsetenv",
+    "import", "os.fork",
+)  # fmt: skip
+_FILE_SYSTEM: Final = re.compile(r"^(ufs|nfs|lustre|gpfs|xfs|panfs|pvfs2|daos|ime):", re.I)  # prefixes of MPI-IO
+_OF_JOB_SIZE: Final = re.compile(r"SLURM_(N?TASKS|NPROCS|NNODES|JOB_NUM_NODES)")
+_GETTERS: Final = frozenset({"get", "getenv", "__contains__", "setdefault", "pop", "expandvars", "repl"})
+_MAPPING_LIBRARIES: Final = ("polars", "pyarrow")  # They map files into memory, and accept directories and patterns.
+
+HDF5_BYTES: Final = 128 << 10
+MPI_EXTENSIONS: Final = 100  # Starting MPI loads plugins and examines the hardware, like this many extensions.
+_OURS: Final = __name__.partition(".")[0] + "."
+_busy: Final[set[int]] = set()  # the threads that are taking a note
+
+
+class Observer:
+    """Watches this process from now on, which cannot be undone.
+
+    `footprints` returns the footprints that an event belongs to. `compiled` collects the paths that `ctypes` loads.
+    `meter_thread` returns the native id of the thread that measures jobs, or 0. What that thread reads is no input.
+    """
+
+    def __init__(self, footprints: Callable[[bool], Sequence[Footprint]], meter_thread: Callable[[], int]) -> None:
+        self.compiled: set[str] = set()
+        self.searched: set[str] = set()  # the names that `ctypes` has loaded without a directory
+        self.resources: set[str] = set()  # the data files of libraries and of the system that have been opened
+        self.opens = 0  # how many files the process has opened for reading
+        self._footprints, self._meter_thread = footprints, meter_thread
+        # The program's values cover what a module reads on import, but only as the first MPI rank sees it.
+        self._origins = (Origin.CALL, Origin.KEPT, *[Origin.IMPORT] * is_on_ranks())
+        self._set: dict[str, tuple[str | None, str | None]] = {}  # what calls have set variables to, and from
+        self._copying: tuple[int, int] | None = None  # the frame and instruction that copy the whole environment
+        self._variable = functools.partial(type(os.environ).__getitem__, os.environ)
+        listen(_EVENTS, lambda event, about: _noting(self._audited, sys._getframe(1).f_back, event, about))
+        self._watch_variables()
+        # Libraries that open files in C, such as h5py, pyarrow and polars, prepare the name with one of the last two.
+        watchers = {os.stat: self._tested, os.lstat: self._tested, os.readlink: self._followed}
+        _wrap({**watchers, os.fsencode: self._prepared, os.path.expanduser: self._prepared})
+        if (mpi := sys.modules.get("mpi4py.MPI")) is not None:
+            self._watch_mpi_files(mpi)
+
+    def _watch_mpi_files(self, mpi: Any) -> None:
+        """Replace `MPI.File` with a subclass, because MPI opens files in C and the class itself cannot be changed."""
+        plain = mpi.File
+
+        def Open(cls: Any, comm: Any, filename: Any, amode: int = mpi.MODE_RDONLY, info: Any = mpi.INFO_NULL) -> Any:
+            flags = os.O_WRONLY if amode & mpi.MODE_WRONLY else os.O_RDWR if amode & mpi.MODE_RDWR else os.O_RDONLY
+            name = _FILE_SYSTEM.sub("", os.fsdecode(filename))
+            if not (amode & mpi.MODE_DELETE_ON_CLOSE and amode & mpi.MODE_CREATE):
+                _noting(self._opened, sys._getframe(1), name, flags)
+            return vars(plain)["Open"].__get__(None, cls)(comm, filename, amode, info)
+
+        checks = {"__instancecheck__": lambda _, value: isinstance(value, plain)}
+        methods = {"Open": classmethod(Open), "__module__": plain.__module__, "__slots__": ()}
+        mpi.File = type("type", (type,), checks)(plain.__name__, (plain,), methods)
+
+    def _each(self, frame: FrameType, is_input: bool = True) -> Iterator[tuple[Footprint, bool]]:
+        """Yield the footprints for an action of the code in `frame`, and whether later calls inherit the input."""
+        if (origin := origin_of(frame)) in self._origins:
+            for footprint in self._footprints(is_input):
+                yield footprint, origin is not Origin.CALL
+
+    def _audited(self, frame: FrameType, event: str, about: tuple[Any, ...]) -> None:
+        if about and isinstance(about[0], int):
+            return
+        if event == "open":
+            self._opened(frame, about[0], about[2])
+        elif event == "import":
+            for footprint in self._footprints(False) if about[1] else ():
+                footprint.extensions += MPI_EXTENSIONS if about[0] == "mpi4py.MPI" else 1
+        elif event == "os.fork":
+            self._note_variables(frame, [IN_SUBPROCESS])
+        elif event == "ctypes.dlopen":
+            if about[0] is not None and origin_of(frame) is not Origin.NOBODY:
+                self.compiled.add(os.path.abspath(library := os.fsdecode(about[0])))
+                self.searched.update([library] if "/" not in library else [])
+        elif event in ("os.putenv", "os.unsetenv"):
+            if origin_of(frame) is not Origin.NOBODY:
+                name, value = [*map(os.fsdecode, about), None][:2]
+                self._set[str(name)] = value, self._original(str(name))
+        elif event.startswith("tempfile.") or event in ("os.remove", "os.rmdir", "shutil.rmtree"):
+            if event.startswith("tempfile.") or event == "shutil.rmtree" or about[1] in (None, -1):
+                for footprint in self._footprints(False):
+                    footprint.ignored.add(path_in(footprint, about[0]))
+        elif "glob" in event or event in ("os.listdir", "os.scandir"):
+            self._listed(frame, event, about)
+        else:
+            self._acted(frame, event, about)
+
+    def _opened(self, frame: FrameType, name: Any, flags: int) -> None:
+        access = flags & os.O_ACCMODE
+        self.opens += access != os.O_WRONLY
+        is_measuring = get_native_id() == self._meter_thread() or frame.f_globals is vars(system)
+        if access != os.O_WRONLY and not is_measuring:
+            for footprint in self._footprints(False):
+                footprint.explain(os.fsdecode(name))
+            if not (path := os.fsdecode(name)).endswith((".py", ".pyc")) and is_resource(path):
+                self.resources.add(path)
+        is_input = access != os.O_WRONLY and not flags & (os.O_TRUNC | os.O_EXCL)
+        for footprint, is_kept in self._each(frame, is_input):
+            path = path_in(footprint, name)
+            if flags & os.O_APPEND and access == os.O_WRONLY:
+                if path not in footprint.written:
+                    footprint.append(path)
+            elif not is_input:
+                footprint.write(path)
+            else:
+                footprint.add(READ, path, is_kept)
+                footprint.opened.add(path)
+                if access != os.O_RDONLY:
+                    footprint.updated.add(path)
+
+    def _listed(self, frame: FrameType, event: str, about: tuple[Any, ...]) -> None:
+        if event == "glob.glob/2":
+            directory, pattern = about[2], os.fsdecode(about[0])
+        elif "glob" in event:
+            directory, pattern = about[0], ("**/" if event.endswith("rglob") else "") + os.fspath(about[1])
+        elif _is_globbing(frame):
+            return
+        else:
+            directory, pattern = about[0], "*"
+        for footprint, is_kept in self._each(frame):
+            footprint.add(LISTED, _listing(footprint, directory or ".", pattern), is_kept)
+
+    def _acted(self, frame: FrameType, event: str, about: tuple[Any, ...]) -> None:
+        for footprint, is_kept in self._each(frame):
+            if event == "os.rename":
+                footprint.move(path_in(footprint, about[0]), path_in(footprint, about[1]))
+            elif event in ("os.mkdir", "os.link", "os.symlink"):
+                footprint.write(link := path_in(footprint, about[event != "os.mkdir"]))
+                if event != "os.mkdir":
+                    start = os.path.dirname(link) if event == "os.symlink" else ""
+                    target = path_in(footprint, os.path.join(start, os.fsdecode(about[0])))
+                    footprint.name(target, is_kept)  # A subprocess may read it through the link.
+                    footprint.links[link] = target
+            elif event == "sqlite3.connect":
+                name = os.fsdecode(about[0])
+                name = unquote(re.sub(r"^file:(//(?=/))?|\?.*", "", name)) if name.startswith("file:") else name
+                for each in (name, f"{name}-wal") if name not in ("", ":memory:") else ():
+                    footprint.name(path_in(footprint, each), is_kept)
+                footprint.explained = math.inf
+            else:
+                footprint.explained, footprint.hides_reads, footprint.has_command = math.inf, True, True
+                names, tested, variables = used_by_command(event, about)
+                self._note_variables(frame, [IN_SUBPROCESS, *variables])
+                for name in tested:
+                    footprint.add(TESTED, path_in(footprint, name), is_kept)
+                for name in names:
+                    footprint.name(path := path_in(footprint, name), is_kept)
+                    footprint.guessed.add(path)
+                    footprint.commanded.update({path} - footprint.opened)
+
+    def _tested(self, frame: FrameType, name: Any) -> None:
+        if _is_globbing(frame):
+            return
+        asker = frame.f_back if frame.f_code.co_name in ("stat", "lstat", "getsize", "getmtime") else frame
+        kind = MEASURED if asker is not None and is_users(asker.f_globals) else TESTED
+        for footprint, is_kept in self._each(frame):
+            footprint.add(kind, path_in(footprint, name), is_kept)
+
+    def _followed(self, frame: FrameType, name: Any) -> None:
+        """Note a symbolic link that is resolved. The call then opens its target by another path."""
+        while frame.f_back is not None and frame.f_globals.get("__name__") == "posixpath":
+            frame = frame.f_back
+        for footprint, is_kept in self._each(frame):
+            footprint.add(LINK, path_in(footprint, name), is_kept)
+
+    def _prepared(self, frame: FrameType, name: Any) -> None:
+        library = str(frame.f_globals.get("__name__")).partition(".")[0]
+        if library in sys.stdlib_module_names:
+            return
+        for footprint, is_kept in self._each(frame):
+            name = os.path.expanduser(os.fsdecode(name))
+            is_mapping = library in _MAPPING_LIBRARIES
+            footprint.hides_reads |= is_mapping
+            if is_mapping and glob.has_magic(name):
+                footprint.add(LISTED, _listing(footprint, ".", name), is_kept)
+            more = glob.glob(name, recursive=True) if is_mapping else _linked_in_hdf5(name) if library == "h5py" else ()
+            for each in [name, *more]:
+                footprint.name(path_in(footprint, each), is_kept)
+
+    def _watch_variables(self) -> None:
+        observer, plain = self, type(os.environ)
+
+        def __getitem__(self: Any, name: str) -> str:
+            _noting(observer._looked_up, sys._getframe(1), name)
+            return observer._variable(name)
+
+        def __iter__(self: Any) -> Iterator[str]:
+            _noting(observer._looked_up, sys._getframe(1), None)
+            return plain.__iter__(self)
+
+        methods = {"__getitem__": __getitem__, "__iter__": __iter__, "__module__": plain.__module__}
+        os.environ.__class__ = type(plain.__name__, (plain,), methods)
+
+    def _looked_up(self, frame: FrameType, name: str | None) -> None:
+        """Note a variable that the user's code reads. Of a copy of all variables, those that the code names count.
+
+        A name in that code may also be a prefix.
+        """
+        while frame.f_back is not None and frame.f_globals.get("__name__") in ("os", "collections.abc", "posixpath"):
+            if name is not None and frame.f_code.co_name not in _GETTERS:
+                return
+            frame = frame.f_back
+        if not is_users(frame.f_globals) or (name is not None and self._copying == (id(frame), frame.f_lasti)):
+            return
+        names = [name]
+        if name is None:
+            self._copying = id(frame), frame.f_lasti
+            constants = [each for code in codes_in(frame.f_code) for each in code.co_consts]
+            constants += map(frame.f_globals.get, frame.f_code.co_names)
+            names = [each for each in constants if type(each) is str and each.isupper()]
+            names += [f"{each}*" for each in names if each]
+        self._note_variables(frame, names)
+
+    def _note_variables(self, frame: FrameType, names: Sequence[str | None]) -> None:
+        for key, state in self.variables(names).items():
+            for footprint, is_kept in self._each(frame):
+                footprint.inputs.setdefault(key, state)
+                footprint.kept.update([key] if is_kept else [])
+
+    def variables(self, names: Sequence[str | None]) -> Inputs:
+        """Return the inputs for some variables, as the program would see them."""
+        counted, found = [each for each in names if isinstance(each, str) and not VOLATILE.match(each)], Inputs()
+        if any(_OF_JOB_SIZE.match(str(each)) for each in names):
+            found[VARIABLE, JOB_SIZE] = None, MISSING
+        for each in [SETUP, *counted] if counted else ():
+            digest = digest_of_variable(each, self._original(each))
+            if digest.hex() in (self._original(OF_SETUP) or ""):
+                found[VARIABLE, FROM_SETUP + each] = None, MISSING
+                continue
+            if each.startswith(IN_PATH):
+                path = self._original(PATH_BEFORE) or self._original("PATH")
+                digest = digest_of_program(each.removeprefix(IN_PATH), path)
+            elif each.startswith(IN_LIBRARY_PATH):
+                path = self._original(LIBRARY_PATH_BEFORE if self._original(SETUP) else LIBRARY_PATH)
+                digest = digest_of_text(library_file(each.removeprefix(IN_LIBRARY_PATH), path or ""))
+            elif each.endswith("*"):
+                digest = digest_of_variables(each[:-1], {it: self._original(it) for it in {*os.environ, *self._set}})
+            found[VARIABLE, each] = None, digest
+        return found
+
+    def _original(self, name: str) -> str | None:
+        """Return the value that a variable would have if no call had set it."""
+        value = None
+        with suppress(KeyError):
+            value = self._variable(name)
+        return self._set[name][1] if name in self._set and self._set[name][0] == value else value
+
+
+def _noting(note: Callable[..., None], frame: FrameType | None, *about: Any) -> None:
+    """Call `note` for an action of the code in `frame`, unless the taking of another note has caused the action."""
+    if frame is not None and (thread := get_ident()) not in _busy:
+        _busy.add(thread)
+        try:
+            # The action itself is about to fail with such an error, for example because a name has a null character.
+            with suppress(OSError, ValueError, TypeError):
+                note(frame, *about)
+        finally:
+            _busy.discard(thread)
+
+
+def path_in(footprint: Footprint, name: Any) -> str:
+    """Return the absolute path for a name that a call uses. Parts with ".." stay, because of symbolic links."""
+    name = os.fsdecode(name)
+    path = name if os.path.isabs(name) else os.path.join(os.getcwd(), name)
+    path = path if ".." in path else os.path.normpath(path)
+    if os.path.isabs(name):
+        footprint.absolute.add(path)
+    return path
+
+
+def _linked_in_hdf5(name: str) -> list[str]:
+    """Return the files behind the external links and virtual datasets near the start of an HDF5 file."""
+    with suppress(OSError), open(name, "rb", buffering=0) as file:
+        strings = (it for it in file.read(HDF5_BYTES).split(b"\0") if it.endswith((b".h5", b".hdf5", b".hdf", b".nxs")))
+        return [*filter(os.path.isfile, (os.path.join(os.path.dirname(name), os.fsdecode(it)) for it in strings))]
+    return []
+
+
+def _listing(footprint: Footprint, directory: Any, pattern: str) -> str:
+    fixed = re.split(r"[*?[]", pattern)[0].rpartition("/")
+    start = os.path.join(os.fsdecode(directory), fixed[0] + fixed[1])
+    return f"{path_in(footprint, start)}\0{pattern.removeprefix(fixed[0] + fixed[1])}"
+
+
+def _is_globbing(frame: FrameType | None) -> bool:
+    """Return whether the code in a frame expands a pattern, which has been noted as a whole."""
+    while frame is not None and (module := str(frame.f_globals.get("__name__")).partition(".")[0]):
+        if module == "glob" or (module == "pathlib" and frame.f_code.co_name in ("glob", "rglob")):
+            return True
+        frame = frame.f_back if module in ("pathlib", "genericpath", "posixpath") else None
+    return False
+
+
+def _wrap(watchers: dict[Any, Callable[[FrameType, Any], None]]) -> None:
+    """Replace functions that take a path, wherever a module has imported them, so that they call their watchers."""
+    wrappers = {id(function): _watched(function, watcher) for function, watcher in watchers.items()}
+    for abilities in (os.supports_fd, os.supports_dir_fd, os.supports_follow_symlinks):
+        abilities.update([wrappers[id(each)] for each in abilities if id(each) in wrappers])
+    for module_name, module in sys.modules.copy().items():
+        namespace = attributes_of(module)
+        for name in [function.__name__ for function in watchers] if module_name != "posix" else ():
+            if id(namespace.get(name)) in wrappers:
+                namespace[name] = wrappers[id(namespace[name])]
+
+
+def _watched(function: Callable[..., Any], watcher: Callable[[FrameType, Any], None]) -> Callable[..., Any]:
+    @functools.wraps(function)
+    def watched(*args: Any, **kwargs: Any) -> Any:
+        frame = sys._getframe(0).f_back
+        is_path = args and isinstance(args[0], str | bytes | os.PathLike) and kwargs.get("dir_fd") is None
+        if is_path and frame is not None and not str(frame.f_globals.get("__name__")).startswith(_OURS):
+            _noting(watcher, frame, args[0])
+        return function(*args, **kwargs)
+
+    watched.__module__ = "os" if function.__module__ == "posix" else function.__module__  # for pickle
+    return watched

@@ -1,0 +1,88 @@
+"""Decides whether code or a file belongs to the user, a library, the system or Penstock."""
+
+from __future__ import annotations
+
+import os
+import sys
+from enum import Enum, auto
+from functools import lru_cache
+from types import FrameType
+from typing import Any, Final
+
+from ..code.modules import is_own
+
+_PACKAGE: Final = __name__.partition(".")[0]
+# These modules of Penstock call the user's function, which may itself belong to a library.
+_CALLERS: Final = frozenset(
+    f"{_PACKAGE}.compute.{name}" for name in ("tasks.functions", "tasks.local_tasks", "tasks.programs", "rank.calling")
+)
+# What these modules and functions do with files is no input: logs, source lines, temporary files and cleaning up.
+_QUIET: Final = frozenset(
+    {"logging", "traceback", "warnings", "inspect", "tempfile", "ctypes.util", "importlib.metadata"}
+)
+_QUIET_FUNCTIONS: Final = frozenset({"rmtree", "realpath"})
+_SYSTEM: Final = ("proc", "sys", "dev", "etc", "usr", "bin", "sbin", "lib", "lib64", "run", "System", "Library")
+_OF_LIBRARIES: Final = (
+    *(f"/{name}/" for name in _SYSTEM),
+    *(os.path.expanduser(f"~/{name}/") for name in (".cache", ".config/matplotlib", ".matplotlib", "Library/Caches")),
+    *(os.path.join(prefix, "") for prefix in (sys.prefix, sys.base_prefix, os.environ.get("XDG_CACHE_HOME")) if prefix),
+)
+_ANYWHERE: Final = ("/site-packages/", "/dist-packages/", "/__pycache__")
+
+task_packages: Final[set[str]] = set()  # The package of a task is the user's code even if it is installed.
+
+
+class Origin(Enum):
+    """On whose behalf something happens."""
+
+    NOBODY = auto()  # It does not concern a result.
+    CALL = auto()
+    KEPT = auto()  # A cached function or a late import, whose outcome later calls get without running it.
+    IMPORT = auto()  # The import of a module that the submitting program has loaded too.
+
+
+def is_users(namespace: dict[str, Any]) -> bool:
+    """Return whether these globals belong to the user's code."""
+    name, path = str(namespace.get("__name__")), namespace.get("__file__")
+    if name == "__main__":
+        return f"{_PACKAGE}." not in str(namespace.get("__package__"))
+    top = name.partition(".")[0]
+    return isinstance(path, str) and is_own(name, path, top if top in task_packages else "")
+
+
+def origin_of(frame: FrameType | None) -> Origin:
+    """Return on whose behalf the code in this frame runs."""
+    has_user = is_kept = is_importing = False
+    while frame is not None:
+        namespace, function = frame.f_globals, frame.f_code.co_name
+        module = str(namespace.get("__name__"))
+        if frame.f_code.co_filename.startswith("<frozen importlib"):
+            if not has_user:
+                return Origin.NOBODY
+            is_kept = is_importing = True
+        elif module.startswith(f"{_PACKAGE}."):
+            if not has_user and module not in _CALLERS:
+                return Origin.NOBODY
+            if module in _CALLERS:
+                break
+        elif is_users(namespace):
+            has_user, is_importing = True, False
+        elif not has_user and (module in _QUIET or function in _QUIET_FUNCTIONS):
+            return Origin.NOBODY
+        is_kept |= type(namespace.get(function)).__name__ == "_lru_cache_wrapper" or module == "linecache"
+        frame = frame.f_back
+    return Origin.IMPORT if is_importing else Origin.KEPT if is_kept else Origin.CALL
+
+
+def is_resource(path: str) -> bool:
+    """Return whether a path is a permanent file of a library or the system, such as a font."""
+    return path.startswith("/") and not path.startswith(("/proc/", "/sys/", "/dev/")) and not is_data(path, "")
+
+
+@lru_cache(maxsize=10_000)
+def is_data(path: str, directory: str) -> bool:
+    """Return whether an absolute path may hold the user's data. `directory` is the call's working directory."""
+    if any(part in path for part in _ANYWHERE):
+        return False
+    is_in_project = directory.count("/") > 1 and path.startswith(directory + "/")
+    return is_in_project or path.startswith(("/dev/shm/", "/run/media/")) or not path.startswith(_OF_LIBRARIES)

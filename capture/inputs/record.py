@@ -1,0 +1,208 @@
+"""The record of what a call has turned out to depend on. A worker writes it, and a later program checks it.
+
+A record follows a pickled result as a trailer, which `pickle.loads` ignores. For other results and for checkpoints, it
+is a saved value of the job.
+"""
+
+from __future__ import annotations
+
+import glob
+import os
+import re
+import shutil
+import stat
+import sys
+import time
+import zlib
+from collections.abc import Mapping
+from contextlib import suppress
+from functools import lru_cache
+from hashlib import file_digest, sha256
+from typing import Final, NamedTuple
+
+import msgpack
+
+from ..code.own_files import is_of_study
+from ..code.variables import LIBRARY_PATH, MISSING, digest_of_text
+
+# The kinds of inputs. The name of a LISTED input is a directory, a null character, and a glob pattern.
+READ, WRITTEN, TESTED, MEASURED, LISTED, VARIABLE, LIBRARY, LINK = range(8)
+DIRECTORY, FILE, UNREADABLE = b"directory", b"file", b"unreadable"
+HASHED_BYTES: Final = 256 << 20  # A larger file counts as changed as soon as its stamp differs.
+SMALL_BYTES: Final = 1 << 20
+_END: Final = b"\0inputs"  # No pickle ends like this.
+IN_PATH: Final = "PATH, at the program "  # With this prefix, a VARIABLE stands for the place of that program.
+IN_LIBRARY_PATH: Final = "LD_LIBRARY_PATH, at the library "
+UNWATCHED: Final = "whatever is used by "  # With this prefix, a VARIABLE stands for code that no hook sees into.
+APPENDED: Final = "the end of "  # The name of a file to which the call has appended follows this prefix.
+FROM_SETUP: Final = "of `setup`, "  # The name of a variable follows, which the program may override.
+DRAWN: Final = "the random numbers of "  # A package and a constant of `state.seeds` follow this prefix.
+WARNED: Final = "the warning that "  # A worker's warning follows this prefix, so that it is repeated on reuse.
+JOB_SIZE: Final = "the size of the batch job"  # This VARIABLE marks a call that asks for it, itself or through mpiexec.
+JOB_SIZE_WARNING: Final = (
+    "a call does not get the whole batch job, so variables such as SLURM_NTASKS, and mpiexec or srun without a number, "
+    "may give it only one rank: write the number, as in `srun -n 8`, or `mpiexec -n 8` for the call's own nodes"
+)
+IN_SUBPROCESS, IN_COMPILED = f"{UNWATCHED}its subprocesses", f"{UNWATCHED}its compiled code"
+
+Stamp = tuple[int, int, int, int]  # a file's size, modification time, change time and inode
+# An equal stamp proves that a file is unchanged. Otherwise the digest decides, and an empty digest matches nothing.
+State = tuple[Stamp | None, bytes]
+UNKNOWN: Final[State] = None, b""
+
+
+class Record(NamedTuple):
+    """The kind, name and state of each input of a call. Relative paths start at the submitting program's directory."""
+
+    inputs: tuple[tuple[int, str, State], ...]
+    directory: str  # the directory of the program that submitted the call, if the worker knew it
+    host: str
+    prefix: str  # the worker's `sys.prefix`
+    is_incomplete: bool  # true if the call has read data from an unknown source
+    setup: str = ""  # the digest of the commands that have prepared the node, which may choose compiled libraries
+    of_setup: bytes = b""  # the packed record of the files that these commands have used, unless they only assign
+
+    def pack(self) -> bytes:
+        return zlib.compress(msgpack.packb(self, unicode_errors="surrogateescape"), 1)
+
+    @classmethod
+    def unpack(cls, data: bytes) -> Record:
+        fields = msgpack.unpackb(zlib.decompress(data), use_list=False, unicode_errors="surrogateescape")
+        return cls(*fields[: len(cls._fields)])
+
+
+def with_trailer(pickled: bytes, record: bytes) -> bytes:
+    return b"".join((pickled, record, len(record).to_bytes(4, "big"), _END))
+
+
+def trailer_of(result: bytes) -> bytes:
+    """Return the packed record at the end of a pickled result, or b"" if it has none."""
+    if not result.endswith(_END):
+        return b""
+    end = len(result) - len(_END) - 4
+    return result[end - int.from_bytes(result[end : end + 4], "big") : end]
+
+
+def is_in_batch_job() -> bool:
+    return "SLURM_JOB_ID" in os.environ or "PBS_JOBID" in os.environ
+
+
+def unseen_warning(name: str) -> str:
+    return (
+        f"{name} has read data from a source that Penstock cannot identify, so its stored results are reused even if "
+        "that data changes: pass the path as an argument, or declare it with files= on the executor"
+    )
+
+
+def status_of(path: str | int) -> os.stat_result | None:
+    try:
+        return os.stat(path)
+    except (OSError, ValueError):
+        return None
+
+
+def stamp_in(status: os.stat_result) -> Stamp:
+    return status.st_size, status.st_mtime_ns, status.st_ctime_ns, status.st_ino
+
+
+def unsettled_s(status: os.stat_result) -> float:
+    """Return for how much longer a file could be written without a change of its stamp, because clocks are coarse."""
+    tick_s = 0.02 if status.st_ctime_ns % 10**9 else 2.0
+    return max(0.0, min(tick_s, min(status.st_mtime, status.st_ctime) + tick_s - time.time()))
+
+
+def state_of(kind: int, name: str, hashes: bool = True) -> State:
+    """Return the present state of a file or a listing. Without `hashes`, no file is opened."""
+    if kind == LISTED:
+        directory, _, pattern = name.partition("\0")
+        found = glob.glob(pattern, root_dir=directory, recursive=True, include_hidden=True)
+        names = (each for each in found if "__pycache__" not in each and not is_of_study(os.path.join(directory, each)))
+        return None, digest_of_text("\0".join(sorted(names)))
+    if kind == LINK:
+        return None, digest_of_text(os.readlink(name)) if os.path.islink(name) else MISSING
+    # SQLite creates an empty write-ahead log even for a reader.
+    if (status := status_of(name)) is None or (name.endswith("-wal") and not status.st_size):
+        return None, MISSING
+    if stat.S_ISDIR(status.st_mode):
+        return None, DIRECTORY
+    if kind == TESTED or not stat.S_ISREG(status.st_mode):
+        return None, FILE
+    if kind == MEASURED:
+        return None, digest_of_text(f"{status.st_size} {status.st_mtime_ns}")
+    if wait_s := unsettled_s(status):
+        if status.st_size < SMALL_BYTES:  # Reading it again at each check is cheaper than waiting.
+            return None, _digest_of_file.__wrapped__(name, stamp_in(status))
+        time.sleep(wait_s)
+    is_hashed = hashes and status.st_size <= HASHED_BYTES
+    return stamp_in(status), _digest_of_file(name, stamp_in(status)) if is_hashed else b""
+
+
+def is_unchanged(kind: int, name: str, state: State) -> bool:
+    """Return whether a file or a listing still has this state."""
+    stamp, digest = state
+    if stamp is not None:
+        if (status := status_of(name)) is None or status.st_size != stamp[0]:
+            return False
+        if stamp_in(status) == stamp:
+            return True
+    return bool(digest) and state_of(kind, name)[1] == digest
+
+
+@lru_cache(maxsize=20_000)
+def _digest_of_file(path: str, stamp: Stamp) -> bytes:
+    try:
+        with open(path, "rb", buffering=0) as file:
+            return (sha256(file.read()) if stamp[0] < SMALL_BYTES else file_digest(file, "sha256")).digest()[:16]
+    except OSError:
+        return UNREADABLE
+
+
+def digest_of_variables(prefix: str, variables: Mapping[str, str | None]) -> bytes:
+    """Return the digest for an input such as "SIM_*", which stands for all variables with a prefix."""
+    found = sorted(item for item in variables.items() if item[0].startswith(prefix) and item[1] is not None)
+    return digest_of_text(ascii(found))
+
+
+def digest_of_program(name: str, path: str | None) -> bytes:
+    """Return the digest of the place where `path` has a program. All standard places count as the same."""
+    found = shutil.which(name, path=path)
+    usual = "/bin/", "/sbin/", "/usr/bin/", "/usr/sbin/", f"{sys.prefix}/bin/"
+    return FILE if found is None or found.startswith(usual) else digest_of_text(os.path.realpath(found))
+
+
+def library_file(name: str, entries: str | None = None) -> str:
+    """Return the file that a search path, by default the loader's, has for a shared library, or "" if it has none."""
+    if entries is None:
+        entries = os.environ.get(LIBRARY_PATH, "")
+    paths = (os.path.abspath(os.path.join(it, name)) for it in entries.split(os.pathsep) if entries and "/" not in name)
+    return next(filter(os.path.isfile, paths), "")
+
+
+def canonical(distribution: str) -> str:
+    return re.sub(r"[-_.]+", "_", distribution).lower()
+
+
+def distributions() -> dict[str, str]:
+    """Return the metadata directory of each installed distribution, by its canonical name."""
+    found: dict[str, str] = {}
+    for directory in sys.path:
+        with suppress(OSError, TypeError):
+            for name in sorted(os.listdir(directory or ".")):
+                if name.endswith((".dist-info", ".egg-info")):
+                    found.setdefault(canonical(name.rpartition(".")[0].split("-")[0]), os.path.join(directory, name))
+    return found
+
+
+def version_in(metadata: str) -> bytes:
+    """Return the version of the distribution with this metadata directory, and its commit if it came from Git."""
+    commit = re.search(r'"commit_id": *"(\w+)"', text_in(metadata, "direct_url.json"))
+    return os.fsencode(os.path.basename(metadata).rpartition(".")[0].partition("-")[2] + f" {commit and commit[1]}")
+
+
+def text_in(metadata: str, name: str) -> str:
+    """Return the contents of a file in a metadata directory, or "" if the distribution does not have that file."""
+    try:
+        with open(os.path.join(metadata, name), encoding="utf-8", errors="replace") as file:
+            return file.read()
+    except OSError:
+        return ""

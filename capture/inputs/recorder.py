@@ -1,0 +1,391 @@
+"""Builds the record of each call that may be reused, and keeps the inputs that later calls inherit.
+
+A call can use a file without opening it, if an earlier call has left the contents in a cache. So a call's inputs are
+inherited by all later calls of the process if the call has changed the user's objects.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+import socket
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterable, Sequence
+from contextvars import ContextVar
+from functools import lru_cache
+from itertools import islice
+from typing import Any, Final
+
+from ...common.system import system
+from ...protocol.reuse import DECLARES_FILES, VERSIONED
+from ..code.modules import own_path
+from ..code.variables import MISSING, SETUP, SETUP_FILES
+from .footprint import REREADS, Footprint, Inputs
+from .libraries import compiled_files, libraries_of
+from .objects import NUMBERS, Findings, user_state
+from .observer import Observer, path_in
+from .origins import is_data
+from .record import (
+    APPENDED,
+    DIRECTORY,
+    IN_COMPILED,
+    IN_LIBRARY_PATH,
+    LIBRARY,
+    READ,
+    UNKNOWN,
+    VARIABLE,
+    WRITTEN,
+    Record,
+    is_unchanged,
+    library_file,
+    state_of,
+    status_of,
+)
+
+BETWEEN_MAX: Final = 1_000  # the most inputs that are noted between two recorded calls
+CACHED_MAX: Final = 1_000
+FILLS_MAX: Final = 200  # A worker is renewed after this many calls have added inherited inputs, to keep records small.
+# Once this many calls of a function in a row have read nothing, the kernel's counters are not read after tiny calls.
+QUIET_CALLS: Final = 50
+TINY_S: Final = 200e-6
+COUNTED_S: Final = 0.1  # Calls that follow each other share one reading of the counters for this long.
+NOISE_BYTES: Final = 1024  # Libraries read a little from the system, such as the number of cores.
+LOOK_BYTES: Final = 512  # Each record that a call saves with a value reads the counters themselves.
+WAKEUP_BYTES: Final = 16  # Threads wake each other with tiny reads.
+IMPORT_BYTES: Final = 32 << 10  # what an extension module and its shared libraries may read when they are loaded
+PATH_MAX: Final = 1024
+
+Counted = tuple[int, int, int]  # the bytes read, the number of reads, and the bytes written
+Counters = tuple[Counted, Counted]  # for the whole process, and for the meter's thread
+
+
+class Recording:
+    """The recording of one call. `key` is the header that identifies the function and its options.
+
+    Until `begin` is called, the call is being loaded, and all inputs belong to the executor's initializer.
+    """
+
+    footprint: Footprint | None = None  # It is created when the call first uses something.
+    earlier: Inputs | None = None  # the inputs of earlier attempts, whose checkpoint the call may continue from
+    is_incomplete = False
+    is_alone = True
+    is_recorded = False  # true once the final record exists
+    looks = 0  # how many records of the call have been made
+    began_s = 0.0
+    modules: frozenset[str] = frozenset()
+    strings: Iterable[str] = ()  # the strings in the function's constants and globals
+    counters: Counters | None = None
+
+    def __init__(self, key: str) -> None:
+        self.key = key
+
+
+_current: ContextVar[Recording | None] = ContextVar("penstock-recording", default=None)
+
+
+class Recorder:
+    """Records the calls of this process. Thread-safe.
+
+    `project` is the directory of the submitting program, if calls run there. With `is_portable`, they would also follow
+    the program to another directory. Paths that start with `private` belong to the pool.
+    """
+
+    def __init__(self, private: str, meter_thread: Callable[[], int]) -> None:
+        self.project, self.is_portable = "", False
+        self._private = private
+        self._open: list[Recording] = []
+        self._between: Footprint | None = None  # what start hooks and calls without reuse have used
+        self._inherited: Inputs = {}
+        self._held: Inputs = {}  # the files that arguments have named, and that may have stayed in memory
+        self._shared_outputs: list[str] = []  # the files that the initializer has opened for the calls to write to
+        self._absolute: set[str] = set()
+        self._fills, self._is_spoiled = 0, False
+        self._compiled: Inputs = {}
+        self._scanned = 0, 0
+        self._polars_bytes: float = IMPORT_BYTES * (
+            2 + (os.cpu_count() or 1) // 8
+        )  # what polars may still read unnamed
+        self._functions: dict[str, tuple[frozenset[str], set[str]]] = {}  # the modules and strings, by key
+        self._usual: dict[tuple[str, frozenset[str], int], bytes] = {}  # the records of calls that use nothing new
+        self._counted: tuple[float, Counters | None] = -math.inf, None
+        self._quiet: dict[str, int] = {}  # by key
+        self._opens = 0  # how many files had been opened when the counters were read
+        self._has_recorded = False  # whether the latest frame of jobs had a recorded call
+        self._lock = threading.RLock()
+        self._meter_thread = meter_thread
+        self._observer = Observer(self._footprints, meter_thread)
+
+    def open(self, key: str) -> Recording:
+        """Start recording in this thread or coroutine."""
+        recording = Recording(key)
+        _current.set(recording)
+        self._open.append(recording)
+        if len(self._open) > 1:
+            for each in self._open[-2:]:
+                each.is_alone = False
+        return recording
+
+    def close(self, recording: Recording) -> None:
+        """Stop recording. A call that has failed may have filled a cache too."""
+        if recording.footprint is not None:
+            self._inherit(recording.footprint)
+        if not recording.is_recorded:
+            self._counted = -math.inf, None
+        self._open.remove(recording)
+
+    def begin(self, recording: Recording, functions: Sequence[Any], arguments: Sequence[Any]) -> None:
+        """Note the arguments of a call that is about to start, and its function together with the initializer."""
+        if recording.footprint is not None:
+            outputs = (*recording.footprint.written, *recording.footprint.appended)
+            self._shared_outputs += _still_open(it for it in outputs if not it.endswith(".log")) if outputs else ()
+            recording.footprint.kept.update(recording.footprint.inputs)
+            self._inherit(recording.footprint)
+            recording.footprint = None
+        if (between := self._between) is not None:
+            self._between = None
+            self._inherit(between)
+        if (known := self._functions.get(recording.key)) is None:
+            if len(self._functions) >= CACHED_MAX:
+                self._functions, self._quiet = {}, {}
+            found = Findings(functions, follows_code=True)
+            known = self._functions[recording.key] = frozenset(found.modules), found.strings
+        modules, recording.strings = known
+        if not NUMBERS.issuperset(map(type, arguments)):
+            given = Findings(arguments, follows_code=False)
+            modules = modules.union(given.modules, Findings(given.code, follows_code=True).modules)
+            self._name(recording, given.strings, are_arguments=True)
+        recording.began_s = now_s = time.perf_counter()
+        if now_s - self._counted[0] > COUNTED_S or self._opens != self._observer.opens:
+            self._counted, self._opens = (now_s, _counters(self._meter_thread(), is_start=True)), self._observer.opens
+        recording.modules, recording.counters, self._has_recorded = modules, self._counted[1], True
+
+    def record(self, recording: Recording, is_final: bool = True) -> bytes:
+        """Return the packed record of what a call has used so far, or b"" if that is nothing."""
+        written, recording.is_recorded = math.inf, is_final
+        if recording.footprint is not None or not self._is_quiet(recording):
+            written = self._explain_reads(recording)
+        recording.looks += 1
+        for other in [*self._open] if len(self._open) > 1 else ():
+            if other is not recording and other.footprint is not None:
+                self._inherit(other.footprint)
+        if self._scanned != (scanned := (len(sys.modules), len(self._observer.compiled))):
+            self._scanned = scanned
+            self._scan_compiled()
+        if recording.footprint is None and recording.earlier is None and not recording.is_incomplete:
+            if (packed := self._usual.get(key := (recording.key, recording.modules, scanned[0]))) is None:
+                with self._lock:
+                    self._usual = self._usual if len(self._usual) < CACHED_MAX else {}
+                    packed = self._usual[key] = self._packed(recording, {})
+            return packed
+        footprint = self._footprint(recording)
+        own = footprint.settle(footprint.has_command or written >= 512, is_final)
+        with self._lock:
+            return self._packed(recording, own)
+
+    def resume(self, recording: Recording, packed: bytes) -> None:
+        """Add a record of an earlier attempt, or of another rank of the same job."""
+        record, footprint, earlier = Record.unpack(packed), self._footprint(recording), recording.earlier or {}
+        for kind, name, state in record.inputs:
+            if kind not in (VARIABLE, LIBRARY):
+                footprint.absolute.update([name.partition("\0")[0]] if os.path.isabs(name) else [])
+                name = os.path.join(self.project, name).replace("/.\0", "\0")
+            if kind == WRITTEN:
+                footprint.write(name)
+            else:
+                earlier[kind, name] = state
+        recording.earlier, recording.is_incomplete = earlier, recording.is_incomplete or record.is_incomplete
+
+    def is_stale(self) -> bool:
+        """Return whether this process should be replaced, because it may hold the old contents of a file.
+
+        Call this before each frame of jobs.
+        """
+        if not self._has_recorded:  # What other jobs have read must not count for the next call.
+            self._counted = -math.inf, None
+        self._has_recorded = False
+        if not (self._inherited or self._compiled or self._held):
+            return False
+        held = [*self._inherited.items(), *self._compiled.items(), *islice(reversed(self._held.items()), CACHED_MAX)]
+        files = ((kind, name, state) for (kind, name), state in held if kind != VARIABLE)
+        return self._is_spoiled or self._fills > FILLS_MAX or not all(is_unchanged(*each) for each in files)
+
+    def _footprints(self, is_input: bool) -> list[Footprint]:
+        """Return the footprints that an event belongs to. A thread that a call has started does not know its call."""
+        recording = _current.get()
+        found = [self._footprint(each) for each in ([recording] if recording in self._open else [*self._open]) if each]
+        if not found and (is_input or self._between is not None):
+            between = self._between = self._between or Footprint(os.getcwd(), hashes=False)
+            found = [between] if len(between.inputs) + len(between.written) + len(between.ignored) < BETWEEN_MAX else []
+        for footprint in found if is_input else ():
+            if footprint.user_state is None:
+                footprint.user_state = user_state()
+        return found
+
+    def _footprint(self, recording: Recording) -> Footprint:
+        if recording.footprint is None:
+            recording.footprint = Footprint(self.project or os.getcwd())
+            if recording.began_s:
+                recording.footprint.began_ns -= int(1e9 * (time.perf_counter() - recording.began_s))
+        return recording.footprint
+
+    def _name(self, recording: Recording, strings: Iterable[str], are_arguments: bool = False) -> None:
+        """Note the strings that name files. Arguments may also name outputs that do not exist yet."""
+        for string in strings:
+            name = os.path.expanduser(string) if string.startswith("~") else string
+            is_possible = 0 < len(name) < PATH_MAX and "\0" not in name and "\n" not in name
+            if is_possible and ((are_arguments and ("." in name or "/" in name)) or os.path.exists(name)):
+                footprint = self._footprint(recording)
+                footprint.name(path := path_in(footprint, name))
+                footprint.guessed.add(path)
+                footprint.arguments.update([path] * are_arguments)
+
+    def _is_quiet(self, recording: Recording) -> bool:
+        """Return quickly whether the process has read nothing during a call."""
+        quiet = self._quiet.get(recording.key, 0)
+        if (quiet >= QUIET_CALLS and time.perf_counter() - recording.began_s < TINY_S) or recording.counters is None:
+            return True
+        (before, own), now = recording.counters, system.io_counters()
+        if now is None or now[0] - before[0] > NOISE_BYTES:
+            self._quiet[recording.key] = 0
+            return False
+        self._quiet[recording.key] = quiet + 1
+        self._counted = self._counted[0], (now, own)
+        return True
+
+    def _explain_reads(self, recording: Recording) -> float:
+        """Look for the sources of bytes that no known file explains. Return how many bytes the process has written."""
+        before = _without_meter(recording.counters)
+        now = _without_meter(_counters(self._meter_thread(), is_start=False))
+        self._counted, unexplained, written = (-math.inf, None), 0.0, math.inf
+        # The counters belong to the process, so they say nothing about one of several concurrent calls.
+        if before is not None and now is not None and recording.is_alone:
+            allowed = NOISE_BYTES + LOOK_BYTES * recording.looks + WAKEUP_BYTES * (now[1] - before[1])
+            unexplained, written = now[0] - before[0] - allowed, now[2] - before[2]
+        if unexplained > (0 if recording.footprint is None else recording.footprint.explained):
+            earlier = _still_open(name for kind, name in [*self._inherited, *self._held] if kind == READ)
+            unexplained -= REREADS * sum(earlier.values())
+        if unexplained > 0 or (recording.footprint is not None and recording.footprint.hides_reads):
+            is_found = self._find_sources(recording, unexplained)
+            recording.is_incomplete |= not is_found and DECLARES_FILES not in recording.key
+        return written
+
+    def _find_sources(self, recording: Recording, read: float) -> bool:
+        """Note the files from which C code may have read, and return whether they explain `read` bytes."""
+        footprint = self._footprint(recording)
+        enough = read - IMPORT_BYTES * footprint.extensions
+        if enough > footprint.explained and "polars" in sys.modules:  # It describes the machine when it starts threads.
+            spent = min(self._polars_bytes, enough - footprint.explained)
+            enough, self._polars_bytes = enough - spent, self._polars_bytes - spent
+        if enough > footprint.explained and (resources := _still_open(self._observer.resources.copy())):
+            # A library may read its own open files any number of times, as Matplotlib does with fonts.
+            libraries = [f"-packages/{name}/" for _, name in libraries_of(recording.modules, len(sys.modules))]
+            is_own = any(name in path for name in libraries for path in resources)
+            enough = 0 if is_own else enough - REREADS * sum(resources.values())
+        is_whole = footprint.add_directories() if enough > footprint.explained or footprint.hides_reads else True
+        has_files = any(
+            kind == READ and state[1] not in (MISSING, DIRECTORY) for (kind, _), state in footprint.inputs.items()
+        )
+        if (enough if has_files else read) > footprint.explained:
+            known = {*footprint.inputs}
+            self._name(recording, recording.strings)
+            if enough > footprint.explained:
+                is_whole = footprint.add_directories()
+            footprint.kept |= footprint.inputs.keys() - known  # It is too late to see whether the call keeps them.
+        return is_whole and enough <= footprint.explained
+
+    def _inherit(self, footprint: Footprint) -> None:
+        """Let later calls inherit the inputs that a call may have left in memory."""
+        has_changed = footprint.user_state is not None and footprint.user_state != user_state()
+        if not has_changed and not footprint.kept and not footprint.written:
+            return
+        with self._lock:
+            outputs = [key for key in self._inherited if key[1] in footprint.written]
+            kept = {
+                key: state
+                for key, state in (footprint.settle(True, False) if has_changed or footprint.kept else {}).items()
+                if key[0] != WRITTEN and key not in self._inherited and not key[1].startswith(self._private)
+                if has_changed or key in footprint.kept
+            }
+            for key in [key for key in kept if key[1] in footprint.arguments]:  # Other calls will name the file too.
+                self._held.setdefault(key, kept.pop(key))
+            if kept or outputs:
+                self._inherited = {key: it for key, it in (self._inherited | kept).items() if key not in outputs}
+                self._absolute |= footprint.absolute
+                self._fills, self._usual = self._fills + 1, {}
+
+    def _scan_compiled(self) -> None:
+        directory = self.project or os.getcwd()
+        found = dict.fromkeys(self._observer.compiled.copy(), False) | compiled_files(
+            [directory, *own_path()], bool(self.project)
+        )
+        for name in self._observer.searched.copy():
+            if (path := library_file(name)) and is_data(path, directory):
+                found.setdefault(path, False)
+                with self._lock:
+                    self._compiled, self._usual = (
+                        self._observer.variables([IN_LIBRARY_PATH + name]) | self._compiled,
+                        {},
+                    )
+        with self._lock:
+            for path, is_replaced in found.items():
+                if (READ, path) not in self._compiled and is_data(path, directory) and os.path.isfile(path):
+                    self._compiled[READ, path] = UNKNOWN if is_replaced else state_of(READ, path)
+                    self._usual = {}
+
+    def _packed(self, recording: Recording, own: Inputs) -> bytes:
+        found, absolute = dict(own), self._absolute | (recording.footprint.absolute if recording.footprint else set())
+        older = [self._inherited, recording.earlier or {}, {key: self._held[key] for key in own if key in self._held}]
+        if VERSIONED not in recording.key:
+            older += [libraries_of(recording.modules, len(sys.modules)), self._compiled]
+        appended = [*self._shared_outputs, *(recording.footprint.appended if recording.footprint else ())]
+        for path in sorted(filter(os.path.isfile, appended))[:1]:
+            found[VARIABLE, APPENDED + os.path.basename(path)] = None, MISSING
+        if any(kind == READ and not name.endswith(".py") for kind, name in self._compiled):
+            found[VARIABLE, IN_COMPILED] = None, MISSING
+        for (kind, name), state in (pair for inputs in older for pair in inputs.items()):
+            if (WRITTEN, name) not in found and (other := found.setdefault((kind, name), state)) != state:
+                is_same = (state[1] and state[1] == other[1]) or (state[0] and state[0] == other[0])
+                found[kind, name] = other if is_same else UNKNOWN
+                self._is_spoiled |= not is_same and (kind, name) in self._held
+        inputs = [
+            (kind, name if name.partition("\0")[0] in absolute else self._relative(name), state)
+            for (kind, name), state in found.items()
+            if not name.startswith(self._private)
+        ]
+        if not (setup := os.environ.get(SETUP, "")) and not inputs and not recording.is_incomplete:
+            return b""
+        of_setup = bytes.fromhex(os.environ.get(SETUP_FILES, ""))
+        return Record((*inputs,), self.project, _host(), sys.prefix, recording.is_incomplete, setup, of_setup).pack()
+
+    def _relative(self, name: str) -> str:
+        if self.is_portable and name.startswith(f"{self.project}\0"):
+            return "." + name.removeprefix(self.project)
+        return name.removeprefix(self.project + os.sep) if self.is_portable else name
+
+
+def _still_open(paths: Iterable[str]) -> dict[str, int]:
+    """Return the sizes of those files that this process has open, by path."""
+    held = {(it.st_dev, it.st_ino) for it in map(status_of, system.descriptors()) if it}
+    return {path: it.st_size for path in paths if (it := status_of(path)) and (it.st_dev, it.st_ino) in held}
+
+
+@lru_cache(maxsize=1)
+def _host() -> str:
+    return socket.gethostname()
+
+
+def _counters(meter_thread: int, is_start: bool) -> Counters | None:
+    """Return what the process and the meter's thread have read and written, or None if the system does not tell.
+
+    The order of the two readings ensures that a sample of the meter between them cannot look like a read of the call.
+    """
+    threads = (meter_thread, 0) if is_start else (0, meter_thread)
+    counted = {thread: system.io_counters(thread) for thread in threads}
+    whole, own = counted[0], counted[meter_thread] if meter_thread else (0, 0, 0)
+    return None if whole is None or own is None else (whole, own)
+
+
+def _without_meter(counters: Counters | None) -> list[int] | None:
+    return counters and [whole - own for whole, own in zip(*counters, strict=True)]

@@ -1,0 +1,236 @@
+"""Computes the digest of a module's value, in the same way in the program and in a worker."""
+
+from __future__ import annotations
+
+import io
+import logging
+import pickle
+import re
+import sys
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from functools import lru_cache
+from hashlib import sha256
+from types import CellType, CodeType, FunctionType, ModuleType
+from typing import Any, Final
+
+from ...common.moved import stored_name
+from ..code.modules import attributes_of, codes_in, is_own, sources_of
+from ..code.statements import CACHE, MISSING, Key, has_identity, value_at
+from .definitions import is_dispatcher
+from .digests import Digester, hashed
+
+ABSENT: Final = b""  # the digest of a name that has no value
+WATCHED_MAX: Final = 2_000  # Larger containers are too slow to compare for each call.
+CONTAINERS: Final = (dict, list, set)
+_GENERATORS: Final = frozenset({"Random", "SystemRandom", "RandomState", "Generator"})
+# The classes of these packages hold only the user's data, so a part that cannot be pickled does not spoil the rest.
+_HOLDERS: Final = frozenset({"builtins", "collections", "types", "argparse", "functools", "__main__"})
+
+drivers: set[str] = set()  # The modules that have used an executor on import. A worker must not import them.
+
+
+class _Opaque(Exception):
+    """An object of a library has a part that cannot be pickled, so the whole object belongs to its process."""
+
+
+def is_own_module(name: object) -> bool:
+    """Return whether this is the name of an imported module that the user has written."""
+    path = attributes_of(sys.modules.get(name) if type(name) is str else None).get("__file__")
+    return type(path) is str and is_own(str(name), path, "")
+
+
+def is_importable(module: str) -> bool:
+    """Return whether this is a module of the user that workers may import."""
+    return module not in drivers and is_own_module(module)
+
+
+def is_generator(value: object) -> bool:
+    """Return whether a value is a generator of random numbers."""
+    cls = type(value)
+    return cls.__name__ in _GENERATORS and cls.__module__.partition(".")[0] in ("random", "numpy", "torch")
+
+
+def has_chosen_seed(generator: object) -> bool | None:
+    """Return whether a generator has its seed from the user, or None if it does not show that."""
+    entropy = getattr(getattr(getattr(generator, "bit_generator", None), "seed_seq", None), "entropy", None)
+    return None if entropy is None else not (type(entropy) is int and entropy >> 96)
+
+
+def holds_data(cls: type) -> bool:
+    return cls.__module__.partition(".")[0] in _HOLDERS or is_own_module(cls.__module__)
+
+
+def key_by_name(value: Any) -> Key | None:
+    """Return the key under which pickle would look up a function or a class, if the value is really there."""
+    key = (str(getattr(value, "__module__", "")), *str(getattr(value, "__qualname__", "")).split("."))
+    return key if key[0] != "__main__" and value_at(key) is value else None
+
+
+def homes_in(modules: Iterable[str]) -> dict[int, Key]:
+    """Return the first key of each object in these modules, by its `id`. All other places refer to that key."""
+    homes: dict[int, Key] = {}
+    for module in modules:
+        for name, value in [*attributes_of(sys.modules.get(module)).items()]:
+            if not name.startswith("__") and (has_identity(value) or type(value) is FunctionType):
+                homes.setdefault(id(value), (module, name))
+    return homes
+
+
+def cell_value(cell: CellType) -> Any:
+    try:
+        return cell.cell_contents
+    except ValueError:  # The variable has no value yet.
+        return MISSING
+
+
+def dispatch_table(function: FunctionType) -> Mapping[type, Any] | None:
+    """Return the registered implementations if this is a function of `functools.singledispatch`."""
+    return vars(function).get("registry") if is_dispatcher(function) else None
+
+
+class Contents(Digester):
+    """The digest of the value with one key, and what was found in it.
+
+    An object that has its home at another key counts only as a reference to that key. An object that belongs to its
+    process, such as a lock, a connection or a generator of random numbers, counts only by its type. With `is_rough`,
+    large data is skipped, and only the findings are of use.
+    """
+
+    def __init__(self, key: Key, value: Any, homes: Mapping[int, Key], is_rough: bool = False) -> None:
+        super().__init__(False)
+        self.references: dict[int, Key] = {}
+        self.kept: dict[int, object] = {}  # the objects that belong to their process
+        self.code: list[Any] = []  # the functions, classes and modules
+        self.containers: list[Any] = []  # the small dictionaries, lists, sets and arrays, which are cheap to watch
+        self.arrays: list[Any] = []
+        self.value = value
+        self.key, self._homes, self._is_rough = key, homes, is_rough
+        self._in_library = 0
+        try:
+            self.result = ABSENT if value is MISSING else self.digest(value)[:16]
+        except RecursionError:
+            self.references.clear()
+            self.result = self._keep(value)[:16]
+
+    def _of_object(self, value: Any) -> bytes:
+        cls = type(value)
+        home = key_by_name(value) if cls is FunctionType or cls is CACHE else None
+        if home is not None and not is_own_module(home[0]) and home != self.key:
+            return hashed(f"library {home}", ())
+        if (home := home or self._homes.get(id(value))) is not None and home != self.key:
+            self.references[id(value)] = home
+            return hashed(f"at {home}", ())
+        if cls in (*CONTAINERS, tuple, frozenset):
+            if len(value) > WATCHED_MAX and (found := _of_plain_data(value)) is not None:
+                return found
+            if cls in CONTAINERS and len(value) <= WATCHED_MAX:
+                self.containers.append(value)
+            return super()._of_object(value)
+        if cls is FunctionType or issubclass(cls, type | ModuleType):
+            return self.of_code(value)
+        if is_generator(value) or issubclass(cls, logging.Logger):
+            return self._keep(value)
+        return self._of_instance(value)
+
+    def _of_instance(self, value: Any) -> bytes:
+        cls, found = type(value), None
+        if cls.__module__ == "numpy" and cls.__name__ in ("memmap", "ndarray"):
+            if getattr(value, "filename", None) is not None or (self._is_rough and not value.dtype.hasobject):
+                return hashed(f"mapped {getattr(value, 'filename', '')} {value.dtype} {value.shape}", ())
+            self.containers += [value] if value.size <= WATCHED_MAX else []
+            self.arrays.append(value)
+            if (home := self._homes.get(id(value.base))) is not None and type(value.base) is cls:
+                self.arrays.append(value.base)
+                place = value.ctypes.data - value.base.ctypes.data, value.shape, value.strides, str(value.dtype)
+                return hashed(f"view of {home} {place}", [self.digest(value.base)])
+        if cls is CACHE:
+            self.code.append(value)
+        is_library, before = not holds_data(cls), (dict(self.references), dict(self.kept))
+        self._in_library += is_library
+        try:
+            if not _belongs_to_process(value):
+                found = super()._of_object(value)
+        except RecursionError:
+            raise
+        except Exception:  # Pickling methods can raise anything.
+            self.references, self.kept = before
+        finally:
+            self._in_library -= is_library
+        if not is_library:
+            self.code.append(cls)
+            attributes = getattr(value, "__dict__", None)
+            self.containers += [attributes] if isinstance(attributes, dict) else []
+            self.containers += [value] if isinstance(value, CONTAINERS) and len(value) <= WATCHED_MAX else []
+        if found is None and self._in_library:
+            raise _Opaque
+        if found is None:  # The user's functions in it, as in a decorator's wrapper, still run in the worker.
+            self.code += [it for it in _attributes(value) if type(it) is FunctionType]
+        return found or self._keep(value)
+
+    def _keep(self, value: object) -> bytes:
+        self.kept[id(value)] = value
+        return hashed(f"kept {type(value).__qualname__}", ())
+
+    def of_code(self, value: FunctionType | type | ModuleType) -> bytes:
+        self.code.append(value)
+        if isinstance(value, ModuleType):
+            return hashed(f"module {stored_name(str(attributes_of(value).get('__name__')))}", ())
+        if isinstance(value, type):
+            members = [it for it in vars(value).items() if it[0][:2] != "__" or type(it[1]) is FunctionType]
+            name = f"{value.__module__}:{value.__qualname__}"
+            return self.of_all(name, value.__bases__, *members) if value.__module__ == "__main__" else hashed(name, ())
+        if (table := dispatch_table(value)) is not None:
+            return self.of_all("dispatch", *table.items())
+        code, namespace = value.__code__, value.__globals__
+        module = namespace.get("__name__")
+        parts: list[Any] = [value.__defaults__, value.__kwdefaults__, *map(cell_value, value.__closure__ or ())]
+        self.containers.append(vars(value))
+        if module == "__main__":
+            names = sorted({name for each in codes_in(code) for name in each.co_names} & namespace.keys())
+            parts += [(name, namespace[name]) for name in names]
+        # A named function of a module is the same in both processes, even if its bytecode is not, as under pytest.
+        if module == "__main__" or code.co_name in ("<lambda>", "_"):
+            constants = ([it for it in each.co_consts if type(it) is not type(code)] for each in codes_in(code))
+            parts += [[(each.co_code, each.co_names) for each in codes_in(code)], *constants]
+        return self.of_all(
+            f"{stored_name(str(module))}:{code.co_qualname} {_rank(str(module), code)}", vars(value), *parts
+        )
+
+
+@lru_cache(maxsize=10_000)
+def _rank(module: str, code: CodeType) -> int:
+    """Return how many functions of the same name precede a function in its file, as in the branches of an `if`."""
+    source = sources_of({module: sys.modules[module]}).get(module) if is_own_module(module) else None
+    lines = source.text.splitlines()[: code.co_firstlineno - 1] if source is not None else []
+    return len(re.findall(rb"\bdef +%s\(" % re.escape(code.co_name.encode()), b"\n".join(lines)))
+
+
+def _attributes(value: object) -> list[Any]:
+    with suppress(Exception):  # A proxy can raise anything.
+        return [*object.__getattribute__(value, "__dict__").values()]
+    return []
+
+
+def _belongs_to_process(value: object) -> bool:
+    """Return whether an object must not be copied, even if it can be pickled."""
+    cls = type(value)
+    if cls.__module__.startswith("multiprocessing.managers"):
+        return False
+    is_of_system = cls.__module__.partition(".")[0] in ("_thread", "threading", "os", "weakref", "tempfile", "_io")
+    return is_of_system or isinstance(value, io.IOBase) or any("__del__" in vars(each) for each in cls.__mro__)
+
+
+class _PlainPickler(pickle.Pickler):
+    def reducer_override(self, obj: Any) -> Any:
+        raise pickle.PicklingError
+
+
+def _of_plain_data(value: Any) -> bytes | None:
+    """Return the digest of a large container quickly, or None if it holds more than numbers, strings and containers."""
+    pickler = _PlainPickler(file := io.BytesIO(), pickle.HIGHEST_PROTOCOL)
+    pickler.fast = True  # Without the memo, the pickle does not depend on which equal strings are one object.
+    with suppress(pickle.PicklingError, ValueError, TypeError):
+        pickler.dump(sorted(value) if isinstance(value, set | frozenset) else value)
+        return hashed(type(value).__name__, [sha256(file.getbuffer()).digest()])
+    return None

@@ -1,0 +1,196 @@
+"""Computes digests of values. Equal values of the same type have the same digest in every process.
+
+A pickle cannot serve, because it depends on the order of sets, on which strings are shared, and on memory layouts.
+"""
+
+from __future__ import annotations
+
+import copyreg
+import logging
+import os
+import sys
+import threading
+from abc import ABC, abstractmethod
+from collections.abc import Iterable
+from functools import cached_property, singledispatchmethod
+from hashlib import sha256
+from types import FunctionType, MappingProxyType, ModuleType
+from typing import Any, Final, ForwardRef, NewType
+
+from ..code.constants import ATOMS, global_generator
+from . import definitions, namesakes
+
+# Objects of these types cannot influence a result, or are documented as not noticed.
+_IGNORED: Final = (type(threading.Lock()), type(threading.RLock()), logging.Logger, type(os.environ))
+_PICKLE_PROTOCOL: Final = 4  # With protocol 5, objects may return buffers instead of bytes.
+
+
+class Doubt(Exception):
+    """Something has no reliable fingerprint, so the call must run. The message says what it is."""
+
+
+def hashed(tag: str, parts: Iterable[bytes]) -> bytes:
+    """Combine a label and any number of digests into one digest."""
+    return sha256(b"".join([sha256(tag.encode(errors="surrogatepass")).digest(), *parts])).digest()
+
+
+def digest_of_atoms(values: Any) -> bytes | None:
+    """Return the digest of a list or tuple that has only numbers, strings, bytes and None. Otherwise return None."""
+    if not ATOMS.issuperset(map(type, values)):
+        return None
+    try:
+        return sha256(ascii(values).encode()).digest()
+    except ValueError:  # Python refuses to print very large integers.
+        return None
+
+
+class Digester(ABC):
+    """Computes the digests of data. A subclass handles the functions, classes and modules that the data refers to.
+
+    With `ignores_order`, dictionaries with the same items in another order have the same digest. `sentinels` numbers
+    the plain `object()` instances, which differ only by identity. `queries` collects the strings with an `@`, which
+    pandas may read as references to variables.
+    """
+
+    sends_definitions = True  # false for the code of a task, whose definitions the pools import
+
+    def __init__(self, ignores_order: bool, sentinels: dict[int, int] | None = None) -> None:
+        self.sentinels = dict(sentinels or {})
+        self.is_plain = True  # whether all values so far were numbers, strings and built-in containers
+        self.has_order = False  # whether a dictionary so far had several items, or an array had the order of Fortran
+        self.queries: list[str] = []
+        self._ignores_order = ignores_order
+        self._seen: dict[int, tuple[object, bytes]] = {}  # The objects are kept, so that their ids stay unique.
+
+    @abstractmethod
+    def of_code(self, value: FunctionType | type | ModuleType) -> bytes:
+        """Return the digest of a function, class or module."""
+
+    def digest(self, value: Any) -> bytes:
+        """Return the digest of a value. Raises Doubt, or any exception from the value's pickling methods."""
+        cls = type(value)
+        if cls is int:
+            return hashed(hex(value), ())
+        if cls is bytes or cls is bytearray:
+            return hashed(cls.__name__, [sha256(value).digest()])
+        if cls in ATOMS:
+            if cls is str and "@" in value:
+                self.queries.append(value)
+            return sha256(b"=" + ascii(value).encode()).digest()
+        if (known := self._seen.get(id(value))) is not None:
+            return known[1]
+        self._seen[id(value)] = value, hashed(f"cycle {len(self._seen)}", ())  # for values that contain themselves
+        found = self._of_object(value)
+        self._seen[id(value)] = value, found
+        return found
+
+    def of_all(self, tag: str, *values: Any) -> bytes:
+        """Return one digest for a label and several values."""
+        return hashed(tag, map(self.digest, values))
+
+    def _of_object(self, value: Any) -> bytes:
+        cls = type(value)
+        if cls is list or cls is tuple:
+            self.queries += [each for each in value if type(each) is str and "@" in each]
+            return digest_of_atoms(value) or self.of_all(cls.__name__, *value)
+        if cls is dict or cls is MappingProxyType:
+            items = [self.of_all("item", key, item) for key, item in [*value.items()]]
+            self.has_order |= len(items) > 1
+            return hashed(cls.__name__, sorted(items) if self._ignores_order else items)
+        if cls is set or cls is frozenset:
+            return hashed(cls.__name__, sorted(map(self.digest, value)))
+        if cls.__module__ == "numpy" and isinstance(value, sys.modules["numpy"].number):
+            return hashed(f"{cls.__name__} {value.dtype.str}", [value.tobytes()])
+        self.is_plain = False
+        if cls is FunctionType or issubclass(cls, type | ModuleType):
+            return self.of_code(value)
+        if cls is object:
+            return hashed(f"sentinel {self.sentinels.setdefault(id(value), len(self.sentinels))}", ())
+        if issubclass(cls, _IGNORED) or any(value is each for each in (sys.stdout, sys.stderr)):
+            return hashed("ignored", ())
+        if name := global_generator(value):
+            return hashed(name, ())
+        found = self._of_descriptor(value) or self._of_typing_object(value) or self._of_library_object(value)
+        return found or self._of_reduced(value)
+
+    def _of_descriptor(self, value: Any) -> bytes | None:
+        cls = type(value)
+        if cls is staticmethod or cls is classmethod:
+            return self.of_all(cls.__name__, value.__func__)
+        if cls is property:
+            return self.of_all("property", value.fget, value.fset, value.fdel)
+        if cls is cached_property:
+            return self.of_all("cached property", value.func)
+        if cls is singledispatchmethod:
+            return self.of_all("generic method", value.dispatcher)
+        if cls.__name__ == "_singledispatchmethod_get" and cls.__module__ == "functools":
+            return self.of_all("bound generic method", value._unbound, value._obj, value._cls)
+        if cls.__name__ == "method" and cls.__module__ == "builtins":
+            return self.of_all("method", value.__self__, value.__func__)
+        return None
+
+    def _of_typing_object(self, value: Any) -> bytes | None:
+        """Handle the definitions that travel by value, and the forward references that hold code or globals."""
+        cls = type(value)
+        if cls is ForwardRef:
+            if any(getattr(value, name, None) for name in ("__globals__", "__code__")) or sys.version_info < (3, 14):
+                names = getattr(value, "__extra_names__", None)
+                return self.of_all("forward reference", value.__forward_arg__, value.__forward_module__, names)
+        elif cls in (NewType, definitions.ALIAS) and self.sends_definitions and not definitions.is_importable(value):
+            parts = (value.__name__, value.__supertype__) if cls is NewType else definitions.alias_source(value)
+            return namesakes.note(value, self.of_all(cls.__name__, *parts))
+        return None
+
+    def _of_library_object(self, value: Any) -> bytes | None:
+        """Handle the types whose pickles differ for equal values. Their libraries are never imported here."""
+        cls = type(value)
+        match cls.__module__.partition(".")[0], cls.__name__:
+            case "numpy", "ndarray" | "memmap":
+                if value.dtype.hasobject:
+                    return self.of_all("array", repr(value.dtype), value.shape, value.tolist())
+                data = sys.modules["numpy"].ascontiguousarray(value).reshape(-1).view("u1")
+                self.has_order |= value.flags.fnc  # A pickle keeps Fortran's order, and compiled code sees it.
+                order = " F" if value.flags.fnc and not self._ignores_order else ""
+                return hashed(f"array {value.dtype.descr} {value.shape}{order}", [sha256(data).digest()])
+            case "pandas", "DataFrame":
+                columns = [self._of_column(value.iloc[:, index]) for index in range(value.shape[1])]
+                return hashed("frame", [self.of_all("labels", value.columns, value.index, value.attrs), *columns])
+            case "pandas", "Series":
+                return hashed("series", [self.of_all("", value.name, value.index, value.attrs), self._of_column(value)])
+            case "pandas", name if name.endswith("Index"):
+                labels = self.of_all("labels", [*value.names], getattr(value, "freqstr", None))
+                return hashed("index", [labels, self._of_column(value)])
+            case "polars", "DataFrame":
+                return self.of_all("polars", str(value.schema), [*value.to_dict(as_series=False).items()])
+            case "numba", _ if hasattr(value, "py_func"):
+                return self.of_all("numba", value.py_func, value.targetoptions)
+            case "penstock", "ParentValue":  # A parent that is computed again is another job.
+                return self.of_all("parent", value.id, value.number)
+            case "penstock", "Task":
+                return self.of_all("task", value.function)
+        return None
+
+    def _of_column(self, column: Any) -> bytes:
+        dtype = column.dtype
+        if type(dtype).__module__.startswith("numpy"):
+            return self.digest(column.to_numpy())
+        categories = (dtype.categories, dtype.ordered) if dtype.name == "category" else None
+        return self.of_all("column", str(dtype), categories, column.to_numpy(dtype=object))
+
+    def _of_reduced(self, value: Any) -> bytes:
+        """Return the digest of the state that pickle would save."""
+        reduce = copyreg.dispatch_table.get(type(value))
+        reduced = value.__reduce_ex__(_PICKLE_PROTOCOL) if reduce is None else reduce(value)
+        if isinstance(reduced, str):  # Pickle would save only a name, but the object may wrap the user's function.
+            module = sys.modules.get(getattr(value, "__module__", None) or "")
+            wrapped = getattr(value, "__wrapped__", None)
+            return self.of_all("global", type(value), reduced, wrapped or module)
+        make, arguments, state, items, pairs = (*reduced, None, None, None)[:5]
+        if isinstance(value, set | frozenset):  # A subclass of set lists its items in any order.
+            arguments = (frozenset(value),)
+        return self.of_all("object", make, arguments, self._in_order(state), [*(items or ())], [*(pairs or ())])
+
+    def _in_order(self, state: Any) -> Any:
+        """Return an object's attributes in a form in which their order does not count."""
+        is_attributes = type(state) is dict and {str}.issuperset(map(type, state))
+        return ("attributes", sorted(state.items())) if is_attributes else state

@@ -1,0 +1,48 @@
+"""Sends an object that the script has imported by its name, so that the worker uses its own object.
+
+Stored jobs refer to `own_or_copy` through the module `pickling`, which older pools have too.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from importlib import import_module
+from typing import Any
+
+from ..code.statements import MISSING, Key, value_at
+from .contents import Contents
+from .unpickling import current_namespace
+
+_digests: dict[Key, tuple[bytes, bytes]] = {}  # the latest fingerprint and digest of each imported object
+
+
+def digest_of_imported(home: Key, fingerprint: bytes, value: Any) -> bytes:
+    """Return the digest with which a worker compares its own object. It changes only with `fingerprint`."""
+    if _digests.get(home, (b"",))[0] != fingerprint:
+        _digests[home] = fingerprint, Contents(home, value, {}).result
+    return _digests[home][1]
+
+
+def version_of_part(home: Key, value: Any) -> bytes:
+    """Return bytes that change when a worker replaces a part of a module's value. A whole value needs none."""
+    if len(home) <= 2:
+        return b""
+    return Contents(home, value, {}).result + Contents(home[:2], value_at(home[:2]), {}, is_rough=True).result
+
+
+def own_or_copy(arguments: tuple[Any, Key, bytes | None, bytes]) -> Any:
+    """Return the worker's own object for an imported object, which is given as a copy, its key and its digest.
+
+    The copy is returned if the worker's object has another digest. Without a digest, there is no copy. The last
+    argument only changes the fingerprint of the global, so that the worker looks the object up again.
+    """
+    (copy, key, digest, _), namespace = arguments, current_namespace()
+    if digest is None:
+        if key not in namespace.orphans and (import_module(key[0]) and value_at(key, True)) is MISSING:
+            raise LookupError(f"the call uses {'.'.join(key)}, which the worker lacks")
+        return namespace.orphans[key] if key in namespace.orphans else value_at(key)
+    if (key, digest) not in namespace.is_equal:
+        with suppress(Exception, SystemExit):  # The copy serves if this process cannot import the module.
+            import_module(key[0])
+        namespace.is_equal[key, digest] = Contents(key, value_at(key), {}).result == digest
+    return own if namespace.is_equal[key, digest] and (own := value_at(key)) is not MISSING else copy

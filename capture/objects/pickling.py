@@ -1,0 +1,563 @@
+"""Pickles the function or the arguments of a call, in a form that the module `unpickling` loads.
+
+This adds two things to cloudpickle. Functions of `__main__` share one namespace in a worker process, and each global
+travels with a fingerprint, so that the worker sets it only when the program has changed it. And large values are kept
+apart from the rest of the pickle, so that they can be stored once for many calls.
+
+The code relies on the tuples that cloudpickle's reducers return for functions and classes, which are not public.
+"""
+
+from __future__ import annotations
+
+import dis
+import functools
+import io
+import marshal
+import operator
+import os
+import pickle
+import pkgutil
+import sys
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import Future
+from contextlib import suppress
+from enum import Enum
+from hashlib import sha256
+from importlib import import_module
+from types import BuiltinFunctionType, CellType, CodeType, FunctionType, ModuleType, SimpleNamespace
+from typing import Any, Final, NamedTuple
+
+from ...common.moved import keep_stored_names
+from ...common.warnings import warn_once
+from ...protocol.large_values import LARGE_BYTES
+from ...protocol.markers import MISPLACED, BaseHandle, is_task
+from ..code.constants import ATOMS, LOOK_UPS, global_generator, names_in_strings, referenced
+from ..code.modules import attributes_of, codes_in
+from ..code.statements import CACHE, has_identity, home_of
+from ..code.surroundings import imports_of
+from . import definitions, reducers, unpickling
+from .contents import has_chosen_seed, is_generator, is_importable
+from .imported import digest_of_imported, own_or_copy, version_of_part
+from .reducers import Reduced
+
+MAPPED_BYTES_MAX: Final = 256 << 20  # for a larger `numpy.memmap`, only the file name is sent, and not the contents
+LONG: Final = 64  # a container with at least this many items is pickled on its own to measure its size
+TRIES_MAX: Final = 1_000  # at most this many containers of one call are pickled on their own to measure their size
+_CONTAINERS: Final = frozenset({list, tuple, dict, set, frozenset})
+_ATOMS: Final = frozenset({type(None), bool, int, float, complex})
+# Objects of these types are immutable or pickled by reference, so copying one into two pickles is harmless.
+_UNCHANGING: Final = (str, bytes, tuple, frozenset, type, Enum, ModuleType, CodeType, FunctionType, BuiltinFunctionType)
+
+
+class Pickled(NamedTuple):
+    """A pickle, its out-of-band buffers, and the pickles of the large containers to which it refers."""
+
+    data: bytes
+    buffers: list[memoryview]
+    parts: list[Pickled]
+
+    @property
+    def is_large(self) -> bool:
+        return bool(self.buffers or self.parts) or len(self.data) >= LARGE_BYTES
+
+
+class Findings:
+    """Facts that are collected while a call is pickled: whether it contains bytecode, and which modules it refers to.
+
+    If `sends_mapped` is true, the contents of a `numpy.memmap` are sent, in case the pool cannot see its file. If
+    `writes_mapped` is true, the call may write to that file, as in joblib. If `sends_state` is true, the workers get
+    the state of the program's modules, so an object of a module can travel by its name.
+    """
+
+    def __init__(self, sends_mapped: bool = True, writes_mapped: bool = False, sends_state: bool = False) -> None:
+        self.sends_state = sends_state
+        self.is_of_globals = False  # true while a function is pickled
+        self.is_of_arguments = False  # true while the arguments of a call are pickled
+        # The functions, classes, modules and keys of imported objects in the call. Closures of one code count once.
+        self.roots: dict[object, Any] = {}
+        self.imports_tasks = False  # true if a copy of the globals of a task could not be pickled
+        self.sends_mapped, self.writes_mapped = sends_mapped, writes_mapped
+        self.has_code = False
+        self.copies_generator = False  # true if the call has a random generator, except an argument with a known seed
+        self.has_cache = False  # true if the call uses a `functools.cache`, which pools before 0.4.0 cannot load
+        self.modules: set[str] = set()
+        self.main = vars(sys.modules["__main__"])
+        # maps the `id` of a value to the mutable globals nested in that value, by name
+        self._inside: dict[int, dict[str, Any]] = {}
+        self._fingerprints: dict[int, tuple[object, bytes]] = {}
+        self._is_trying = False
+        self._imported: dict[int, Reduced] = {}
+
+    def fingerprint(self, value: object) -> bytes:
+        """Return a hash or other short bytes that change whenever `value` changes.
+
+        A function's globals are not included.
+        """
+        if type(value) in _ATOMS and (type(value) is not int or value.bit_length() < 64):
+            return repr(value).encode()
+        if type(value) is ModuleType:
+            return value.__name__.encode()
+        if id(value) not in self._fingerprints:
+            pickler = _Fingerprinter(self)
+            self._fingerprints[id(value)] = value, pickler.digest(value)
+            if not isinstance(value, _UNCHANGING) or isinstance(value, tuple):
+                inside = pickler.memo.copy()
+                found = ((name, each) for name, each in self.main.copy().items() if id(each) in inside)
+                self._inside[id(value)] = {name: each for name, each in found if not isinstance(each, _UNCHANGING)}
+        return self._fingerprints[id(value)][1]
+
+    def globals_of(self, function: FunctionType, used: dict[str, Any]) -> tuple[dict[str, Any], dict[str, bytes]]:
+        """Return the globals to send with a function of `__main__`, and a fingerprint (a hash) of each global.
+
+        The result has the globals in `used`. It also has globals that are nested inside them, whose identity must be
+        preserved, and globals that are named in a string, as in `frame.query("x > @LIMIT")`.
+        """
+        found = dict(used) | {
+            name: self.main[name] for name in _names_in_classes(function.__code__) if name in self.main
+        }
+        for name in names_in_strings(function.__code__) | _names_in_queries(function, found):
+            with suppress(Exception):  # the word may not name a picklable global
+                self.fingerprint(self.main[name])
+                found[name] = self.main[name]
+        found |= self._looked_up(function.__code__)
+        bases = [*self.main.values()]
+        found = {name: self.imported(as_view(value, bases)) for name, value in found.items()}
+        for name, value in [*found.items()]:
+            try:
+                self.fingerprint(value)
+            except Exception as error:  # pickling runs user code, which can raise anything
+                raise pickle.PicklingError(f"{function.__name__} uses the global {name}: {error}") from error
+            found |= {name: self.imported(each) for name, each in self._inside.get(id(value), {}).items()}
+        return found, {name: self.fingerprint(value) for name, value in found.items()}
+
+    def _looked_up(self, code: CodeType) -> dict[str, Any]:
+        """Return the script's definitions and constants if a function may look them up by a computed name."""
+        names = {name for each in codes_in(code) for name in each.co_names}
+        if not self.sends_state or self._is_trying or not ("globals" in names or {"modules", "__name__"} <= names):
+            return {}
+        found, trial = {}, Findings(sends_state=True)
+        trial._is_trying = True
+        for name, value in self.main.copy().items():
+            if not name.startswith("_") and not has_identity(value) and not isinstance(value, ModuleType):
+                with suppress(Exception):  # Another function may use a global that cannot be pickled.
+                    dump(value, trial)
+                    found[name] = value
+        return found
+
+    def imported(self, value: Any) -> Any:
+        """Return a stand-in that unpickles as the worker's own object if the script has imported `value`.
+
+        Otherwise return `value`. Without `sends_state`, the worker uses a copy if its own object differs.
+        """
+        if not has_identity(value) or (home := home_of(value)) is None:
+            return value
+        if id(value) not in self._imported:
+            digest = None
+            if not self.sends_state and home[0] != "sys":
+                with suppress(Exception):  # An object that cannot be pickled can only be the worker's own.
+                    digest = digest_of_imported(home, self.fingerprint(value), value)
+            if digest is None:
+                self.roots[home] = home
+            arguments = (None if digest is None else value), home, digest, version_of_part(home, value)
+            self._imported[id(value)] = Reduced(operator.call, (_IMPORTED, arguments))
+        return self._imported[id(value)]
+
+
+def as_view(value: Any, others: Iterable[Any]) -> Any:
+    """Return a stand-in that unpickles as a view if `value` is a NumPy view of one of the other values."""
+    numpy = sys.modules.get("numpy")
+    if numpy is None or type(value) is not numpy.ndarray or value.base is None:
+        return value
+    if not any(value.base is each for each in others):
+        return value
+    if type(base := value.base) is not numpy.ndarray or base.dtype.hasobject or not base.flags.c_contiguous:
+        return value
+    return Reduced(numpy.ndarray, (value.shape, value.dtype, base, value.ctypes.data - base.ctypes.data, value.strides))
+
+
+def dump_function(function: Any, findings: Findings) -> Pickled:
+    """Pickle a function. If that fails, try again with references to the tasks in it."""
+    with suppress(Exception):  # Pickling runs user code, which can raise anything. The second attempt raises it too.
+        return _dump_function(function, findings)
+    findings.imports_tasks = True
+    return _dump_function(function, findings)
+
+
+def _imported_task(function: Any, findings: Findings) -> tuple[Any, ...] | None:
+    """Return how a worker imports the function of a task, or None to pickle `function` as usual.
+
+    A task hides its function from pickle. If the worker does not get the state of the task's module, the function
+    travels with a copy of its globals, unless those cannot be pickled.
+    """
+    module, name = str(function.__module__), str(getattr(function, "__qualname__", ""))
+    home = attributes_of(sys.modules.get(module))
+    if home is findings.main or not is_task(home.get(name)) or getattr(home[name], "function", None) is not function:
+        return None
+    if not (findings.sends_state and is_importable(module)):
+        if not findings.imports_tasks:
+            return None
+        warn_once(
+            f"the task {module}.{name} cannot be pickled with its globals, so workers import it, and it does not see "
+            f"changes that this program has made to {module}: pass such values as arguments, or use an initializer"
+        )
+    findings.modules.add(module)
+    return pkgutil.resolve_name, (f"{module}:{name}.function",)
+
+
+def _dump_function(function: Any, findings: Findings) -> Pickled:
+    """Pickle a function. If the function is a global of `__main__`, unpickling makes it a global in the worker too."""
+    # Behave like a forked worker: writes to a global `numpy.memmap` reach its file, but writes to a memmap that is
+    # passed as an argument do not.
+    inner, bound = function, []
+    if isinstance(function, functools.partial):
+        inner, bound = function.func, [*function.args, *function.keywords.values()]
+    before, findings.is_of_globals = findings.writes_mapped, True
+    findings.writes_mapped |= isinstance(inner, FunctionType) and not any(map(_is_mapped, bound))
+    try:
+        name = getattr(function, "__qualname__", None)
+        if isinstance(name, str) and findings.main.get(name) is function:
+            return dump(Reduced(unpickling.keep, (name, findings.fingerprint(function), function)), findings)
+        return dump(function, findings)
+    finally:
+        findings.writes_mapped, findings.is_of_globals = before, False
+
+
+def dump_atoms(args: Sequence[Any], kwargs: Mapping[str, Any]) -> Pickled | None:
+    """Pickle a call's arguments quickly if they are few and are all numbers or None. Otherwise return None."""
+    if len(args) >= LONG or not _ATOMS.issuperset(map(type, (*args, *kwargs.values()))):
+        return None
+    return Pickled(pickle.dumps((args, kwargs), pickle.HIGHEST_PROTOCOL), [], [])
+
+
+def dump_arguments(args: Sequence[Any], kwargs: Mapping[str, Any], findings: Findings) -> Pickled:
+    """Pickle the arguments of a call. Each large argument is pickled separately."""
+    findings.is_of_arguments = True
+    try:
+        return dump((args, kwargs), findings, [*args, *kwargs.values()])
+    finally:
+        findings.is_of_arguments = False
+
+
+def dump(value: object, findings: Findings, apart: Collection[object] = ()) -> Pickled:
+    """Pickle a value.
+
+    Each large container in it is pickled separately, and so is each large object listed in `apart`.
+    """
+    try:
+        return _Pickler(findings, _SmallFile()).pickled(value)
+    except _TooLong:
+        pass
+    try:
+        return _Splitter(findings, {*map(id, apart)}).pickled(value)
+    except _Entangled:
+        return _Pickler(findings, io.BytesIO()).pickled(value)
+
+
+def dump_result(value: object) -> list[Any]:
+    """Pickle a result or an exception in a worker process, and return the pieces. Large arrays are not copied.
+
+    Classes that came from the submitting program are pickled by reference, so that the program gets its own classes
+    back.
+    """
+    pieces: list[Any] = []
+    _ResultPickler(_Writer(pieces.append)).dump(value)
+    return pieces if len(pieces) == 1 else [it.raw() if type(it) is pickle.PickleBuffer else it for it in pieces]
+
+
+class _TooLong(Exception):
+    """Raised when a pickle reaches `LARGE_BYTES`.
+
+    The value is then pickled again, with its large containers split off.
+    """
+
+
+class _Entangled(Exception):
+    """Raised when a large container shares a mutable object with the rest of the call, and so cannot be split off."""
+
+
+class _SmallFile(io.BytesIO):
+    def write(self, data: Any) -> int:
+        if self.tell() + memoryview(data).nbytes >= LARGE_BYTES:
+            raise _TooLong
+        return super().write(data)
+
+
+_GLOBALS: Final = Reduced(unpickling.current_globals)
+# An older pool lacks the function, and takes the copy.
+_IMPORTED: Final = Reduced(getattr, (sys.modules[__name__], own_or_copy.__name__, operator.itemgetter(0)))
+
+
+class _Pickler(reducers.Pickler):
+    def __init__(self, findings: Findings, file: Any) -> None:
+        buffers: list[memoryview] = []
+        super().__init__(file, buffer_callback=functools.partial(_keep_in_band, buffers))
+        self._findings, self._file, self._buffers = findings, file, buffers
+        self._parts: list[Pickled] = []
+
+    def pickled(self, value: object) -> Pickled:
+        self.dump(value)
+        return Pickled(self._file.getvalue(), self._buffers, self._parts)
+
+    def reducer_override(self, obj: Any) -> Any:
+        kind, findings = type(obj), self._findings
+        if kind is FunctionType or kind is CACHE:
+            findings.roots[id(obj.__code__ if kind is FunctionType else obj)] = obj
+            if reduced := _imported_task(obj, findings):
+                return reduced
+        elif findings.is_of_globals and kind is not Reduced:
+            if name := global_generator(obj):
+                return pkgutil.resolve_name, (name,)
+            if findings.sends_state and (imported := findings.imported(obj)) is not obj:
+                return imported.__reduce__()
+        if issubclass(kind, type | ModuleType):
+            findings.roots[id(obj)] = obj
+        elif issubclass(kind, BaseHandle):
+            raise pickle.PicklingError(MISPLACED)
+        elif kind is Future:
+            raise pickle.PicklingError("a future of another kind of executor cannot be sent: pass its result")
+        elif is_generator(obj):
+            findings.copies_generator |= not (findings.is_of_arguments and has_chosen_seed(obj))
+        elif kind.__name__ == "CPUDispatcher":  # Numba pickles the function itself.
+            findings.roots[id(obj.py_func.__code__)] = obj.py_func
+        if kind is FunctionType:
+            return self._function(obj)
+        if kind is CodeType:
+            findings.has_code = True
+            findings.modules |= imports_of(obj)
+            return marshal.loads, (_marshalled(obj, obj.co_filename),)
+        if issubclass(kind, type):
+            return self._class(obj)
+        if kind is CACHE and getattr(obj.__wrapped__, "__globals__", None) is findings.main:
+            findings.has_cache = True
+            parameters = obj.cache_parameters()
+            return unpickling.cached, (obj.__wrapped__, parameters["maxsize"], parameters["typed"])
+        if type(obj) is functools.cached_property:  # Before Python 3.12, it has a lock, which cannot be pickled.
+            return type(obj), (obj.func,), {"attrname": obj.attrname}
+        if kind is object:
+            return unpickling.sentinel, (id(obj),)
+        if issubclass(kind, ModuleType):
+            findings.modules.add(name := obj.__name__)
+            if kind is not ModuleType and sys.modules.get(name) is obj:  # cloudpickle refuses subclasses.
+                return import_module, (name,)
+        elif _is_mapped(obj):
+            return _mapped(obj, findings)
+        elif findings.is_of_arguments and (writable := _as_writable(obj)):
+            return writable
+        return super().reducer_override(obj)
+
+    def _function(self, function: FunctionType) -> Any:
+        reduced = super().reducer_override(function)
+        if reduced is NotImplemented:
+            self._findings.modules.add(function.__module__)
+        elif self._findings.sends_state and _is_beside_task(function):
+            return with_own_globals(function)
+        if reduced is NotImplemented or function.__globals__ is not self._findings.main:
+            return reduced
+        return self._of_script(function, reduced)
+
+    def _of_script(self, function: FunctionType, reduced: tuple[Any, ...]) -> tuple[Any, ...]:
+        make, (code, base, *rest), (attributes, slots), _, _, set_state = reduced
+        used, fingerprints = self._findings.globals_of(function, slots["__globals__"])
+        defaults = function.__defaults__ and (*map(self._findings.imported, function.__defaults__),)
+        state = set_state, (attributes, {**slots, "__globals__": base, "__defaults__": defaults}), used, fingerprints
+        return make, (code, _GLOBALS, *rest), state, None, None, unpickling.set_function
+
+    def _class(self, cls: type) -> Any:
+        reduced = super().reducer_override(cls)
+        if reduced is NotImplemented:
+            self._findings.modules.add(cls.__module__)
+        if reduced is NotImplemented or len(reduced) < 6:
+            return reduced
+        make, arguments, state, _, _, set_state = reduced
+        if issubclass(cls, Enum):  # cloudpickle drops the attributes that `__init__` has given the members.
+            own = {each: {name: it for name, it in vars(each).items() if name[-1] != "_"} for each in cls}
+            updates = [Reduced(dict.update, (Reduced(vars, (each,)), found)) for each, found in own.items() if found]
+            state[0].update({"__penstock_members__": updates} if updates else {})
+        elif _is_registered(cls):
+            # `__init_subclass__` runs before the attributes are set, and often registers the class under one of them.
+            arguments[3].update({name: it for name, it in state[0].items() if type(it) in ATOMS and name[0] != "_"})
+        key = unpickling.key_of(cls)
+        state = set_state, state, key, self._findings.fingerprint(cls)
+        return unpickling.make_class, (key, make, arguments), state, None, None, unpickling.set_class
+
+
+class _Splitter(_Pickler):
+    """A pickler that pickles each large container separately.
+
+    It is slow, because `persistent_id` runs for every object.
+    """
+
+    def __init__(self, findings: Findings, apart: set[int]) -> None:
+        super().__init__(findings, io.BytesIO())
+        self._apart = apart
+        # Maps the `id` of each measured object to the object and its index in `_parts`. The index is None for a small
+        # object.
+        self._tried: dict[int, tuple[object, int | None]] = {}
+        # the merged pickle memos of the containers that were split off
+        self._in_parts: dict[int, tuple[int, object]] = {}
+
+    def pickled(self, value: object) -> Pickled:
+        self._tried[id(value)] = value, None
+        found = super().pickled(value)
+        self._add_memo(self)
+        return found
+
+    def persistent_id(self, obj: Any) -> int | None:
+        kind = type(obj)
+        is_long = len(obj) >= LONG if kind in _CONTAINERS else kind in (bytes, str) and len(obj) >= LARGE_BYTES
+        if not is_long and id(obj) not in self._apart:
+            return None
+        if id(obj) not in self._tried and len(self._tried) < TRIES_MAX:
+            pickler = _Pickler(self._findings, io.BytesIO())
+            part = pickler.pickled(obj)
+            is_large = len(part.data) >= LARGE_BYTES
+            self._tried[id(obj)] = obj, len(self._parts) if is_large else None
+            if is_large:
+                self._add_memo(pickler)
+                self._parts.append(part)
+        return self._tried[id(obj)][1] if id(obj) in self._tried else None
+
+    def _add_memo(self, pickler: _Pickler) -> None:
+        memo = pickler.memo.copy()
+        for key in memo.keys() & self._in_parts.keys():
+            shared = memo[key][1]
+            if not isinstance(shared, _UNCHANGING) and not type(shared).__module__.startswith("numpy.dtypes"):
+                raise _Entangled
+        self._in_parts |= memo
+
+
+class _Fingerprinter(_Pickler):
+    def __init__(self, findings: Findings) -> None:
+        self._hash = sha256()
+        super().__init__(findings, _Writer(self._hash.update))
+
+    def digest(self, value: object) -> bytes:
+        self.dump(value)
+        for buffer in self._buffers:
+            self._hash.update(buffer)
+        return self._hash.digest()[:12]
+
+    def _function(self, function: FunctionType) -> Any:
+        if function.__globals__ is not self._findings.main:
+            return reducers.Pickler.reducer_override(self, function)
+        state = function.__defaults__, function.__kwdefaults__, [*_contents(function.__closure__)], vars(function)
+        return list, (function.__code__,), state
+
+    def _class(self, cls: type) -> Any:
+        return reducers.Pickler.reducer_override(self, cls)
+
+
+class _Writer(NamedTuple):
+    write: Callable[[Any], object]
+
+
+class _ResultPickler(reducers.Pickler):
+    def reducer_override(self, obj: Any) -> Any:
+        if issubclass(type(obj), type) and (key := unpickling.received_key(obj)) is not None:
+            return unpickling.class_of, (key,)
+        return _as_writable(obj) or super().reducer_override(obj)
+
+    def _definition(self, obj: Any) -> Any:
+        keys = [key for key, each in unpickling.received_definitions().items() if each is obj]
+        return (definitions.definition_of, (keys[0],)) if keys else super()._definition(obj)
+
+
+def with_own_globals(function: FunctionType) -> tuple[Any, ...]:
+    """Pickle a function by value, so that it uses the globals of the worker's own copy of its module."""
+    names = "__name__", "__qualname__", "__module__", "__doc__", "__defaults__", "__kwdefaults__", "__dict__"
+    cells = [*_contents(function.__closure__)]
+    state = {name: getattr(function, name) for name in names}, cells
+    arguments = function.__code__, function.__globals__["__name__"], len(cells)
+    return unpickling.make_function, arguments, state, None, None, unpickling.fill_function
+
+
+def _is_registered(cls: type) -> bool:
+    """Return whether a class inherits an `__init_subclass__` that the user has written."""
+    bases = (each for each in cls.__mro__[1:] if "__init_subclass__" in vars(each))
+    return any(each.__module__ == "__main__" or is_importable(each.__module__) for each in bases)
+
+
+def _is_beside_task(function: FunctionType) -> bool:
+    """Return whether a function belongs to a module with tasks. It must see what an initializer has set there."""
+    module = str(function.__globals__.get("__name__"))
+    is_of_module = is_importable(module) and attributes_of(sys.modules[module]) is function.__globals__
+    return is_of_module and any(hasattr(cls, "_job_spec") for cls in {*map(type, [*function.__globals__.values()])})
+
+
+def _keep_in_band(buffers: list[memoryview], buffer: pickle.PickleBuffer) -> bool:
+    raw = buffer.raw()
+    if raw.nbytes >= LARGE_BYTES:
+        buffers.append(raw)
+    return raw.nbytes < LARGE_BYTES
+
+
+def _names_in_queries(function: FunctionType, used: dict[str, Any]) -> set[str]:
+    """Return the variables that a function's queries refer to, for queries in its globals, defaults and closure."""
+    if not any(LOOK_UPS.intersection(code.co_names) for code in codes_in(function.__code__)):
+        return set()
+    found = [*used.values(), function.__defaults__, function.__kwdefaults__, *_contents(function.__closure__)]
+    containers = (each.values() if type(each) is dict else each for each in found if type(each) in _CONTAINERS)
+    return referenced(found).union(*map(referenced, containers))
+
+
+def _contents(cells: tuple[CellType, ...] | None) -> Iterator[object]:
+    for cell in cells or ():
+        try:
+            yield cell.cell_contents
+        except ValueError:  # the closure variable has not been assigned yet
+            yield None
+
+
+@functools.lru_cache(maxsize=1_000)
+def _marshalled(code: CodeType, filename: str) -> bytes:
+    """Serialize code with `marshal`, which keeps the file name for tracebacks, unlike cloudpickle.
+
+    `filename` is part of the cache key, because code objects from different files can compare equal.
+    """
+    return marshal.dumps(code)
+
+
+@functools.lru_cache(maxsize=1_000)
+def _names_in_classes(code: CodeType) -> frozenset[str]:
+    """Return the names that class bodies inside a function read. cloudpickle does not send them as globals."""
+    inner = (each for each in codes_in(code) if each is not code and "__qualname__" in each.co_names)
+    instructions = [each for body in inner for each in dis.get_instructions(body)]
+    loaded, stored = ({it.argval for it in instructions if it.opname == name} for name in ("LOAD_NAME", "STORE_NAME"))
+    return frozenset(name for name in loaded - stored if not name.startswith("__"))
+
+
+def _as_writable(value: Any) -> Any:
+    """Return how to pickle a read-only NumPy array so that it arrives writable. Return None for anything else."""
+    if type(value).__name__ != "ndarray" or type(value) is not getattr(numpy := sys.modules.get("numpy"), "ndarray", 0):
+        return None
+    if value.flags.writeable or not value.flags.forc or not value.nbytes:
+        return None  # NumPy pickles a copy of an array that is not contiguous.
+    if value.nbytes < LARGE_BYTES or value.dtype.kind not in "biufc":
+        return value.copy("K").__reduce_ex__(pickle.HIGHEST_PROTOCOL)
+    interface = {**value.__array_interface__, "data": (value.ctypes.data, False)}
+    alias = numpy.asarray(SimpleNamespace(__array_interface__=interface, base=value))  # type: ignore[union-attr]
+    return alias.__reduce_ex__(pickle.HIGHEST_PROTOCOL)
+
+
+def _is_mapped(value: object) -> bool:
+    return type(value).__name__ == "memmap" and type(value) is getattr(sys.modules.get("numpy"), "memmap", None)
+
+
+def _mapped(array: Any, findings: Findings) -> tuple[Any, ...]:
+    """Pickle a `numpy.memmap` as a position in its file, plus its contents for pools that cannot see the file."""
+    numpy, whole = sys.modules["numpy"], array
+    while isinstance(whole.base, numpy.memmap):
+        whole = whole.base
+    plain = array.view(numpy.ndarray)
+    if array.filename is None or array.mode == "c" or not array.size or not os.path.isfile(array.filename):
+        return numpy.asarray, (plain,)
+    is_shared = findings.writes_mapped and array.flags.writeable
+    if array.flags.writeable and not is_shared and array.nbytes <= MAPPED_BYTES_MAX:
+        return numpy.asarray, (plain,)  # send a copy of the array, since the file may change before the call runs
+    start = whole.offset + array.ctypes.data - whole.ctypes.data
+    place = os.fspath(array.filename), os.stat(array.filename).st_ino, start, array.dtype, array.shape, array.strides
+    contents = plain if findings.sends_mapped and array.nbytes <= MAPPED_BYTES_MAX else None
+    return unpickling.mapped, (*place, is_shared, contents)
+
+
+keep_stored_names(__name__)

@@ -1,0 +1,274 @@
+"""Loads an executor's pickles in a worker process.
+
+Stored jobs refer to these functions by name, so do not move them.
+"""
+
+from __future__ import annotations
+
+import functools
+import io
+import mmap
+import os
+import pickle
+import socket
+import weakref
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from contextvars import ContextVar
+from enum import Enum
+from importlib import import_module
+from importlib.machinery import ModuleSpec
+from itertools import islice
+from types import CellType, CodeType, FunctionType, ModuleType
+from typing import Any
+
+from ...common.errors import InvalidArgument
+from ...common.moved import keep_stored_names
+from ..code.statements import CACHE, Key, has_identity
+from . import namesakes
+
+SEARCHED_MAX = 100_000  # `replace_inside` gives up after searching this many objects
+
+# a function that takes the hash of a stored value, and returns the value as a writable buffer
+Fetch = Callable[[str], Any]
+
+
+class Namespace:
+    """A worker's stand-in for the `__main__` module of one submitting program, with a hash of each global."""
+
+    def __init__(self) -> None:
+        self.module = ModuleType("__main__")
+        # With this spec name, `multiprocessing` does not rerun the program's script in the processes that it spawns.
+        self.module.__spec__ = ModuleSpec("penstock.__main__", None)
+        self.fingerprints: dict[str, bytes] = {"__doc__": b""}
+        self.sentinels: dict[int, object] = {}
+        self.is_equal: dict[tuple[Key, bytes], bool] = {}  # the results of the comparisons of `own_or_copy`
+        self.initialized: set[str] = set()  # the globals that a private initializer has assigned, which stay
+        self.orphans: dict[Key, Any] = {}  # the program's imported objects that their modules do not hold here
+        self.definitions: dict[str, Any] = {}  # the program's type aliases and `NewType` objects, by key
+        _namespaces.add(self)
+
+
+_namespaces: weakref.WeakSet[Namespace] = weakref.WeakSet()
+_current: ContextVar[Namespace] = ContextVar("penstock-namespace")
+# Each class that this process has sent in a pickle gets a unique key, by which results refer to the class.
+_keys: weakref.WeakKeyDictionary[type, str] = weakref.WeakKeyDictionary()
+_classes: weakref.WeakValueDictionary[str, type] = weakref.WeakValueDictionary()  # all sent or received classes, by key
+_received: weakref.WeakKeyDictionary[type, tuple[str, weakref.ref[Namespace], bytes]] = weakref.WeakKeyDictionary()
+
+
+def load(packed: Sequence[Any], namespace: Namespace, fetch: Fetch, given: Any = None) -> Any:
+    """Load a pickle that is packed as [data, buffers, parts].
+
+    The data and each buffer are either bytes or the hash of a stored value, which `fetch` reads. The parts are the
+    separate pickles of large containers. Without parts, `given` may map the pickle's persistent ids to objects.
+    """
+    data, buffers, parts = packed
+    token = _current.set(namespace)
+    try:
+        views = [fetch(each) if isinstance(each, str) else bytearray(each) for each in buffers]
+        data = fetch(data) if isinstance(data, str) else data
+        if not parts and given is None:
+            return pickle.loads(data, buffers=views)
+        return _Joiner(data, views, [load(part, namespace, fetch) for part in parts] or given).load()
+    finally:
+        _current.reset(token)
+
+
+class _Joiner(pickle.Unpickler):
+    def __init__(self, data: Any, buffers: list[Any], parts: Any) -> None:
+        super().__init__(io.BytesIO(data), buffers=buffers)
+        self._parts = parts
+
+    def persistent_load(self, pid: Any) -> Any:
+        return self._parts[pid]
+
+
+def current_namespace() -> Namespace:
+    return _current.get()
+
+
+def current_globals() -> dict[str, Any]:
+    return vars(_current.get().module)
+
+
+def current_definitions() -> dict[str, Any]:
+    """Return the definitions of the program whose call is being loaded. A result shares no definitions with others."""
+    return {} if (namespace := _current.get(None)) is None else namespace.definitions
+
+
+def received_definitions() -> dict[str, Any]:
+    return {key: each for namespace in [*_namespaces] for key, each in namespace.definitions.copy().items()}
+
+
+def keep(name: str, fingerprint: bytes, value: Any) -> Any:
+    """Set a global in the worker, unless the submitting program has not changed it. Return the global's value.
+
+    `fingerprint` is a hash of the program's value. Comparing it keeps a call from overwriting what the initializer or
+    an earlier call has stored in the global.
+    """
+    namespace = _current.get()
+    known = vars(namespace.module)
+    is_changed = namespace.fingerprints.get(name, fingerprint) != fingerprint and name not in namespace.initialized
+    if name not in known or is_changed:
+        known[name] = value
+    namespace.fingerprints[name] = fingerprint
+    return known[name]
+
+
+def set_function(function: FunctionType, state: tuple[Any, Any, Mapping[str, Any], Mapping[str, bytes]]) -> None:
+    """Restore a pickled function's attributes, and add the globals that it uses to the worker's copy of `__main__`."""
+    set_state, own, used, fingerprints = state
+    # Keep the worker's `__file__`, because the script may have another path here than in the submitting program.
+    script = function.__globals__.get("__file__")
+    set_state(function, own)
+    if script is not None:
+        function.__globals__["__file__"] = script
+    present = {name: keep(name, fingerprints[name], value) for name, value in used.items()}
+    # An initializer that assigns to a global leaves the other references to the old value as they are.
+    own_copies = (it for it in present.keys() - _current.get().initialized if type(present[it]) is type(used[it]))
+    kept = replacements_for((used[name], present[name]) for name in own_copies)
+    if not kept:
+        return
+    # The worker has kept its own object for some globals, but default arguments and other globals may refer to the copy
+    # that was just unpickled. Point them to the worker's object.
+    if function.__defaults__:
+        function.__defaults__ = tuple(kept.get(id(value), value) for value in function.__defaults__)
+    replace_inside([function.__kwdefaults__, *(value for name, value in used.items() if present[name] is value)], kept)
+
+
+def make_function(code: CodeType, module: str, cells: int) -> FunctionType:
+    return FunctionType(code, vars(import_module(module)), closure=tuple(CellType() for _ in range(cells)))
+
+
+def fill_function(function: FunctionType, state: tuple[Mapping[str, Any], list[Any]]) -> None:
+    for name, value in state[0].items():
+        setattr(function, name, value)
+    for cell, value in zip(function.__closure__ or (), state[1], strict=True):
+        cell.cell_contents = value
+
+
+def _has_identity(value: object) -> bool:
+    return type(value).__module__ != "builtins" or type(value) in (list, dict, set)
+
+
+def replacements_for(pairs: Iterable[tuple[Any, Any]]) -> dict[int, Any]:
+    """Return the argument of `replace_inside` for pairs of old and new objects.
+
+    Unrelated places share constants such as None, 5, a member of an enum or `numpy.sin`, so these are left out.
+    """
+    return {
+        id(old): new
+        for old, new in pairs
+        if old is not new and has_identity(old) and not issubclass(type(old), Enum)
+        if type(old) is CACHE or not (callable(old) and hasattr(old, "__name__"))
+    }
+
+
+def replace_inside(values: list[Any], replacements: Mapping[int, Any]) -> None:
+    """Search `values` recursively, and replace each object whose `id` is a key of `replacements`.
+
+    Objects are replaced in lists, in dictionaries and in attributes.
+    """
+    seen: set[int] = set()
+    while values and len(seen) < SEARCHED_MAX:
+        value = values.pop()
+        if id(value) in seen or isinstance(value, type | ModuleType | FunctionType):
+            continue
+        seen.add(id(value))
+        if isinstance(value, dict | list):
+            for key, item in islice([*value.items()] if isinstance(value, dict) else enumerate(value), SEARCHED_MAX):
+                if id(item) in replacements:
+                    value[key] = replacements[id(item)]
+                elif _has_identity(item) or type(item) is tuple:
+                    values.append(item)
+        elif isinstance(value, tuple):
+            values += value
+        elif type(value).__module__ != "builtins":
+            values.append(getattr(value, "__dict__", None))
+
+
+def make_class(key: str, make: Callable[..., type], arguments: tuple[Any, ...]) -> type:
+    """Return the class that has this key, creating it only if it is new.
+
+    Recreating it would call `__init_subclass__` again.
+    """
+    return _classes[key] if key in _classes else make(*arguments)
+
+
+def set_class(cls: type, state: tuple[Any, Any, str, bytes]) -> None:
+    """Restore a pickled class's attributes, unless they are unchanged."""
+    set_state, own, key, fingerprint = state
+    namespace = _current.get()
+    if _keys.get(cls) == key:  # this process sent the class itself, as under `penstock.testing`
+        return
+    received = key, weakref.ref(namespace), fingerprint
+    if _received.get(cls) != received:
+        set_state(cls, own)
+        _received[cls], _classes[key] = received, cls
+    # `pickle` looks up classes by name in `__main__`, so add the class there.
+    if cls.__module__ == "__main__" and cls.__qualname__ not in vars(namespace.module):
+        vars(namespace.module)[cls.__qualname__] = cls
+        namespace.fingerprints[cls.__qualname__] = b""
+
+
+def key_of(cls: type) -> str:
+    """Return the key that identifies a class in the pickles of calls and results.
+
+    The key is created on first use.
+    """
+    key = _keys.get(cls) or _keys.setdefault(cls, namesakes.new_key(cls))
+    _classes[key] = cls
+    return key
+
+
+def received_key(cls: type) -> str | None:
+    """Return the key of a class that a program has sent to this process, or None for any other class."""
+    return _received[cls][0] if cls in _received else None
+
+
+def class_of(key: str) -> type:
+    """Return this program's class for a key in a result. Raises NotFound."""
+    cls: type = namesakes.find(key, _classes.get(key))
+    return cls
+
+
+def cached(function: Callable[..., Any], maxsize: int | None, typed: bool) -> Callable[..., Any]:
+    return functools.lru_cache(maxsize, typed)(function)
+
+
+def sentinel(number: int) -> object:
+    """Return the worker's stand-in for a bare `object()` of the submitting program, whose `id` there is `number`.
+
+    All pickles of the program get the same stand-in, because sentinels are compared with `is`.
+    """
+    return _current.get().sentinels.setdefault(number, object())
+
+
+def mapped(
+    path: str, inode: int, start: int, dtype: Any, shape: Any, strides: Any, is_shared: bool, contents: Any
+) -> Any:
+    """Return an array that is mapped from the program's file, or its `contents` if this host does not have that file.
+
+    Changes reach the file only if the array `is_shared`. Without the file, such an array is read-only, because
+    changes would be lost.
+    """
+    import numpy
+
+    with suppress(FileNotFoundError, PermissionError), open(path, "r+b" if is_shared else "rb") as file:
+        if os.fstat(file.fileno()).st_ino == inode and (is_shared or contents is None):
+            memory = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_WRITE if is_shared else mmap.ACCESS_COPY)
+            array = numpy.ndarray.__new__(numpy.memmap, shape, dtype, memory, start, strides)
+            vars(array).update(_mmap=memory, filename=path, offset=start, mode="r+" if is_shared else "c")
+            return array
+    if contents is None:
+        raise InvalidArgument(
+            f"the call has a numpy.memmap of {path}, and the pool on {socket.gethostname()} does not see that file",
+            "put the file on a shared disk, or pass numpy.array(x) to send its contents",
+        )
+    if is_shared:
+        contents.flags.writeable = False
+    return contents
+
+
+keep_stored_names(__name__)

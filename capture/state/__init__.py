@@ -1,0 +1,18 @@
+"""The state of a program: what it has changed in its modules since they were imported, and its settings.
+
+A worker imports the modules afresh. So the program describes each value that its calls can reach by a digest, and the
+worker compares these digests with its own values. A private worker then takes the values that differ, and a shared
+worker names them in a warning.
+
+| module | what it does |
+|---|---|
+| `reach` | finds the values that some functions can reach |
+| `settings` | reads and restores the settings of Python and of common libraries |
+| `loggers` | does the same for the configuration of logging |
+| `libraries` | lists what the script has done to libraries, including those settings |
+| `imports` | runs a function as soon as a module has been imported |
+| `seeds` | notices calls that rely on how the program has seeded its random numbers |
+| `packing` | pickles one value, without the parts that a worker has itself |
+| `sending` | keeps the description of the state up to date, and stores it where workers find it |
+| `receiving`, `merging` | compare the description with a worker's values, and update these in place |
+"""

@@ -1,0 +1,90 @@
+"""Lists what the program has done to libraries: their settings, and the script's assignments and calls of setters."""
+
+from __future__ import annotations
+
+import ast
+import re
+import sys
+from collections.abc import Iterator
+from types import FunctionType, ModuleType
+from typing import Any, NamedTuple
+
+from ...common.warnings import warn_once
+from ..code.statements import CALLED, MISSING, SETTER, Key, arguments_of, assigned_keys, setter_calls, value_at
+from ..objects.contents import Contents, is_own_module
+from .reach import uses_of
+from .settings import COVERED, NOT_REPEATED, SETTINGS, current_settings
+
+SETTING, VALUE, CALL = "setting", "value", "call"
+# A function with such a name is a setter only if its result is dropped, which bytecode does not readily show.
+_MAY_COMPUTE = re.compile(r"connect|add|remove|append|extend|update|set(diff|xor)1d|\w*seed\w*")
+
+
+class Change(NamedTuple):
+    """Something that a worker has to repeat once it has imported the module `key[0]`.
+
+    `value` is the value of a setting or an attribute, or the arguments of a call, which are MISSING if unknown.
+    """
+
+    kind: str
+    name: str  # a description for users, which never contains a value
+    key: Key
+    value: Any
+
+    @property
+    def package(self) -> str:
+        return self.key[0].partition(".")[0]
+
+    def counts_for(self, libraries: set[str]) -> bool:
+        """Return whether the change can alter a result of code that uses these libraries."""
+        if self.kind != SETTING:
+            return self.package in libraries or is_own_module(self.key[0]) or self.package in sys.stdlib_module_names
+        setting = SETTINGS[self.name]
+        if not setting.shows or (setting.default is not None and self.value == setting.default):
+            return False
+        # A number of such a library in the arguments is enough for the setting to matter.
+        return self.package in libraries or (setting.decides and setting.default is not None)
+
+
+def changes() -> Iterator[Change]:
+    """Yield the changes in the order in which a worker repeats them."""
+    for key, call in setter_calls():
+        if _is_repeated(key) and "seed" not in key[-1]:
+            number = call.node.lineno if call.is_certain else 0
+            text = f"the call of {ast.unparse(call.node.func)}" + (f" in line {number}" if number else "")
+            yield Change(CALL, text, key, arguments_of(call) or MISSING)
+        elif is_own_module(key[0]) and type(function := value_at(key)) is FunctionType:
+            yield from _setters_in(function)
+    for key in assigned_keys():
+        name = ".".join(key).replace(".()", "()").replace(".[", "[").removeprefix("__main__.")
+        if key[0] == "__main__":
+            warn_once(f"workers fill their own caches, so they do not see the change to {name}: use a global instead")
+        elif _is_repeated(key) and (CALLED not in key or value_at(key) is not MISSING):
+            yield Change(VALUE, name, key, value_at(key))
+    for name, value in current_settings():
+        yield Change(SETTING, name, (SETTINGS[name].module,), value)
+
+
+def _setters_in(function: FunctionType) -> Iterator[Change]:
+    """Yield the setters of libraries that one of the user's own setters calls. Their arguments are unknown."""
+    for first, *rest in sorted(uses_of(function.__code__).dotted):
+        if type(module := function.__globals__.get(first)) is ModuleType and rest and SETTER.fullmatch(rest[-1]):
+            key = (module.__name__, *rest)
+            if not is_own_module(key[0]) and not is_covered(key) and not _MAY_COMPUTE.fullmatch(key[-1]):
+                yield Change(CALL, f"the call of {first}.{'.'.join(rest)} in {function.__name__}", key, MISSING)
+
+
+def _is_repeated(key: Key) -> bool:
+    """Return whether a worker has to repeat a statement about this key, because nothing else covers it."""
+    if CALLED in key or key[0] == "__main__":
+        return key[0] != "__main__"
+    if is_own_module(key[0]):  # Only an object that cannot be copied needs the statement.
+        return len(key) > 2 and id(owner := value_at(key[:2])) in Contents(key[:2], owner, {}, True).kept
+    return not is_covered(key)
+
+
+def is_covered(key: Key) -> bool:
+    """Return whether a key of a library is covered by the settings, or must stay as it is in a worker."""
+    package = key[0].partition(".")[0]
+    has_setting = package == "seaborn" or any(package == each.module for each in SETTINGS.values())
+    return package in NOT_REPEATED or (has_setting and not COVERED.isdisjoint(key[1:]))

@@ -1,0 +1,94 @@
+"""Reads and restores the levels of loggers, and their handlers for files and for the standard streams."""
+
+from __future__ import annotations
+
+import logging
+import os
+import sys
+import warnings
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+from ..objects.contents import Contents, is_own_module
+from .imports import when_imported
+
+Logger = tuple[str, str, int, bool, list[Any], list[Any]]  # the name, library, level, `propagate`, handlers and filters
+# The names of the levels, the loggers, whether warnings are logged, and the factory of records.
+Configuration = tuple[dict[str, int], list[Logger], bool, Any]
+
+_taken: dict[str, bytes] = {}  # in a worker, the digest of each logger's configuration that it has last taken
+_own: dict[str, bool] = {}  # the loggers that an MPI rank has configured itself, and whether that needs a warning
+
+
+def configuration(module: object) -> Configuration:
+    """Describe the loggers that differ from a new logger. A library adds its own handlers when it is imported."""
+    found = []
+    for name, logger in [("", logging.root), *logging.root.manager.loggerDict.copy().items()]:
+        package = name.partition(".")[0]
+        if isinstance(logger, logging.Logger) and package != "penstock":
+            is_users = package == "__main__" or package not in sys.modules or is_own_module(package)
+            described = [(_target(it), it.level, it.formatter, [*it.filters]) for it in logger.handlers if is_users]
+            handlers = [each for each in described if each[0] is not None]
+            filters = [*logger.filters] if is_users else []
+            if handlers or filters or logger.level != (0 if name else logging.WARNING):
+                found.append(
+                    (name, "logging" if is_users else package, logger.level, logger.propagate, handlers, filters)
+                )
+    captures, factory = getattr(warnings.showwarning, "__module__", "") == "logging", logging.getLogRecordFactory()
+    is_users = (home := getattr(factory, "__module__", "")) == "__main__" or is_own_module(home)
+    return logging.getLevelNamesMapping(), found, captures, factory if is_users else None
+
+
+def keep_own(warns: bool) -> None:
+    """Keep `configure` from changing the loggers that the modules of this MPI rank have configured."""
+    for name, _, level, _, handlers, _ in configuration(None)[1]:
+        if name not in _taken and (name or handlers or level != logging.INFO):  # The pool sets the root's level.
+            _own[name] = warns
+
+
+def configure(module: object, found: Configuration) -> None:
+    for name in found[0].keys() - logging.getLevelNamesMapping().keys():
+        logging.addLevelName(found[0][name], name)
+    logging.captureWarnings(found[2])
+    logging.setLogRecordFactory(found[3] or logging.getLogRecordFactory())
+    for each in found[1]:  # A library may have to create its logger itself, with a class of its own.
+        if _taken.get(each[0]) != (digest := Contents((), each, {}).result):  # Calls may have changed the others.
+            _taken[each[0]] = digest
+            if each[0] not in _own:
+                when_imported(each[1], partial(_configure_logger, each[0], *each[2:]))
+            elif _own[each[0]]:
+                name = each[0] or "root"
+                sys.stderr.write(f"penstock: an MPI rank configures the logger {name} itself, without the script\n")
+
+
+def _configure_logger(name: str, level: int, propagates: bool, handlers: list[Any], own_filters: list[Any]) -> None:
+    logger = logging.getLogger(name)
+    logger.filters = own_filters or logger.filters
+    logger.setLevel(level)
+    handlers = [each for each in handlers if type(each[0]) is str or os.path.isdir(os.path.dirname(each[0][0]))]
+    if handlers:
+        logger.propagate, logger.handlers = propagates, [it for it in logger.handlers if _target(it) is None]
+    for target, own_level, formatter, filters in handlers:
+        handler: logging.Handler
+        if type(target) is str:
+            handler = logging.StreamHandler(getattr(sys, target))
+        else:  # Only the program may empty or rotate the file.
+            handler = logging.FileHandler(target[0], encoding=target[1], delay=True)
+        handler.level, handler.formatter, handler.filters = own_level, formatter, filters
+        logger.addHandler(handler)
+
+
+def _target(handler: logging.Handler) -> str | tuple[str, str | None] | None:
+    """Return the name of a standard stream, or the path and the encoding of a file, or None for other handlers."""
+    if isinstance(handler, logging.FileHandler) and type(handler).__module__ in ("logging", "logging.handlers"):
+        # Workers append to the file, so this process must not write at its own position. Windows lacks `fcntl`.
+        with suppress(ImportError, OSError, ValueError):
+            if handler.stream is not None and "a" not in handler.mode:
+                import fcntl
+
+                fcntl.fcntl(handler.stream, fcntl.F_SETFL, fcntl.fcntl(handler.stream, fcntl.F_GETFL) | os.O_APPEND)
+        return handler.baseFilename, handler.encoding
+    if type(handler) is logging.StreamHandler:
+        return next((name for name in ("stderr", "stdout") if handler.stream is getattr(sys, name)), None)
+    return None

@@ -1,0 +1,107 @@
+"""Pickles one value of a module, without the parts that a worker has itself."""
+
+from __future__ import annotations
+
+import io
+import logging
+import pickle
+import sys
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from functools import singledispatch
+from pkgutil import resolve_name
+from types import FunctionType
+from typing import Any, Final
+
+from ...common.moved import keep_stored_names
+from ..code.constants import global_generator
+from ..code.modules import attributes_of
+from ..code.statements import CACHE
+from ..objects import unpickling
+from ..objects.contents import (
+    Contents,
+    dispatch_table,
+    has_chosen_seed,
+    is_generator,
+    is_importable,
+    is_own_module,
+    key_by_name,
+)
+from ..objects.pickling import Findings, Pickled, _Pickler, as_view, with_own_globals
+from ..objects.reducers import Reduced
+
+_STREAMS: Final = ("stdin", "stdout", "stderr")
+_LOCKS: Final[dict[type, Callable[[], object]]] = {
+    type(make()): make for make in (threading.Lock, threading.RLock, threading.local, threading.Condition)
+}
+
+
+def pickled(contents: Contents, findings: Findings) -> Pickled:
+    """Pickle a value. Raises any exception of its pickling methods.
+
+    The persistent id of another key's object is that key. For an object that belongs to this process, it is a list of
+    its `id`, the name of its type and, if another object can take its place, the pickle of that substitute.
+    """
+    has_gaps = contents.references or contents.kept
+    return (_WithGaps if has_gaps else _ValuePickler)(contents, findings).pickled(contents.value)
+
+
+class _ValuePickler(_Pickler):
+    def __init__(self, contents: Contents, findings: Findings) -> None:
+        super().__init__(findings, io.BytesIO())
+        self._contents = contents
+
+    def reducer_override(self, obj: Any) -> Any:
+        is_whole = obj is self._contents.value  # The worker has another object under this name.
+        if type(obj) is CACHE and is_whole and (key_by_name(obj) is None or is_own_module(obj.__module__)):
+            return unpickling.cached, (obj.__wrapped__, *obj.cache_parameters().values())
+        if self._contents.arrays and (view := as_view(obj, self._contents.arrays)) is not obj:
+            return view.__reduce__()
+        if type(obj) is not FunctionType:
+            return super().reducer_override(obj)
+        name, module = key_by_name(obj), str(obj.__globals__.get("__name__"))
+        if name is not None and not (is_whole and name == self._contents.key):
+            return super().reducer_override(obj)
+        if (table := dispatch_table(obj)) is not None and is_whole:
+            return _dispatcher, (dict(table),)
+        if module == "__main__":  # A function that `functools.wraps` has renamed would be pickled by that name.
+            return self._of_script(obj, self._dynamic_function_reduce(obj))
+        is_of_module = attributes_of(sys.modules.get(module)) is obj.__globals__
+        if is_of_module and (is_importable(module) or not is_own_module(module)):
+            return with_own_globals(obj)
+        return self._dynamic_function_reduce(obj)
+
+
+class _WithGaps(_ValuePickler):
+    def persistent_id(self, obj: Any) -> Any:
+        if id(obj) in self._contents.kept and not isinstance(obj, logging.Logger):
+            return [id(obj), type(obj).__qualname__, _substitute(obj)]
+        return self._contents.references.get(id(obj))
+
+
+def _dispatcher(table: dict[type, Any]) -> Any:
+    function = singledispatch(table[object])
+    for cls, implementation in table.items():
+        function.register(cls, implementation)
+    return function
+
+
+def _substitute(value: Any) -> bytes | None:
+    """Return the pickle of an object that can stand in for `value` in another process, or None."""
+    reduced: Any = None
+    if type(value) in _LOCKS:
+        reduced = _LOCKS[type(value)], ()
+    elif name := global_generator(value) or next((f"sys:{it}" for it in _STREAMS if getattr(sys, it) is value), None):
+        reduced = resolve_name, (name,)
+    elif is_generator(value):
+        # Copies of a generator without a seed would repeat each other, unlike those that each worker creates.
+        if has_chosen_seed(value) is False:
+            reduced = sys.modules["numpy.random"].default_rng, ()
+        with suppress(Exception):  # `SystemRandom` has no state.
+            return pickle.dumps(value if reduced is None else Reduced(*reduced))
+        reduced = type(value), ()
+    return None if reduced is None else pickle.dumps(Reduced(*reduced))
+
+
+keep_stored_names(__name__)

@@ -1,0 +1,287 @@
+"""Finds the globals that differ between MPI ranks, because a module or the script derives them from a communicator.
+
+The program is a world of one rank, so its values would be wrong in an MPI call. A rank imports a module and keeps its
+own values. No rank runs the script, so a call that reads such a global of the script is refused.
+
+Reading the source proves only the common cases. So everything else that a module touches on import is a *suspect* if
+the module uses a communicator then. If the rank and the program disagree about a suspect, the user gets a warning.
+The same holds for any other value that a rank replaces although the script does not visibly change it.
+"""
+
+from __future__ import annotations
+
+import ast
+import os
+import re
+import sys
+from collections.abc import Collection, Iterable, Iterator
+from contextlib import suppress
+from logging import Logger
+from types import FunctionType, ModuleType
+from typing import Any
+
+from ...common.errors import InvalidArgument
+from ...common.warnings import warn_once
+from ..code.modules import imports_in, loaded_modules, reachable, sources_of
+from ..code.statements import (
+    MISSING,
+    Key,
+    assigned_keys,
+    called_keys,
+    dotted,
+    has_identity,
+    pairs_in,
+    script_texts,
+    setter_calls,
+    top_level,
+    value_at,
+)
+from ..objects.contents import has_chosen_seed, is_generator, is_importable, is_own_module
+from .reach import Reach, uses_of
+from .seeds import ON_IMPORT, digest_of_generators, may_seed_own_generators, repetition_warning, seeds_of_program
+
+_OF_TASKS = ("options",), ("submit",), ("submit_many",), ("enqueue",)  # These methods do not call their function.
+_DYNAMIC = re.compile(r"\b(setattr|vars|__dict__|exec)\b")  # With these, a script can change any global unseen.
+_SETS_VARIABLE = re.compile(r"^(?:os\.)?environ(?:\[|\.setdefault\()'(\w+)'")
+_READS_RANK = re.compile(
+    r"""[(\[]["']((?:PMIX?|OMPI_COMM_WORLD|MV2_COMM_WORLD)_\w*(?:RANK|SIZE)|SLURM_(?:PROC|LOCAL)ID)"""
+)
+_SETS_LOGGING = frozenset({"basicConfig", "addHandler", "setLevel", "dictConfig", "fileConfig"})
+_known: dict[object, _Derived] = {}
+
+
+class _Derived:
+    """The `values` of one module that depend on the rank, and the `functions` and classes whose results may."""
+
+    def __init__(self, module: str) -> None:
+        self._module, self.values, self.functions = module, set[Key](), set[str]()
+        self.suspects: set[str] = set()  # This stays empty unless the top-level code uses a communicator.
+        self.variables: set[str] = set()  # The environment variables that the module derives from the rank.
+        self.example = ""  # The first expressions at the top level that may use a communicator.
+
+    def find_suspects(self, tree: ast.Module) -> None:
+        nodes = [*top_level(tree)]
+        nodes += [it for each in tree.body if isinstance(each, ast.ClassDef) for it in top_level(each)]
+        defaults = [it for it in ast.walk(tree) if isinstance(it, ast.FunctionDef) and self._uses(ast.walk(it.args))]
+        if not defaults and not self._uses(nodes):
+            return
+        self.example = self._examples_in(nodes) or "a default argument"
+        assignments = (it for it in nodes if isinstance(it, ast.Assign) and it in tree.body)
+        pairs = (pair for it in assignments for target in it.targets for pair in pairs_in(target, it.value))
+        literal = (it for it, value in pairs if not any(isinstance(part, ast.Name) for part in ast.walk(value)))
+        constants = {target for target in literal if isinstance(target, ast.Name)}
+        called = (value_at((self._module, *dotted(it.func))) for it in nodes if isinstance(it, ast.Call))
+        self.suspects |= Reach([it for it in called if isinstance(it, type | FunctionType)], (), True).names
+        self.suspects |= {name for it in nodes if it not in constants for name in dotted(it)}
+        self.suspects |= {it.name for it in defaults}
+
+    def _examples_in(self, nodes: list[ast.AST]) -> str:
+        texts = dict.fromkeys(ast.unparse(it) for it in nodes if self._uses([it]))
+        outer = [f"`{it[:60]}`" for it in texts if not any(it != other and it in other for other in texts)]
+        return " or ".join(outer[:4] + ["a later statement"] * (len(outer) > 4))
+
+    def _uses(self, nodes: Iterable[ast.AST]) -> bool:
+        """Return whether some nodes do more with a communicator than to give it a name."""
+        found = (it for it in nodes if isinstance(it, ast.Call | ast.Attribute | ast.Name))
+        found = (it for it in found if not _is_communicator(value_at((self._module, *dotted(it)))))
+        return any(map(self._depends, found))
+
+    def read(self, statements: Iterable[ast.AST], is_derived: bool = False, owner: Key = ()) -> None:
+        """Follow some statements. `is_derived` says that only some ranks run them, and `owner` names their class."""
+        for node in statements:
+            if isinstance(node, ast.Assign | ast.Expr) and self._depends(node):
+                self.variables.update(_SETS_VARIABLE.findall(ast.unparse(node)))
+            match node:
+                case ast.FunctionDef() | ast.ClassDef() if self._depends(node):
+                    self.functions.add(node.name)
+                    before = {*self.values}
+                    self.read(node.body, False, (*owner, node.name) if isinstance(node, ast.ClassDef) else ())
+                    if isinstance(node, ast.FunctionDef):
+                        shared = (it.names for it in ast.walk(node) if isinstance(it, ast.Global))
+                        self.values &= before | {(name,) for names in shared for name in names}
+                case ast.ImportFrom(name, aliases, level):
+                    parents = str(value_at((self._module, "__package__"))).rsplit(".", level - 1)[:1] if level else []
+                    other = _derived(".".join([*parents, *filter(None, [name])]))
+                    every = {it: it for it in (*other.functions, *(key[0] for key in other.values))}
+                    names = every if aliases[0].name == "*" else {it.name: it.asname or it.name for it in aliases}
+                    self.values |= {(names[key[0]], *key[1:]) for key in other.values if key[0] in names}
+                    self.functions |= {names[it] for it in other.functions & names.keys()}
+                case ast.Assign(targets, value):
+                    for target, own in (pair for each in targets for pair in pairs_in(each, value)):
+                        self._store(target, owner, is_derived or self._depends(own))
+                case ast.AugAssign(target, _, value) | ast.AnnAssign(target, _, ast.expr() as value):
+                    self._store(target, owner, is_derived or self._depends(value))
+                case ast.Expr(ast.Call(ast.Attribute(target, method), arguments)):
+                    self._store(target, owner, is_derived or self._depends(node))
+                    for each in arguments if method[0].isupper() else ():  # `Bcast` and the like fill their buffers.
+                        self._store(each, owner, self._depends(target))
+                case (
+                    ast.If(test)
+                    | ast.While(test)
+                    | ast.For(_, test)
+                    | ast.Match(test)
+                    | ast.With([ast.withitem(test), *_])
+                ):
+                    self.read(ast.iter_child_nodes(node), is_derived or self._depends(test), owner)
+                case ast.Try() | ast.ExceptHandler() | ast.match_case():
+                    self.read(ast.iter_child_nodes(node), is_derived, owner)
+
+    def _store(self, target: ast.expr, owner: Key, is_derived: bool) -> None:
+        match target:
+            case ast.Name(name) if is_derived and not isinstance(value_at((self._module, name)), ModuleType | Logger):
+                self.values.add((*owner, name))
+            case ast.Tuple(items) | ast.List(items):
+                for each in items:
+                    self._store(each, owner, is_derived)
+            case ast.Attribute(inner) | ast.Subscript(inner) | ast.Starred(inner):
+                self._store(inner, owner, is_derived)
+
+    def _depends(self, node: ast.AST) -> bool:
+        for each in (node, *top_level(node)) if isinstance(node, ast.Call) else ast.walk(node):
+            names, module = dotted(each.func if isinstance(each, ast.Call) else each), self._module
+            while len(names) > 1 and isinstance(inner := value_at((module, names[0])), ModuleType):
+                names, module = names[1:], inner.__name__
+            if isinstance(each, ast.alias) and each.name == "COMM_WORLD":
+                return True
+            if names:
+                home = self if module == self._module else _derived(module)
+                if "COMM_WORLD" in names or _is_communicator(value_at((module, names[0]))) or names in home.values:
+                    return True
+                if isinstance(each, ast.Call) and names[0] in home.functions and names[1:2] not in _OF_TASKS:
+                    return True
+        return False
+
+
+def _is_communicator(value: object) -> bool:
+    return type(value).__module__ == "mpi4py.MPI" and hasattr(value, "Get_rank")
+
+
+def _derived(module: str) -> _Derived:
+    loaded = sys.modules.get(module)
+    mark = module, id(getattr(loaded, "__spec__", None)), len(script_texts())
+    if mark not in _known:
+        found = _known[mark] = _Derived(module)  # Modules may import each other.
+        own = sources_of({module: loaded}).values() if loaded is not None and is_own_module(module) else ()
+        # The second pass finds the functions that use a later definition.
+        for text in 2 * (script_texts() if module == "__main__" else [source.text for source in own]):
+            with suppress(SyntaxError, ValueError):
+                found.read((tree := ast.parse(text)).body)
+                found.find_suspects(tree)
+    return _known[mark]
+
+
+def is_of_rank(key: Key) -> bool:
+    """Return whether a global or a class attribute would have another value on another MPI rank."""
+    return "mpi4py.MPI" in sys.modules and key[1:] in _derived(key[0]).values
+
+
+def kept_by_ranks(keys: Iterable[Key]) -> dict[Key, bool]:
+    """Return the keys whose values a rank does not take from the program, each with whether that is certainly right."""
+    if "mpi4py.MPI" not in sys.modules:
+        return {}
+    suspects, changed, assigned = _suspects(), _changed(), assigned_keys()
+    own = (key for key in keys if is_own_module(key[0]) and (has_identity(value_at(key)) or key not in assigned))
+    text = "\n".join(map(os.fsdecode, script_texts()))
+    called = Reach([it for it in map(value_at, called_keys()) if isinstance(it, type | FunctionType)], (), True)
+    named = {*re.findall(r"\w+\b(?!\()", text), *called.names}
+
+    def may_be_changed(key: Key) -> bool:
+        is_mutable = has_identity(value := value_at(key)) and not _is_communicator(value)
+        return bool(_DYNAMIC.search(text)) or key[-1] in (named if is_mutable else called.written)
+
+    kept = (key for key in own if is_of_rank(key) or (key[-1] in suspects and key[:2] not in changed))
+    return {key: is_of_rank(key) and not may_be_changed(key) for key in kept}
+
+
+def changed_by_script(keys: Iterable[Key]) -> list[Key]:
+    """Return the keys whose values the script visibly changes."""
+    changed = _changed() | {key[:2] for key in assigned_keys()}
+    return [key for key in keys if key[:2] in changed]
+
+
+def surroundings_of_ranks() -> dict[str, Any]:
+    """Describe which environment variables and settings of libraries a rank may set for itself on import."""
+    if not (suspects := _suspects()):
+        return {}
+    return {
+        "variables": sorted(name for it in filter(is_importable, loaded_modules()) for name in _derived(it).variables),
+        "has_logging": bool(suspects & _SETS_LOGGING),
+        "script_has_logging": any(it in os.fsdecode(text) for it in _SETS_LOGGING for text in script_texts()),
+        "configured": sorted({key[0].partition(".")[0] for key in (*assigned_keys(), *dict(setter_calls()))}),
+    }
+
+
+def _suspects() -> set[str]:
+    modules = filter(is_importable, loaded_modules()) if "mpi4py.MPI" in sys.modules else ()
+    return {name for module in modules for name in _derived(module).suspects}
+
+
+def _changed() -> set[Key]:
+    """Return the objects that the script visibly changes, and the globals that its calls of functions change."""
+    changed = {key[:2] for key in (*assigned_keys(), *called_keys()) if has_identity(value_at(key[:2]))}
+    for function in (it for it in map(value_at, called_keys()) if type(it) is FunctionType):
+        changed |= {(function.__module__, name) for name in uses_of(function.__code__).written}
+    return changed
+
+
+def check_mpi_call(roots: Collection[Any], are_draws_watched: bool) -> None:
+    """Raise InvalidArgument or warn if a call would see other values on its ranks than under `mpiexec`."""
+    reach = Reach([it[:2] if type(it) is tuple else it for it in roots], (), is_rough=True)
+    read: set[Key] = {("__main__", name) for name in reach.of_script}
+    for key in sorted(filter(is_of_rank, read | {(*key, name) for key in read for name in reach.names})):
+        # A global that has no value yet is set by the initializer or the call, which do run on each rank.
+        if (value := value_at(key)) is not MISSING and not _is_communicator(value):
+            raise InvalidArgument(
+                f"the script computes {'.'.join(key[1:])} with MPI, but the ranks of a call do not run the script",
+                "compute it inside the function, as in `rank = MPI.COMM_WORLD.rank`, or move both into a module",
+            )
+    if "mpi4py.MPI" in sys.modules and (example := _derived("__main__").example):
+        warn_once(
+            f"the script uses MPI as a single rank, and the ranks of a call do not repeat that: if {example} "
+            "depends on the rank or on the number of ranks, move it into the call"
+        )
+    suspects, changed = _suspects(), {key for key in _changed() if not _is_communicator(value_at(key))}
+    for key in changed | {key[:2] for key in assigned_keys()}:
+        name = ".".join(key)
+        if key in changed and is_of_rank(key):
+            warn_once(f"each MPI rank has its own {name}, without the script's changes: make them in the call")
+        elif key[-1] in suspects and is_own_module(key[0]):
+            warn_once(
+                f"the script changes {name}, which a module uses together with MPI on import, so the ranks may get "
+                "other values than under mpiexec: change it and import that module inside the call"
+            )
+    if any("atexit" in imports_in(it.text) for it in reachable({}, reach.modules).values()):
+        warn_once(
+            "exit handlers get only a few seconds on MPI ranks, and those from an import run again in the script as "
+            "rank 0 of 1: write the output at the end of the call instead"
+        )
+    used = {str(it.__qualname__).partition(".")[0] for it in roots if isinstance(it, type | FunctionType)}
+    for name in _READS_RANK.findall("\n".join(_outside_calls(used))):
+        warn_once(f"the script reads {name}, but the ranks of a call do not run the script: read it inside the call")
+    for module, source in sources_of({it: sys.modules[it] for it in filter(is_importable, loaded_modules())}).items():
+        if found := _READS_RANK.search(os.fsdecode(source.text)):
+            warn_once(
+                f"{module} reads {found[1]}, which the script does not have: whatever the script derives from it is "
+                "the same on all ranks, so compute that inside the call"
+            )
+            for name in sorted(it for it in reach.of_script if not callable(value_at(("__main__", it)))):
+                if (value := value_at((module, name))) is not MISSING and not isinstance(value, ModuleType):
+                    warn_once(f"all ranks get the script's {name}: if it depends on {found[1]}, write {module}.{name}")
+    _check_generators(reach, are_draws_watched)
+
+
+def _outside_calls(used: set[str]) -> Iterator[str]:
+    """Yield the statements of the script, except the definitions that a call uses."""
+    for text in filter(_READS_RANK.search, map(os.fsdecode, script_texts())):
+        with suppress(SyntaxError, ValueError):
+            yield from (ast.unparse(it) for it in ast.parse(text).body if getattr(it, "name", "") not in used)
+
+
+def _check_generators(reach: Reach, are_draws_watched: bool) -> None:
+    for key, contents in reach.values.items():
+        own = (it for it in contents.kept.values() if is_generator(it) and has_chosen_seed(it) is not False)
+        if digest_of_generators(own) and may_seed_own_generators(ON_IMPORT):
+            warn_once(repetition_warning(f"the random generator in {'.'.join(key)}"))
+    may_draw = not are_draws_watched and reach.names & {"random", "torch"} and not reach.names & {"seed", "manual_seed"}
+    if may_draw and seeds_of_program():
+        warn_once("MPI ranks do not repeat how the script seeds its random numbers: seed them inside the function")

@@ -1,0 +1,272 @@
+"""Finds the values in the user's modules that some functions, classes and modules can reach.
+
+The search goes by names: a function reaches the globals that it reads, and each attribute of a reached module whose
+name occurs anywhere in the reached code.
+"""
+
+from __future__ import annotations
+
+import ast
+import dis
+import re
+import sys
+from abc import ABCMeta
+from collections import deque
+from collections.abc import Collection, Iterable
+from contextlib import suppress
+from functools import cached_property, lru_cache
+from itertools import chain
+from types import CodeType, FunctionType, ModuleType
+from typing import Any, Final, NamedTuple
+
+from ..code.constants import names_in_strings
+from ..code.modules import attributes_of, codes_in, imports_in, loaded_modules, reachable, sources_of
+from ..code.statements import CACHE, MISSING, Key, dotted, has_identity, imported_modules, pairs_in, top_level, value_at
+from ..code.surroundings import imports_of
+from ..objects.contents import (
+    CONTAINERS,
+    Contents,
+    cell_value,
+    holds_data,
+    homes_in,
+    is_importable,
+    is_own_module,
+    key_by_name,
+)
+
+_ANY_ATTRIBUTE: Final = frozenset({"getattr", "vars", "__dict__", "attrgetter", "methodcaller", "getmembers", "asdict"})
+_ANY_GLOBAL: Final = frozenset({"globals", "eval", "exec", "query"})
+_ANY_MODULE: Final = frozenset({"import_module", "__import__", "resolve_name"})
+_UNPICKLERS: Final = frozenset({"pickle", "cloudpickle", "dill", "joblib", "torch"})
+_MUTATORS: Final = frozenset({"setdefault", "append", "add", "update", "extend", "pop", "popleft", "insert", "clear"})
+_METHODS: Final = (FunctionType, staticmethod, classmethod, property, cached_property, CACHE)
+# A value that a module computes on import from one of these functions is meant to differ between processes.
+_OF_PROCESS: Final = re.compile(
+    r"getp?pid|gethostname|getfqdn|uname|node|mk[ds]temp|(Named)?Temporary\w+|uuid[14]|urandom|token_\w+|get_ident"
+    r"|current_(process|thread)|Get_(rank|size)|perf_counter|monotonic|process_time|isatty|get_terminal_size"
+)
+_OF_MOMENT: Final = re.compile(r"time|time_ns|now|utcnow|today|strftime|ctime|localtime|gmtime|getcwd|cwd|cpu_count")
+
+
+class _Uses(NamedTuple):
+    globals: frozenset[str]
+    names: frozenset[str]  # all names and short strings
+    written: frozenset[str]  # the globals that the code assigns to or changes, and attributes that it sets on them
+    rebound: frozenset[str]  # the globals that the code assigns to
+    dotted: frozenset[Key]  # the globals with the attributes that are read from them
+
+
+class Assignments(NamedTuple):
+    """The globals that a module defines, and those that it derives from its process or from the time."""
+
+    names: frozenset[str]
+    of_process: frozenset[str]
+    of_moment: frozenset[str]
+
+
+class Reach:
+    """The values that the roots can reach, with their digests. A root is a function, a class, a module or a key.
+
+    `homes` lists the modules in which shared objects have their homes. Use `reach_of`, which finds these modules.
+    """
+
+    def __init__(self, roots: Iterable[Any], homes: Collection[str], is_rough: bool = False) -> None:
+        self.values: dict[Key, Contents] = {}
+        self.names: set[str] = set()
+        self.written: set[str] = set()
+        self.of_script: set[str] = set()  # the globals of the script that the reached code reads and does not assign
+        self.libraries: set[str] = set()  # the top-level packages that the reached code uses, apart from the user's
+        self.remembering: list[FunctionType] = []  # the functions that keep something from one call to the next
+        self.subclasses: list[type] = []
+        self._homes, self._is_rough = homes_in(homes), is_rough
+        self._waiting, self._seen = deque(roots), dict[object, object]()
+        self._objects: set[str] = set()  # the modules whose attributes the code may read
+        self._whole: set[str] = set()
+        self._classes: list[type] = []
+        while self._waiting or self._add_attributes():
+            each = self._waiting.popleft()
+            if (mark := each if type(each) is tuple else id(each)) not in self._seen:
+                self._seen[mark] = each
+                self._visit(each)
+
+    @property
+    def modules(self) -> list[str]:
+        """The reached modules, in the order in which the program has finished importing them."""
+        reached = {key[0] for key in self.values} | self._objects
+        return [name for name in [*sys.modules] if name in reached]
+
+    def _visit(self, each: Any) -> None:
+        if type(each) is tuple:
+            contents = self.values[each] = Contents(each, value_at(each), self._homes, self._is_rough)
+            self._waiting += [*contents.code, *contents.references.values()]
+            self.libraries.add(type(contents.value).__module__.partition(".")[0])
+        elif isinstance(each, ModuleType):
+            self._visit_module(str(attributes_of(each).get("__name__")))
+        elif isinstance(each, type):
+            self._visit_class(each)
+        elif type(each) is CACHE:
+            self.remembering += [each.__wrapped__] if type(each.__wrapped__) is FunctionType else []
+            self._waiting.append(each.__wrapped__)
+        elif type(each) is FunctionType:
+            self._visit_function(each)
+        if (type(each) is CACHE or type(each) is FunctionType) and (key := key_by_name(each)) and is_importable(key[0]):
+            self._waiting.append(key)
+
+    def _visit_module(self, name: str) -> None:
+        namespace = attributes_of(sys.modules.get(name))
+        is_namespace_package = "__path__" in namespace and not namespace.get("__file__")
+        if is_importable(name) or is_namespace_package:
+            self._objects.add(name)
+        else:
+            self.libraries.add(name.partition(".")[0])
+
+    def _visit_class(self, cls: type) -> None:
+        if cls.__module__ != "__main__" and not is_own_module(cls.__module__):
+            self.libraries.add(str(cls.__module__).partition(".")[0])
+            return
+        self._classes.append(cls)
+        self._waiting += [type(cls), *cls.__bases__]
+        key = key_by_name(cls) if is_importable(cls.__module__) else None
+        for name, value in [*vars(cls).items()]:
+            if key is not None and _is_setting(cls, name, value):
+                self._waiting.append((*key, name))
+            elif isinstance(value, _METHODS):
+                self._waiting += Contents((), value, {}, is_rough=True).code
+
+    def _visit_function(self, function: FunctionType) -> None:
+        namespace, module = function.__globals__, str(function.__globals__.get("__name__"))
+        inner = (*map(cell_value, function.__closure__ or ()), vars(function).get("__wrapped__"))
+        self._waiting += [each for each in inner if type(each) in (FunctionType, CACHE)]
+        if module != "__main__" and not is_own_module(module):
+            self.libraries.add(module.partition(".")[0])
+            return
+        uses = uses_of(function.__code__)
+        self.names |= uses.names | names_in_strings(function.__code__)
+        self.written |= uses.written
+        self.remembering += [function] if uses.written else []
+        if is_importable(module) and attributes_of(sys.modules[module]) is namespace:
+            names = namespace.keys() if _ANY_GLOBAL & uses.names else uses.globals
+            known = namespace.keys() | assignments_in(module).names
+            self._waiting += [(module, name) for name in sorted(names & known) if not name.startswith("__")]
+        else:  # The function travels with its globals, so only the code among them has to be followed.
+            self.of_script |= uses.globals - uses.rebound if module == "__main__" else set()
+            found = [namespace.get(name) for name in sorted(uses.globals)]
+            found += [it.py_func for it in found if type(it).__name__ == "CPUDispatcher"]  # type: ignore[union-attr]
+            self._waiting += [it for it in found if issubclass(type(it), (type, ModuleType, FunctionType, CACHE))]
+        # Code that receives a whole module, such as `str.format`, may read any of its attributes.
+        whole = (namespace.get(names[0]) for names in uses.dotted if len(names) == 1)
+        self._whole.update(each.__name__ for each in whole if type(each) is ModuleType)
+        if "read_pickle" in uses.names or (uses.names & _UNPICKLERS and uses.names & {"load", "loads"}):
+            # The pickle may also name a module that the program lacks, and that reads any of the program's modules.
+            self._whole.update(imported_by_script := [*filter(is_importable, imported_modules()[0])])
+            self._objects.update(imported_by_script)
+            self._waiting += _own_classes()
+        if imported := imports_of(function.__code__):
+            self._add_imports(imported, {part for name in uses.names for part in name.split(".")})
+
+    def _add_imports(self, imported: Collection[str], words: set[str]) -> None:
+        """Reach the modules that a function imports when it runs. The program may not have imported them."""
+        self.libraries.update(name.partition(".")[0] for name in imported)
+        loaded = loaded_modules()
+        for name, source in reachable({}, imported).items():
+            if name not in loaded:
+                self.libraries |= imports_in(source.text)
+                words |= (found := {*re.findall(r"\w+", source.text.decode(errors="replace"))})
+                self.names |= found
+        late = [module for name, module in loaded.items() if name.rpartition(".")[2] in words]
+        self._waiting += late
+
+    def _add_attributes(self) -> bool:
+        """Reach what the names so far may refer to, and return whether any of it is new."""
+        if self.names & _ANY_MODULE or {"sys", "modules"} <= self.names:
+            self._objects.update(filter(is_importable, loaded_modules()))
+        found: list[Any] = []
+        for module in sorted(self._objects):
+            names = attributes_of(sys.modules.get(module)).keys() | assignments_in(module).names
+            names = (
+                names if self.names & _ANY_ATTRIBUTE or module in self._whole else names & {*self.names, "__getattr__"}
+            )
+            found += [(module, name) for name in sorted(names) if name[:2] != "__" or name == "__getattr__"]
+        if "__subclasses__" in self.names:
+            self.subclasses = [*chain.from_iterable(map(type.__subclasses__, self._classes))]
+        self._waiting += [it for it in found if it not in self._seen]
+        self._waiting += [it for it in self.subclasses if id(it) not in self._seen]
+        return bool(self._waiting)
+
+
+def reach_of(roots: Collection[Any], modules: list[str]) -> Reach:
+    """Return what the roots can reach. `modules` has the result of an earlier search, if there was one."""
+    reach = Reach(roots, modules, is_rough=not modules)
+    return reach if reach.modules == modules else Reach(roots, reach.modules)
+
+
+def _own_classes() -> list[type]:
+    """Return the classes in the user's modules. A pickle that a call loads may name any of them."""
+    values = (it for name, module in loaded_modules().items() if is_importable(name) for it in vars(module).values())
+    return [each for each in values if issubclass(type(each), type)]
+
+
+def _is_setting(cls: type, name: str, value: Any) -> bool:
+    """Return whether a class attribute is the user's, and not something that Python or a library has put there."""
+    if isinstance(value, _METHODS):
+        return not name.startswith("__annotate")
+    if (name.startswith("_") and name.endswith("_")) or name == "_abc_impl" or hasattr(type(value), "__get__"):
+        return False
+    is_plain = not has_identity(value) or (type(value) in CONTAINERS and not name.startswith("_"))
+    return is_plain or type(cls) is ABCMeta or holds_data(type(cls))
+
+
+@lru_cache(maxsize=10_000)
+def uses_of(code: CodeType) -> _Uses:
+    used, names, written, rebound = set[str](), set[str](), set[str](), set[str]()
+    chains: list[list[str]] = []
+    for each in codes_in(code):
+        names.update(each.co_names, (it for it in each.co_consts if type(it) is str and it.isidentifier()))
+        starts: dict[object, list[str]] = {}  # the dotted names that start with a global, by their place in the source
+        for it in dis.get_instructions(each):
+            start = it.positions and (it.positions.lineno, it.positions.col_offset)
+            if it.opname in ("LOAD_GLOBAL", "LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS", "STORE_GLOBAL"):
+                used.add(it.argval)
+                starts[start] = [it.argval]
+                chains.append(starts[start])
+                rebound.update([it.argval] if it.opname == "STORE_GLOBAL" else ())
+            elif it.opname in ("LOAD_ATTR", "LOAD_METHOD", "STORE_ATTR") and start in starts:
+                starts[start].append(it.argval)
+            is_mutator = it.opname in ("LOAD_ATTR", "LOAD_METHOD") and it.argval in _MUTATORS
+            if is_mutator or it.opname in ("STORE_GLOBAL", "STORE_SUBSCR", "STORE_ATTR"):
+                written.update(starts.get(start, ()))
+    return _Uses(
+        frozenset(used), frozenset(names), frozenset(written), frozenset(rebound), frozenset(map(tuple, chains))
+    )
+
+
+def assignments_in(module: str) -> Assignments:
+    """Return what the top-level statements of one of the user's modules assign."""
+    loaded = sys.modules.get(module, MISSING)
+    return _assignments(module, id(loaded), id(attributes_of(loaded).get("__spec__")))
+
+
+@lru_cache(maxsize=10_000)
+def _assignments(module: str, *identity: int) -> Assignments:
+    names, of_process, of_moment = set[str](), set[str](), set[str]()
+    source = sources_of({module: sys.modules[module]}).get(module) if is_own_module(module) else None
+    with suppress(SyntaxError, ValueError):
+        for node in top_level(ast.parse(source.text if source else b"")):
+            if isinstance(node, ast.Assign | ast.AnnAssign) and node.value is not None:
+                targets = node.targets if isinstance(node, ast.Assign) else [node.target]
+                for target, value in (pair for each in targets for pair in pairs_in(each, node.value)):
+                    stored = {it.id for it in ast.walk(target) if isinstance(it, ast.Name)}
+                    stored = set() if isinstance(target, ast.Attribute | ast.Subscript) else stored
+                    names |= stored
+                    for found, pattern in ((of_process, _OF_PROCESS), (of_moment, _OF_MOMENT)):
+                        found.update(stored if _depends(value, found, pattern) else ())
+    return Assignments(frozenset(names), frozenset(of_process), frozenset(of_moment))
+
+
+def _depends(value: ast.expr, names: Collection[str], functions: re.Pattern[str]) -> bool:
+    """Return whether an expression uses one of the names or functions. A container's other items still count."""
+    if isinstance(value, ast.Dict | ast.List | ast.Set | ast.Lambda) and functions is _OF_PROCESS:
+        return False
+    called = (dotted(it.func)[-1:] for it in ast.walk(value) if isinstance(it, ast.Call))
+    is_derived = any(isinstance(it, ast.Name) and it.id in names for it in ast.walk(value))
+    return is_derived or any(functions.fullmatch("".join(name)) for name in called)

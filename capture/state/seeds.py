@@ -1,0 +1,146 @@
+"""Notices calls that rely on a seed of the program, which MPI ranks and the calls of a study do not get.
+
+If each of these calls continued the program's random numbers, they would all draw the same ones. So the program reports
+which global generators it has seeded, and a worker observes from which ones a call draws without seeding them first.
+"""
+
+from __future__ import annotations
+
+import _random
+import pickle
+import random
+import re
+import sys
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from functools import lru_cache
+from hashlib import sha256
+from os import fsencode
+from typing import Any, Final
+
+from ..code.constants import GLOBAL_GENERATORS, global_generator
+from ..code.modules import loaded_modules, sources_of
+from ..code.statements import script_texts
+from ..objects.contents import is_generator, is_own_module
+
+NEVER, ON_IMPORT, LATER = range(3)  # when a process has seeded a generator
+_SEEDING: Final = rb"(?:seed|seed_everything)\(\s*(?!None\b)[^\s)]"
+_OWN_SEEDING: Final = rb"(?:seed|default_rng|Random|RandomState|Generator)\(\s*(?!None\b)[^\s)]"
+
+
+def seed_warning(name: str, package: str) -> str:
+    return (
+        f"{name} draws from the global generator of {package}, but MPI ranks and the calls of a study do not get the "
+        "script's seed: pass the seed as an argument, and set it inside the function"
+    )
+
+
+def repetition_warning(generator: str) -> str:
+    return (
+        f"each new group of MPI ranks starts with the same state of {generator}, so separate calls may draw the same "
+        "numbers: seed it inside the function, with an argument and the rank"
+    )
+
+
+def seeds_of_program() -> dict[str, int]:
+    """Return when this program may have seeded each global generator, by package. Unseeded ones are left out."""
+    found = {name: _when(_SEEDING) or LATER for name, it in _generators() if name != "random" and _is_seeded(name, it)}
+    # Python's generator does not show whether it has had a seed.
+    return found | ({"random": when} if (when := _when(rb"(?<!\.random\.)(?<!manual_)" + _SEEDING)) else {})
+
+
+def may_seed_own_generators(when: int = LATER) -> bool:
+    return _when(_OWN_SEEDING) >= when
+
+
+def digest_of_generators(objects: Iterable[Any]) -> bytes:
+    """Return the digest of the states of the user's own generators among some objects, or b"" if there are none."""
+    states = [_state(it) for it in objects if is_generator(it) and not global_generator(it)]
+    return sha256(b"".join(states)).digest()[:8] if states else b""
+
+
+class Draws:
+    """Observes the global generators of a worker. Create it before the user's modules are imported."""
+
+    def __init__(self) -> None:
+        self._is_new = True  # true until the first call has finished
+        self._before: dict[str, bytes] = {}
+        self._prepared: dict[str, bool] = {}  # whether each generator has had a seed outside the calls
+        # `random.seed` is a bound method, so only a class behind `Random` sees all its calls.
+        members = {"__module__": "random", "__reduce__": lambda it: (random.Random, (), it.getstate())}
+        vars(random)["_inst"].__class__ = type("Random", (random.Random, _NotingSeeds), members)
+
+    def begin(self) -> None:
+        for name, generator in _generators():
+            self._prepared[name] = self._prepared.get(name, False) or (self._is_new and _is_seeded(name, generator))
+            self._before[name] = _state(generator)
+            if name == "random":
+                generator.is_seeded = False
+            elif name == "numpy" and _is_seeded(name, generator):
+                with suppress(TypeError, ValueError):  # Before NumPy 2, the seed of an earlier call counts too.
+                    bits = generator._bit_generator
+                    bits.__setstate__((bits.state, sys.modules["numpy.random"].SeedSequence(0)))
+
+    def note_imports(self) -> None:
+        """Count the seeds since `begin` as those of the modules that this worker has imported."""
+        self._prepared |= {name: True for name, generator in _generators() if _is_seeded(name, generator)}
+
+    def unseeded(self) -> Iterator[tuple[str, int]]:
+        """Yield each generator that was used but not seeded since `begin`, and when this worker has seeded it."""
+        self._is_new = False
+        for name, generator in _generators():
+            self._prepared.setdefault(name, is_seeded := _is_seeded(name, generator))
+            if not is_seeded and _state(generator) != (self._before.get(name) or _first_state(name, generator)):
+                yield name, ON_IMPORT if self._prepared[name] else NEVER
+
+
+class _NotingSeeds(_random.Random):
+    def seed(self, value: Any = None, /) -> None:
+        self.is_seeded = True
+        super().seed(value)
+
+
+def _generators() -> Iterator[tuple[str, Any]]:
+    for module, name in GLOBAL_GENERATORS:
+        if (generator := getattr(sys.modules.get(module), name, None)) is not None:
+            yield module.partition(".")[0], generator
+
+
+def _is_seeded(package: str, generator: Any) -> bool:
+    if package == "numpy":
+        return generator._bit_generator._seed_seq is None  # `seed` discards the entropy that it has started with.
+    return bool(generator.initial_seed() < 2**32 if package == "torch" else getattr(generator, "is_seeded", False))
+
+
+def _first_state(package: str, generator: Any) -> bytes:
+    """Return the state that an unseeded generator had when a call imported NumPy or PyTorch."""
+    if package == "torch":
+        return _state(type(generator)().manual_seed(generator.initial_seed()))
+    return _state(type(generator._bit_generator)(generator._bit_generator._seed_seq))
+
+
+def _state(generator: Any) -> bytes:
+    if isinstance(generator, random.Random):
+        return b"" if isinstance(generator, random.SystemRandom) else pickle.dumps(generator.getstate())
+    if hasattr(generator, "initial_seed"):
+        return bytes(generator.get_state().tolist())
+    return pickle.dumps(getattr(generator, "_bit_generator", generator).state)
+
+
+def _when(call: bytes) -> int:
+    return _search(call, len(sys.modules), len(script_texts()))
+
+
+@lru_cache(maxsize=10)
+def _search(call: bytes, modules: int, cells: int) -> int:
+    """Return the latest time at which the user's sources may make a call. The numbers only renew the cache."""
+    own = sources_of({name: it for name, it in loaded_modules().items() if name != "__main__" and is_own_module(name)})
+    found = NEVER
+    for text, is_script in [
+        *((fsencode(it), True) for it in script_texts()),
+        *((it.text, False) for it in own.values()),
+    ]:
+        for match in re.finditer(call, text):
+            if b"#" not in (start := text[text.rfind(b"\n", 0, match.start()) + 1 : match.start()]):
+                found = max(found, LATER if is_script or re.match(rb"\s|def ", start) else ON_IMPORT)
+    return found

@@ -1,0 +1,403 @@
+"""Keeps the description of a program's state up to date, and stores each version where the workers find it."""
+
+from __future__ import annotations
+
+import ast
+import io
+import os
+import pickle
+import re
+import sys
+import time
+import warnings
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from hashlib import sha256
+from types import FunctionType, ModuleType
+from typing import Any, Final
+
+import msgpack
+
+from ...common.warnings import warn_once
+from ...protocol.large_values import LARGE_BYTES
+from ..code.modules import imports_in, loaded_modules, sources_of
+from ..code.statements import (
+    CALLED,
+    MISSING,
+    Key,
+    assigned_keys,
+    called_keys,
+    imported_modules,
+    seeds_at_top_level,
+    setter_calls,
+    value_at,
+)
+from ..code.surroundings import changed_since_start
+from ..objects.contents import (
+    ABSENT,
+    WATCHED_MAX,
+    Contents,
+    drivers,
+    homes_in,
+    is_generator,
+    is_importable,
+    is_own_module,
+)
+from .libraries import CALL, SETTING, VALUE, Change, changes, is_covered
+from .ranks import changed_by_script, is_of_rank, kept_by_ranks, surroundings_of_ranks
+from .reach import Reach, assignments_in, reach_of, uses_of
+from .seeds import digest_of_generators, may_seed_own_generators, seeds_of_program
+from .settings import NOT_REPEATED, SETTINGS, current_settings
+
+SHORT: Final = 3  # A shared pool gets only this many bytes of each digest, because a value may be a password.
+# A full search is repeated for this many calls after each new function and after each change that only such a search
+# has found. Later it is repeated only after REST times its own duration.
+EAGER, REST = 8, 50
+_COMMAND_LINE: Final = frozenset({"argv", "parse_args", "parse_known_args"})
+_PLUGIN: Final = re.compile(rb"^@?[\w.]*regist|^(?!self\.)\w+\.[\w.]+ *= ", re.MULTILINE)
+_GLOBAL_STATES: Final = (
+    ("numpy", "numpy.random", "get_state", "set_state"), ("torch", "torch", "get_rng_state", "set_rng_state"),
+)  # fmt: skip
+# These packages start something when they are imported, so an unused import is no reason to import them.
+_NOT_IMPORTED: Final = NOT_REPEATED | {"mpi4py", "tkinter", "turtle", "this", "antigravity", "pdb", "readline"}
+
+
+class StateSender:
+    """Describes the state that the calls of one executor can reach. The caller holds a lock.
+
+    `store` stores bytes and returns their hash. With `is_sent`, the description has the values, and otherwise only
+    their digests. `inherited` is the environment of a private pool, and None for a shared pool.
+    """
+
+    def __init__(self, store: Callable[[Any], str], is_sent: bool, inherited: Mapping[str, str] | None) -> None:
+        self.digest = ""  # the hash of the latest description, or "" if there is nothing to describe
+        self.modules: list[str] = []
+        self.has_code = False  # true if the description has bytecode
+        self.reuses = False  # true if the results of the calls may be reused
+        # The variables that the program has ever changed. They stay here, because a node may start with other values.
+        self.variables: set[str] = set()
+        self._early_variables = changed_since_start(inherited or {})
+        self._has_mpi_calls = False
+        self._store, self._is_sent, self._inherited = store, is_sent, inherited
+        self._roots: dict[object, Any] = {}
+        self._described: dict[str, Any] = {}
+        self._changes: dict[str, tuple[Change, Contents]] = {}
+        self._pickles: dict[tuple[object, bytes], Any] = {}  # where each version of a value is stored, or an error
+        self._kept: dict[Key, tuple[dict[int, object], int]] = {}  # for `_version`
+        self._unstored: list[Any] = []
+        self._watched: list[Any] = []
+        self._copies: list[Any] = []
+        self._arrays: list[tuple[Any, bytes]] = []
+        self._eager, self._search_s = 0, 0.0
+        self._parts: tuple[tuple[object, str], dict[str, bytes], frozenset[str]] = (None, ""), {}, frozenset()
+        drivers.update(name for name, it in loaded_modules().items() if getattr(it.__spec__, "_initializing", False))
+
+    def update(self, roots: Mapping[object, Any], is_forced: bool = False) -> None:
+        """Add the roots of a call, and describe the state again if it may have changed."""
+        if not roots.keys() <= self._roots.keys():
+            self._roots.update({mark: it for mark, it in roots.items() if mark not in self._roots})
+            self._eager = EAGER
+        elif not is_forced and self._looks_unchanged():
+            if not self._eager and time.monotonic() < self._search_s:
+                return
+            before = self.digest
+            self._search()
+            self._eager = max(self._eager - 1, 0) if self.digest == before else EAGER * REST
+            return
+        self._search()
+
+    def expect_ranks(self) -> None:
+        """Add what MPI ranks need to know to this description and to all later ones."""
+        if not self._has_mpi_calls:
+            self._has_mpi_calls = True
+            self._search()
+
+    def store_again(self) -> None:
+        """Store the whole state again, because the broker has lost a part of it."""
+        self._pickles, self._described = {}, {}
+        self._search()
+
+    def parts_of(self, functions: list[Any], mark: object) -> tuple[dict[str, bytes], frozenset[str]]:
+        """Return the digests of the state that these functions can reach, and some names. `mark` is their fingerprint.
+
+        The names are those that are read by the functions that keep something from one call to the next.
+        """
+        roots = [it for each in functions for it in _code_in(each)]
+        before = [contents.result for _, contents in self._changes.values()]
+        if not self._has_same_settings() or any(it.kind != SETTING for it, _ in self._changes.values()):
+            self._find_changes()
+        is_changed = before != [contents.result for _, contents in self._changes.values()]
+        self.update({id(getattr(it, "__code__", it)): it for it in roots}, is_changed or self._parts[0][0] != mark)
+        if is_changed or self._parts[0] != (mark, self.digest):
+            reach = reach_of(roots, [])
+            libraries = _with_implied(reach)
+            found = self._changes.values() if self._is_sent else ()
+            parts = {_label(it, contents): contents.result for it, contents in found if it.counts_for(libraries)}
+            for key, contents in reach.values.items():
+                if not _varies(key):
+                    parts[f"the value of {'.'.join(key[1:])} in {key[0]}"] = contents.result
+            for name in _unseen_modules(reach) if self._is_sent else ():
+                parts[f"the plugin {name}"] = _digest_of_syntax(sources_of({name: sys.modules[name]})[name].text)
+            if of_script := [cls for cls in reach.subclasses if cls.__module__ == "__main__"]:
+                parts["the subclasses in the script"] = Contents((), of_script, {}).result
+            self._parts = (mark, self.digest), parts, frozenset(Reach(reach.remembering, (), True).names)
+        return self._parts[1:]
+
+    def _has_same_settings(self) -> bool:
+        with suppress(Exception):  # A setting may be new, and comparing values can raise anything.
+            return all(self._changes[name][0].value == value for name, value in current_settings(only_shown=True))
+        return False
+
+    def _looks_unchanged(self) -> bool:
+        try:
+            return self._watched == self._copies and (
+                not self._arrays or all(it.tobytes() == old for it, old in self._arrays)
+            )
+        except Exception:  # Only a new object is compared with `==`, which can raise anything.
+            return False
+
+    def _search(self) -> None:
+        start_s = time.monotonic()
+        assigned = _assigned()
+        for _ in range(2):  # The arguments of setters refer to the objects of the reached modules.
+            self._find_changes()
+            modules, self.modules = self.modules, (reach := self._reach(assigned)).modules
+            if modules == self.modules or not any(it.kind == CALL for it, _ in self._changes.values()):
+                break
+        described = self._with_values(reach, assigned) if self._is_sent else self._with_digests(reach, assigned)
+        if self._unstored:
+            digest = self._store(msgpack.packb([packed for _, packed in self._unstored]))
+            for index, (place, _) in enumerate(self._unstored):
+                place += digest, index
+            self._unstored = []
+        if described != self._described:
+            self.digest = self._store(msgpack.packb(described, unicode_errors="surrogateescape")) if described else ""
+            self._described = described
+        self._watch(reach)
+        self._search_s = (now_s := time.monotonic()) + REST * (now_s - start_s)
+
+    def _reach(self, assigned: set[Key]) -> Reach:
+        roots = [it[:2] if type(it) is tuple else it for it in self._roots.values()]
+        roots = [root for root in roots if type(root) is not tuple or not is_covered(root)]
+        roots += [each for _, contents in self._changes.values() for each in contents.code] if self._is_sent else []
+        reach = reach_of(roots, self.modules)
+        if self._is_sent and assigned - reach.values.keys():  # A module may need these values while it is imported.
+            sources = sources_of({name: sys.modules[name] for name in reach.modules if is_own_module(name)})
+            imported = {name for source in sources.values() for name in imports_in(source.text)}
+            more = [key for key in assigned - reach.values.keys() if len(key) == 2 and key[0].split(".")[0] in imported]
+            more = [key for key in more if isinstance(value_at(key), str | int | float | os.PathLike | dict)]
+            reach = reach_of([*roots, *sorted(more)], reach.modules) if more else reach
+        return reach
+
+    def _find_changes(self) -> None:
+        before, self._changes = self._changes, {}
+        for change in changes():
+            contents, homes = None, homes_in(self.modules) if change.kind == CALL else {}
+            with suppress(Exception):  # Comparing values can raise anything.
+                if change.kind == SETTING and before[change.name][0].value == change.value:
+                    contents = before[change.name][1]
+            self._changes[change.name] = change, contents or Contents(change.key, change.value, homes)
+
+    def _watch(self, reach: Reach) -> None:
+        """Copy the small containers, so that one comparison finds most changes."""
+        owners = [value_at(key) for key in {key[:-1] for key in reach.values}]
+        found = [sys.argv, warnings.filters, vars(os.environ)["_data"]] if self._is_sent else []
+        found += [vars(owner) for owner in owners if issubclass(type(owner), type | ModuleType)]
+        found += sorted((it for contents in reach.values.values() for it in contents.containers), key=_size)
+        self._watched, self._arrays, room = [], [], 2 * WATCHED_MAX
+        for each in found:
+            if (room := room - 1 - _size(each)) < 0:
+                break
+            if _is_array(each):
+                self._arrays.append((each, each.tobytes()))
+            else:
+                self._watched.append(each)
+        self._copies = [
+            [*it] if isinstance(it, list) else {*it} if isinstance(it, set) else {**it} for it in self._watched
+        ]
+
+    def _with_digests(self, reach: Reach, assigned: set[Key]) -> dict[str, Any]:
+        if len(sys.argv) > 1 and (reach.names & _COMMAND_LINE or ("sys", "argv") in self._roots):
+            warn_once(
+                "calls on a shared pool see no command-line arguments in sys.argv: pass the values as arguments, "
+                "or write Executor(state=True) if the pool's users may see them"
+            )
+        keys = [it for it in reach.values if is_own_module(it[0]) and it[-1] not in reach.written]
+        keys = [it for it in keys if it in assigned or not _varies(it)]
+        values = [[key, reach.values[key].result[:SHORT]] for key in keys]
+        libraries = _with_implied(reach)
+        configured = {key[0].partition(".")[0] for key in (*assigned_keys(), *(key for key, _ in setter_calls()))}
+        for change, contents in self._changes.values():
+            if (change.kind == CALL or CALLED in change.key) and change.package in {*libraries, *reach.modules}:
+                warn_once(f"a shared pool does not repeat {change.name}: use an initializer, or Executor(state=True)")
+            is_set = change.kind == SETTING and (SETTINGS[change.name].decides or change.package in configured)
+            is_compared = is_set or (change.kind == VALUE and CALLED not in change.key)
+            if is_compared and change.counts_for(libraries):
+                values.append([change.key if change.kind == VALUE else change.name, contents.result[:SHORT]])
+        of_ranks = [(key, True) for key in keys if key not in assigned and is_of_rank(key)]
+        described = {"digests": values, "of_ranks": of_ranks, "modules": reach.modules, "reuses": self.reuses}
+        return described if values else {}
+
+    def _with_values(self, reach: Reach, assigned: set[Key]) -> dict[str, Any]:
+        seeded, values = set() if self.reuses else seeds_at_top_level(), []
+        for key, contents in reach.values.items():
+            if key not in assigned and any(map(_is_new_file, contents.kept.values())):
+                warn_once(
+                    f"each worker opens {'.'.join(key)} again, so they may overwrite each other's output: "
+                    "return the values and write them in the script"
+                )
+            is_assigned = any(it[: len(key)] == key for it in assigned)
+            if is_assigned or key[1] not in assignments_in(key[0]).of_process:
+                is_seeded = key[0].partition(".")[0] in seeded and any(map(is_generator, contents.kept.values()))
+                is_cache = key[-1] in reach.written
+                flags = [key in assigned and is_own_module(key[0]), is_seeded, is_cache]
+                version = self._version(key, contents) if is_assigned and not is_cache else b""
+                place = self._pickle((key, version), contents)
+                values.append([key, contents.result + version, place, [*contents.references.values()], *flags])
+        described = {
+            "values": values,
+            "changes": [*self._pickled_changes(reach)],
+            "modules": reach.modules,
+            "plugins": _plugins(),
+            "subclasses": self._pickle("subclasses", Contents((), reach.subclasses, {})),
+            "argv": [*map(str, sys.argv)],
+            "reuses": self.reuses,
+        }
+        if self.reuses or self._has_mpi_calls:
+            described["seeded"] = seeds_of_program()
+            states = ((key, digest_of_generators(it.kept.values())) for key, it in reach.values.items())
+            described["generators"] = [it for it in states if it[1] and may_seed_own_generators()]
+        if self._has_mpi_calls:
+            described["of_ranks"] = [*kept_by_ranks(reach.values).items()]
+            described["of_script"] = changed_by_script(reach.values)
+            described["around_ranks"] = surroundings_of_ranks()
+        if self._inherited is not None:
+            now, before = dict(os.environ), self._inherited
+            self.variables.update(it for it in {*now, *before} if now.get(it) != before.get(it))
+            described["variables"] = {it: now.get(it) for it in sorted(self.variables)}
+            described["early_variables"] = self._early_variables
+            described["seeds"] = self._described.get("seeds") or _global_seeds(seeded)
+            if (process := sys.modules.get("multiprocessing.process")) is not None:
+                described["authkey"] = bytes(process.current_process().authkey)
+        return described
+
+    def _version(self, key: Key, contents: Contents) -> bytes:
+        """Return bytes that change when the script replaces a generator or a connection, which no digest shows."""
+        before, count = self._kept.get(key, (contents.kept, 0))
+        self._kept[key] = contents.kept, count + (before.keys() != contents.kept.keys())
+        return b"%d" % self._kept[key][1] if self._kept[key][1] else b""
+
+    def _pickled_changes(self, reach: Reach) -> Iterable[list[Any]]:
+        for name, (change, contents) in self._changes.items():
+            if change.kind != CALL or change.value is not MISSING:
+                yield [change.kind, name, change.key, contents.result, self._pickle(name, contents)]
+            elif change.package in _with_implied(reach) or change.key[0] in reach.modules:
+                warn_once(f"the workers do not repeat {name}: if the calls need it, move it into an initializer")
+
+    def _pickle(self, name: object, contents: Contents) -> Any:
+        """Return the list that will hold the place of a value's pickle, or a string that says why there is none."""
+        if (name, contents.result) not in self._pickles:
+            from ..objects.pickling import Findings  # imported here because cloudpickle is slow to import
+            from .packing import pickled
+
+            place: Any = []
+            if contents.result != ABSENT:
+                findings = Findings(self._inherited is None, True, True)
+                try:
+                    data, buffers, _ = pickled(contents, findings)
+                except Exception as error:  # Pickling runs user code, which can raise anything.
+                    place = type(error).__name__
+                else:
+                    stored = data if len(data) < LARGE_BYTES else self._store(data)
+                    self._unstored.append((place, [stored, [*map(self._store, buffers)], []]))
+                    self.has_code |= findings.has_code
+            self._pickles[name, contents.result] = place
+        return self._pickles[name, contents.result]
+
+
+def _code_in(function: Any) -> list[Any]:
+    return [function] if type(function) is FunctionType else Contents((), function, {}, is_rough=True).code
+
+
+def _is_array(container: Any) -> bool:
+    return type(container).__module__ == "numpy"  # A dictionary of the user's may claim to have any attribute.
+
+
+def _size(container: Any) -> int:
+    return int(container.size if _is_array(container) else len(container))
+
+
+def _label(change: Change, contents: Contents) -> str:
+    """Return a name for a change that does not depend on the line of its statement."""
+    suffix = f" ({contents.result[:2].hex()})" if change.kind == CALL else ""
+    return change.name.partition(" in line ")[0] + suffix
+
+
+def _assigned() -> set[Key]:
+    """Return the keys that the script assigns to, directly or through a function of one of the user's modules."""
+    found = {key for key in assigned_keys() if is_importable(key[0])}
+    for key in called_keys():
+        if is_importable(key[0]) and type(function := value_at(key)) is FunctionType:
+            found.update((function.__globals__["__name__"], name) for name in uses_of(function.__code__).rebound)
+    return found
+
+
+def _varies(key: Key) -> bool:
+    """Return whether a value differs between processes or runs, unless the script sets it."""
+    found = assignments_in(key[0])
+    return key[1] in found.of_process | found.of_moment
+
+
+def _with_implied(reach: Reach) -> set[str]:
+    """Return the libraries that the reached code uses, with those that these libraries are known to use for it."""
+    sources = sources_of({name: sys.modules[name] for name in reach.modules if is_own_module(name)})
+    imported = {name for source in sources.values() for name in imports_in(source.text)}
+    plots = "seaborn" in reach.libraries or not reach.names.isdisjoint({"plot", "hist", "savefig"})
+    return reach.libraries | imported | ({"matplotlib"} if plots else set())
+
+
+def _plugins() -> list[str]:
+    """Return the modules that the script imports for what they register or patch."""
+    imported, unused = imported_modules()
+    own = sources_of({name: sys.modules[name] for name in imported if is_importable(name)})
+    return [
+        name
+        for name in imported
+        if name not in drivers
+        and name.partition(".")[0] not in _NOT_IMPORTED | sys.stdlib_module_names
+        and (name in unused or (name in own and _PLUGIN.search(own[name].text)))
+    ]
+
+
+def _unseen_modules(reach: Reach) -> list[str]:
+    """Return the user's modules that can affect a call although no code names them."""
+    names = {*(cls.__module__ for cls in reach.subclasses), *imported_modules()[1].intersection(_plugins())}
+    return [*sources_of({name: sys.modules[name] for name in sorted(names) if is_importable(name)})]
+
+
+def _digest_of_syntax(text: bytes) -> bytes:
+    with suppress(SyntaxError, ValueError):
+        text = ast.dump(ast.parse(text)).encode(errors="backslashreplace")
+    return sha256(text).digest()
+
+
+def _is_new_file(value: object) -> bool:
+    """Return whether a value is a regular file that was emptied when it was opened."""
+    is_file = isinstance(value, io.IOBase) and "w" in str(getattr(value, "mode", ""))
+    return is_file and isinstance(name := getattr(value, "name", None), str) and os.path.isfile(name)
+
+
+def _seeds(module: str, package: str) -> bool:
+    """Return whether one of the user's modules has a function that seeds the global generator of a package."""
+    source = sources_of({module: sys.modules[module]}).get(module) if is_own_module(module) else None
+    call = rb"n(p|umpy)\.random\.seed\(\w" if package == "numpy" else rb"torch\.manual_seed\("
+    return source is not None and re.search(call, source.text) is not None
+
+
+def _global_seeds(seeded: set[str]) -> list[list[Any]]:
+    """Return the states of the global generators that the script has seeded."""
+    found = []
+    for package, module, read, restore in _GLOBAL_STATES:
+        if module in sys.modules and (package in seeded or any(_seeds(it, package) for it in seeded)):
+            found.append([module, restore, pickle.dumps(getattr(sys.modules[module], read)())])
+    return found
