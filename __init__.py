@@ -64,6 +64,8 @@ if _typing.TYPE_CHECKING:
     from penstock.compute.tasks.hooks import around_worker as around_worker
     from penstock.compute.tasks.retry_later import RetryLater as RetryLater
     from penstock.compute.tasks.task import task as task
+    from penstock.executor.executor import Executor as Executor
+    from penstock.executor.futures.futures import JobFuture as JobFuture
     from penstock.protocol.job_needs import Room as Room
 else:
     _MODULES = {
@@ -74,6 +76,8 @@ else:
         ".compute.tasks.hooks": "around_job around_worker",
         ".compute.tasks.retry_later": "RetryLater",
         ".compute.tasks.task": "task",
+        ".executor.executor": "Executor",
+        ".executor.futures.futures": "JobFuture",
         ".protocol.job_needs": "Room",
     }
     __getattr__, __dir__ = _lazy_names(globals(), _MODULES)

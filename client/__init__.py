@@ -11,12 +11,10 @@ from ..common.lazy_names import lazy_names as _lazy_names
 if _typing.TYPE_CHECKING:
     from .async_client import AsyncClient as AsyncClient
     from .client import Client as Client
-    from .executor import Executor as Executor
     from .factory import connect as connect
     from .factory import connect_async as connect_async
     from .jobs.async_jobs import AsyncJob as AsyncJob
     from .jobs.async_jobs import AsyncJobArray as AsyncJobArray
-    from .jobs.futures import JobFuture as JobFuture
     from .jobs.job import Job as Job
     from .jobs.job_array import JobArray as JobArray
     from .jobs.outcomes import JobOutcome as JobOutcome
@@ -84,10 +82,8 @@ if _typing.TYPE_CHECKING:
 _MODULES = {
     ".async_client": "AsyncClient",
     ".client": "Client",
-    ".executor": "Executor",
     ".factory": "connect connect_async",
     ".jobs.async_jobs": "AsyncJob AsyncJobArray",
-    ".jobs.futures": "JobFuture",
     ".jobs.job": "Job",
     ".jobs.job_array": "JobArray",
     ".jobs.outcomes": "JobOutcome",
@@ -118,6 +114,8 @@ _MODULES = {
 }
 
 if not _typing.TYPE_CHECKING:
+    # Releases up to 0.5.0 have exported the executor from this package.
+    _MODULES |= {"..executor.executor": "Executor", "..executor.futures.futures": "JobFuture"}
     __all__ = sorted(" ".join(_MODULES.values()).split())
     # The examples of release 0.3.0 import `contexts` from this package.
     __getattr__, __dir__ = _lazy_names(globals(), {**_MODULES, ".login": "contexts"})

@@ -15,15 +15,22 @@ from typing import Final
 
 # The modules that have moved since release 0.5.0: first by their old and new package, and then those with a new name.
 _MOVED: Final = {
+    ("cli", "executor"): "cluster",
+    ("cli.cluster", "executor.cluster"): "lead left_over node_logs node_pool provider run setup",
+    ("client", "executor"): "executor",
     ("client.code", "capture"): "state",
     ("client.code", "capture.code"): "autoreload bundle constants modules statements surroundings variables",
     ("client.code", "capture.objects"): "definitions digests imported pickling reducers unpickling",
+    ("client.code", "executor"): "blocks calls map_progress map_results shared_values stages study",
+    ("client.code", "executor.cluster"): "node_setup",
     ("client.code.state", "capture.objects"): "contents",
     ("client.code.state", "capture.state"): (
         "imports libraries loggers merging packing ranks reach receiving seeds sending settings"
     ),
     ("client.jobs", "capture.objects"): "namesakes",
+    ("client.jobs", "executor.futures"): "crashes futures loading printed spent",
     ("client.reuse", "capture.inputs"): "declared_files",
+    ("client.reuse", "executor.reuse"): "calls samples",
     ("compute", "capture"): "inputs",
     ("compute.inputs", "capture.inputs"): "commands footprint libraries objects observer origins recorder",
     ("compute.tasks", "capture.code"): "frozen",
@@ -41,7 +48,13 @@ _MOVED: Final = {
     ("peers.users", "protocol.users"): "addresses audit passwords",
 }
 _RENAMED: Final = {
+    "alloc.for_programs": "executor.cluster.decisions",
+    "cli.local.private_pool": "executor.local.process",
+    "client.code.cluster": "executor.cluster_settings",
+    "client.code.local_broker": "executor.local.broker",
+    "client.code.private_lifetime": "executor.local.lifetime",
     "client.reuse.code": "capture.fingerprint",
+    "client.reuse.executors": "executor.reuse.reuser",
     "client.reuse.input_checks": "capture.inputs.checks",
     "client.reuse.inputs": "capture.inputs.record",
     "compute.process.audit": "common.audit_hook",

@@ -23,7 +23,8 @@ pytestmark = pytest.mark.slow
 DOCUMENTS = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("examples/**/*.md")])
 NAMES = [str(path.relative_to(ROOT)) for path in DOCUMENTS]
 PAGE = re.compile(r"\bdocs/\w|\w\.md\b")
-OPEN = {"adapters", "cli", "client", "testing", "api", "errors.py", "__init__.py"}  # users see their docstrings, too
+# Users see the docstrings of these parts, too.
+OPEN = {"adapters", "cli", "client", "executor", "testing", "api", "errors.py", "__init__.py"}
 MACHINE = re.compile(r"/work/|/tmp/\w|/root/|/home/\w|\.\./shared|https?://(?:localhost|127\.)")
 
 

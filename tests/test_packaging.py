@@ -69,7 +69,8 @@ def test_type_checkers_see_the_names_that_are_imported_on_first_use(package) -> 
     eager = {"__name__": package.__name__, "__package__": package.__name__}
     exec(source, eager)
     public = {name: value for name, value in eager.items() if name[0] != "_" and name not in ("VERSION", "contexts")}
-    assert public == {name: getattr(package, name) for name in package.__all__ if name != "__version__"}
+    unseen = {"__version__"} if package is penstock else {"Executor", "JobFuture"}  # The client has only their aliases.
+    assert public == {name: getattr(package, name) for name in package.__all__ if name not in unseen}
 
 
 @pytest.mark.parametrize(

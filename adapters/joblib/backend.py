@@ -11,10 +11,10 @@ from typing import Any, Final, Unpack
 from joblib.parallel import AutoBatchingMixin, ParallelBackendBase, SequentialBackend
 
 from ...client import Client
-from ...client.executor import Executor
 from ...client.jobs.functions import FUNCTIONS_QUEUE
-from ...client.jobs.futures import JobFuture
 from ...client.types.message_options import JobOptions
+from ...executor.executor import Executor
+from ...executor.futures.futures import JobFuture
 from .arrays import ArrayFolder, run, run_isolated, shared_arrays
 
 LEAST_JOBS: Final = 2  # With n_jobs=1, joblib would bypass the backend and run the calls in the calling process.

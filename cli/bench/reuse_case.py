@@ -10,9 +10,9 @@ from importlib.util import find_spec
 from tempfile import TemporaryDirectory
 from typing import Any, Final
 
-from ...client.executor import Executor
 from ...client.jobs.functions import FUNCTIONS_QUEUE
 from ...client.reuse.reports import log
+from ...executor.executor import Executor
 from ..common.exit_codes import Refused
 from .cases import Row, Setting
 

@@ -173,7 +173,7 @@ def look(options: Options, folder: Path, command: tuple[str, ...]) -> int:
     """
     from ...broker.storage import data_folder
     from ...capture.code.own_files import OWN
-    from ...client.code.study import DATA
+    from ...executor.study import DATA
     from ..local.look import run_in, shown  # Imported late, so that --help does not load lmdb.
     from ..local.look_at_study import followed_study
 

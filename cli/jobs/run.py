@@ -195,7 +195,7 @@ def _run_here(
 ) -> int:
     """Run the commands with a private broker and pool, and print the outputs in order as they arrive."""
     from ...client import connect  # Imported late to keep startup fast.
-    from ...client.code.local_broker import LocalBroker
+    from ...executor.local.broker import LocalBroker
 
     if notify is not None or os.name == "nt":
         cause = "--notify needs a broker" if notify else "--local needs Linux or macOS"

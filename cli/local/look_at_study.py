@@ -14,12 +14,12 @@ import zmq
 
 from ...broker.offline.backup import back_up
 from ...client import connect
-from ...client.code.study import DATA, READERS_KEY, RUN, user_of
 from ...client.connection.credentials import mechanism_of
 from ...client.jobs.functions import FUNCTIONS_QUEUE
 from ...client.login.keys import KEY_FILE
 from ...common.errors import AlreadyExists, NotFound, PenstockError
 from ...common.sockets.curve import pair_of
+from ...executor.study import DATA, READERS_KEY, RUN, user_of
 from ...protocol.users.addresses import Token
 from ..common import output
 from .look import Shown, shown

@@ -29,8 +29,8 @@ QUEUE = "functions"  # the queue of a local executor
 def opened(directory: str) -> Iterator[Client]:
     """Start a broker without a pool on a study, and yield a client. Raises NotFound or AlreadyExists."""
     from ...client import connect  # Imported late to keep startup fast.
-    from ...client.code.local_broker import LocalBroker
-    from ...client.code.study import study_in
+    from ...executor.local.broker import LocalBroker
+    from ...executor.study import study_in
 
     broker = LocalBroker(0, None, study_in(directory, must_exist=True))
     try:
@@ -44,7 +44,7 @@ def opened(directory: str) -> Iterator[Client]:
 def looked_at(directory: str) -> Iterator[Client]:
     """Yield a client that can only read a study, and that does not disturb its program. Raises NotFound."""
     from ...client import connect  # Imported late to keep startup fast.
-    from ...client.code.study import study_in
+    from ...executor.study import study_in
     from .look_at_study import shown_study
 
     with shown_study(study_in(directory, must_exist=True)) as broker, connect(broker.endpoint) as client:
@@ -107,7 +107,7 @@ def prune(options: Options, directory: str, older_than: float | None, is_all: bo
       penstock study prune study --all
     """
     from ...broker.offline.compact import compact  # Imported late to keep startup fast.
-    from ...client.code.study import DATA, LOGS, lock, study_in
+    from ...executor.study import DATA, LOGS, lock, study_in
 
     if is_all == (older_than is not None):
         raise InvalidArgument("it is not clear which results to delete", "give either --older-than 30d or --all")
@@ -136,7 +136,7 @@ def prune(options: Options, directory: str, older_than: float | None, is_all: bo
 def _size_of(directory: str) -> int:
     """Return the bytes of a study's data, without the space that the broker has only reserved."""
     from ...capture.code.own_files import OWN
-    from ...client.code.study import DATA
+    from ...executor.study import DATA
 
     data = Path(directory, OWN, DATA).expanduser()
     return sum(path.stat().st_size for pattern in ("data.*", f"{DIRECTORY}/*") for path in data.glob(pattern))

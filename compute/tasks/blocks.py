@@ -1,4 +1,4 @@
-"""Runs a block of an executor's calls, which is one job. `client/code/blocks.py` is the program's side.
+"""Runs a block of an executor's calls, which is one job. `executor/blocks.py` is the program's side.
 
 The job's result is `(values, packed, errors)`. `values` has an item for each call that has run. It is the call's result
 if that is a number. Otherwise the result is serialized at once, and is in the dictionary `packed` under the call's

@@ -21,7 +21,7 @@ log = logging.getLogger("penstock")
 # The seconds between checks of a running import. A warning is logged if two checks find it on the same line.
 LOOK_S = 1.0
 _OWN = __name__.partition(".")[0]
-_CLIENT = f"{_OWN}.client."
+_CLIENT = (f"{_OWN}.client.", f"{_OWN}.executor.")
 # The packages whose code is on the stack while a program waits for a future or a coroutine.
 _FUTURES = ("asyncio", "concurrent")
 

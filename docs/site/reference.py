@@ -51,7 +51,7 @@ ASYNC, OPTIONS = "asyncio", "Options"
 PAGES: Final = {
     "Tasks": ("compute",),
     "Client": ("client.factory", "client.process_client", "client.client"),
-    "Jobs": ("client.jobs", "client.executor", "client.types.job_"),
+    "Jobs": ("client.jobs", "executor", "client.types.job_"),
     OPTIONS: ("protocol.job_needs",),
     "Messages": ("client.messages",),
     "Tables": ("client.tables",),

@@ -37,13 +37,13 @@ from penstock.alloc.allocation import (
 )
 from penstock.alloc.allocator import ENDING, PAUSED, REMOVED, Allocator
 from penstock.alloc.decisions import SPARE_MS, Decision, decide
-from penstock.alloc.for_programs import Pool, arranged, fitting, released, wanted
 from penstock.alloc.learned import FREE_MS, IGNORE_MS, PAUSE_MAX_MS, PAUSE_MS, AllocatorRecords, Learned, Seen
 from penstock.alloc.reasons import reasons
 from penstock.alloc.records import pools_of
-from penstock.client.code.cluster import Nodes
 from penstock.client.types.demand import KindDemand
 from penstock.client.types.info import PoolInfo
+from penstock.executor.cluster.decisions import Pool, arranged, fitting, released, wanted
+from penstock.executor.cluster_settings import Nodes
 from penstock.protocol.job_needs import Room
 
 HOUR_MS = 3_600_000

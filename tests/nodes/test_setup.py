@@ -4,7 +4,7 @@ import subprocess
 
 import pytest
 
-from penstock.client.code import node_setup
+from penstock.executor.cluster import node_setup
 
 
 @pytest.mark.parametrize(

@@ -14,8 +14,8 @@ import pytest
 from kit.small_programs import SmallProgram
 from kit.waiting import wait_until
 
-from penstock.cli.local.private_pool import _open_study
 from penstock.compute.process.process_table import freeze
+from penstock.executor.local.process import _open_study
 from penstock.testing import Broker
 
 pytestmark = pytest.mark.slow

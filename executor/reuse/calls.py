@@ -8,24 +8,24 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 from ...capture.inputs.record import trailer_of
+from ...client.connection.queue_ref import QueueRef
+from ...client.connection.steps import Deadline, Steps
+from ...client.jobs.array_reading import ArrayReading
+from ...client.jobs.completions import present_cursor
+from ...client.jobs.outcomes import JobOutcome, Unpacker
+from ...client.jobs.spec import JobSpec
+from ...client.jobs.submit import SUBMIT_BYTES, Batch
+from ...client.large.files import Files, files_of
+from ...client.reuse.earlier import find_earlier
+from ...client.reuse.reports import FORCED, Tally
+from ...client.reuse.stored import StoredResults, Wanted, missing
+from ...client.types.job_ids import spans_of
 from ...protocol.job_status import JobStatus
 from ...protocol.large_values import is_stub, pieces_of, refs_in
 from ...protocol.reuse import CONTINUE, FOUND_MAX, SAVED_VALUES, Stored
-from ..code.calls import Made
-from ..connection.queue_ref import QueueRef
-from ..connection.steps import Deadline, Steps
-from ..jobs.array_reading import ArrayReading
-from ..jobs.completions import present_cursor
-from ..jobs.futures import Begun, FutureReader, JobFuture, StoredResult, Unread
-from ..jobs.outcomes import JobOutcome, Unpacker
-from ..jobs.spec import JobSpec
-from ..jobs.submit import SUBMIT_BYTES, Batch
-from ..large.files import Files, files_of
-from ..types.job_ids import spans_of
-from .earlier import find_earlier
-from .reports import FORCED, Tally
+from ..calls import Made
+from ..futures.futures import Begun, FutureReader, JobFuture, StoredResult, Unread
 from .samples import Samples
-from .stored import StoredResults, Wanted, missing
 
 CALLS_MAX: Final = FOUND_MAX  # the most calls that are looked up together
 

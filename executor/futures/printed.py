@@ -7,13 +7,13 @@ from collections.abc import Collection, Sequence
 from contextlib import suppress
 from typing import Final
 
+from ...client.connection.operations import search_jobs
+from ...client.connection.steps import AllOf, Steps
+from ...client.session.request import Request
+from ...client.types.job_ids import parse_id
 from ...common.warnings import warn
 from ...protocol.job_status import JobStatus
 from ...protocol.log_lines import NOTE, STDERR
-from ..connection.operations import search_jobs
-from ..connection.steps import AllOf, Steps
-from ..session.request import Request
-from ..types.job_ids import parse_id
 
 AT_ONCE: Final = 100  # the number of job logs that are requested concurrently
 

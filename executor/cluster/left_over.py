@@ -11,7 +11,7 @@ from ...alloc.allocation import ENDED
 from ...alloc.manager import IDS_MAX, Manager, ManagerFailed, run_program
 from ...alloc.managers import MANAGERS
 from ...alloc.script import job_name
-from ...client.code.study import ALLOCATIONS
+from ..study import ALLOCATIONS
 
 log = logging.getLogger("penstock")
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from concurrent.futures.process import BrokenProcessPool
 
 from ...common.errors import JobFailed
+from ...common.moved import keep_stored_names
 
 
 class ProcessLost(JobFailed, BrokenProcessPool):
@@ -13,3 +14,6 @@ class ProcessLost(JobFailed, BrokenProcessPool):
     @property
     def code(self) -> str:
         return JobFailed.__name__
+
+
+keep_stored_names(__name__)

@@ -32,17 +32,17 @@ from ...alloc.allocation import (
     followed,
 )
 from ...alloc.decisions import SPARE_MS
-from ...alloc.for_programs import fitting, released, wanted
 from ...alloc.learned import PAUSE_MS, Learned, Seen, with_running
 from ...alloc.manager import ManagerFailed, ManagerTimedOut, run_program
 from ...alloc.script import job_name
 from ...client import Client, connect
-from ...client.code.cluster import Nodes
 from ...client.jobs.functions import FUNCTIONS_QUEUE
 from ...client.types.demand import KindDemand
 from ...client.types.info import PoolInfo
 from ...protocol.job_needs import Room
+from ..cluster_settings import Nodes
 from . import lead
+from .decisions import fitting, released, wanted
 from .left_over import cancel, cancel_left_over, remember
 from .node_logs import NodeLogs
 from .node_pool import SAVE_S

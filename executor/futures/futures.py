@@ -19,31 +19,32 @@ from functools import cache
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 from ...capture.objects import namesakes
+from ...client.connection.operations import cancel_jobs
+from ...client.connection.queue_ref import QueueRef
+from ...client.connection.steps import Steps
+from ...client.jobs.completions import WAIT_MS, OutcomeStream, ended_without_outcome, statuses
+from ...client.jobs.first_errors import FirstError
+from ...client.jobs.functions import VERSIONED_CALL
+from ...client.jobs.idle import PATIENCE_S, first_untaken, what_is_wrong
+from ...client.jobs.inputs import Handle, Source
+from ...client.jobs.keeping import keep_together
+from ...client.jobs.outcomes import REASON_OF_CANCEL, JobOutcome, Unpacker, explain_cancelled
+from ...client.jobs.spec import PackedJob
+from ...client.large.stubs import least_spread, with_stubs
+from ...client.messages.producer import Producer
+from ...client.messages.receipt import Receipt
+from ...client.types.job_ids import spans_of
+from ...client.types.message_options import Shape
 from ...common.errors import NoQuorum, NotFound, PenstockError, SessionExpired, Timeout
+from ...common.moved import keep_stored_names
 from ...common.warnings import warn_once
 from ...protocol.headers import CALL, FROM_PARENTS, TASK
 from ...protocol.incarnations import INCARNATION
 from ...protocol.job_status import IN_HAND, UNFINISHED, JobStatus
 from ...protocol.large_values import is_stub
 from ...protocol.version import PROTOCOLS, TASKS_PROTOCOL
-from ..connection.operations import cancel_jobs
-from ..connection.queue_ref import QueueRef
-from ..connection.steps import Steps
-from ..large.stubs import least_spread, with_stubs
-from ..messages.producer import Producer
-from ..messages.receipt import Receipt
-from ..types.job_ids import spans_of
-from ..types.message_options import Shape
-from .completions import WAIT_MS, OutcomeStream, ended_without_outcome, statuses
-from .first_errors import FirstError
-from .functions import VERSIONED_CALL
-from .idle import PATIENCE_S, first_untaken, what_is_wrong
-from .inputs import Handle, Source
-from .keeping import keep_together
 from .loading import ResultLoader, Unloaded, exception_of, process_lost
-from .outcomes import REASON_OF_CANCEL, JobOutcome, Unpacker, explain_cancelled
 from .printed import LogPrinter
-from .spec import PackedJob
 from .spent import SpentResults
 
 log = logging.getLogger("penstock")
@@ -729,3 +730,6 @@ class FutureReader:
             self._waiting, self._sent = {}, kept
         for future in futures:
             future.fail(self.lost or error)
+
+
+keep_stored_names(__name__)

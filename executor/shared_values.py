@@ -9,14 +9,14 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
-from ...capture.code.bundle import digest_of
-from ...protocol.large_values import INLINE_BYTES, LARGE_BYTES, Buffer
-from ..connection.connection import Connection
-from ..large.files import STUDY_BYTES, Files, checksum_of, files_of, sample_of
-from .kept import Kept
+from ..capture.code.bundle import digest_of
+from ..client.code.kept import Kept
+from ..client.connection.connection import Connection
+from ..client.large.files import STUDY_BYTES, Files, checksum_of, files_of, sample_of
+from ..protocol.large_values import INLINE_BYTES, LARGE_BYTES, Buffer
 
 if TYPE_CHECKING:
-    from ...capture.objects.pickling import Pickled
+    from ..capture.objects.pickling import Pickled
 
 log = logging.getLogger("penstock")
 

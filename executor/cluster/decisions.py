@@ -12,14 +12,14 @@ from dataclasses import replace
 from math import ceil
 from typing import Final, NamedTuple
 
-from ..client.code.cluster import Nodes
-from ..client.types.demand import KindDemand
-from ..protocol.job_needs import Needs
-from .allocation import SUBMITTING, WAITING, Allocation
-from .allocator import Allocator
-from .decisions import missing_nodes
-from .demand import EAGER_HORIZON_S, longest_s
-from .learned import Learned, Seen, estimated
+from ...alloc.allocation import SUBMITTING, WAITING, Allocation
+from ...alloc.allocator import Allocator
+from ...alloc.decisions import missing_nodes
+from ...alloc.demand import EAGER_HORIZON_S, longest_s
+from ...alloc.learned import Learned, Seen, estimated
+from ...client.types.demand import KindDemand
+from ...protocol.job_needs import Needs
+from ..cluster_settings import Nodes
 
 UNUSED_MS: Final = 5_000  # An allocation that stays idle for this long while calls are waiting cannot run these calls.
 

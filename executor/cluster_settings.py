@@ -10,11 +10,11 @@ from operator import index
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from ...common.errors import InvalidArgument, shown
-from ...common.units import duration_ms, duration_text, size_text
-from ...common.warnings import warn_once
-from ...protocol.headers import NEEDS, TIME_LIMIT
-from ...protocol.job_needs import NEED_OPTIONS, Needs, Room, ranks_for, rounded_ms
+from ..common.errors import InvalidArgument, shown
+from ..common.units import duration_ms, duration_text, size_text
+from ..common.warnings import warn_once
+from ..protocol.headers import NEEDS, TIME_LIMIT
+from ..protocol.job_needs import NEED_OPTIONS, Needs, Room, ranks_for, rounded_ms
 
 # The counts among the settings, with their names in an allocator and their least values.
 _COUNTS: Final = {

@@ -22,8 +22,6 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from ...client.code.local_broker import OPENED
-from ...client.code.study import ALLOCATIONS, RUN
 from ...client.jobs.functions import EVERYTHING, FUNCTIONS_QUEUE
 from ...common.errors import PenstockError
 from ...common.system import system
@@ -31,10 +29,12 @@ from ...compute.process import program_runner
 from ...compute.process.process_table import freeze
 from ...compute.process.resources import Resources, cores_of, gpus_of, memory_of
 from ...compute.tasks.ending import CLEANUP_S
+from ..study import ALLOCATIONS, RUN
+from .broker import OPENED
 
 if TYPE_CHECKING:
-    from ...client.code.cluster import Nodes
     from ..cluster.run import Keys, Run
+    from ..cluster_settings import Nodes
 
 LOOK_S: Final = 0.1  # Seconds between checks of whether the user's program is still running.
 START_LOOK_S: Final = 0.005

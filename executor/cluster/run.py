@@ -20,9 +20,6 @@ from ...alloc.manager import Manager, Node, passed_on, run_program
 from ...alloc.managers import MANAGERS, check_options, found_manager
 from ...capture.code.variables import SETUP
 from ...client import Client, connect
-from ...client.code.cluster import Nodes
-from ...client.code.node_setup import digest_of_setup
-from ...client.code.study import LOGS, READERS_KEY
 from ...client.login.keys import KEY_FILE
 from ...common.errors import InvalidArgument
 from ...common.sockets.curve import new_keys
@@ -30,6 +27,9 @@ from ...common.text.endpoints import ANY_PORT, Endpoint, parse, to_listen
 from ...compute.process.resources import gpus_of, memory_of
 from ...protocol.job_needs import Room
 from ...protocol.users.addresses import Address, Token
+from ..cluster_settings import Nodes
+from ..study import LOGS, READERS_KEY
+from .node_setup import digest_of_setup
 from .setup import run_setup
 
 # The table through which the processes of a run talk. A pool writes its room to `ready/ID` and to `ready/TAG` of its

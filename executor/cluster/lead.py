@@ -15,14 +15,14 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from ...alloc.for_programs import Pool, arranged, fitting
 from ...alloc.manager import ManagerFailed, Node, run_program
 from ...client import Client
-from ...client.code.cluster import Nodes
 from ...client.jobs.functions import FUNCTIONS_QUEUE
 from ...common.errors import PenstockError
 from ...compute.process.lone_mpi import HOLDS_NO_CPUS, OF_A_RANK, is_in_step
 from ...protocol.job_needs import Room
+from ..cluster_settings import Nodes
+from .decisions import Pool, arranged, fitting
 from .node_pool import GRACE_S, REACH_S, UNREACHABLE, run_node_pool
 from .run import NAME, RETIRE, STOP, TABLE, Run, exports_of, last_lines, write_private
 from .setup import mark_variables

@@ -15,17 +15,17 @@ from functools import partial
 from itertools import chain, islice
 from typing import Any, Final
 
-from ...protocol import values
-from ...protocol.headers import TASK
-from ...protocol.job_status import JobStatus
-from ...protocol.large_values import LARGE_BYTES
-from ..jobs.functions import VERSIONED_CALL
-from ..jobs.futures import Begun, FutureReader, JobFuture
-from ..jobs.loading import exception_of
-from ..jobs.outcomes import JobOutcome
-from ..jobs.spec import JobSpec, PackedJob
-from ..types.job_errors import INITIALIZER_FAILED, kind_of
+from ..client.jobs.functions import VERSIONED_CALL
+from ..client.jobs.outcomes import JobOutcome
+from ..client.jobs.spec import JobSpec, PackedJob
+from ..client.types.job_errors import INITIALIZER_FAILED, kind_of
+from ..protocol import values
+from ..protocol.headers import TASK
+from ..protocol.job_status import JobStatus
+from ..protocol.large_values import LARGE_BYTES
 from .calls import CallMaker, Prepared
+from .futures.futures import Begun, FutureReader, JobFuture
+from .futures.loading import exception_of
 
 # With one of these options, each call needs a job of its own.
 OF_SINGLE_JOBS: Final = frozenset({"time_limit", "max_failures", "ttl", "ranks"})

@@ -9,10 +9,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from ...capture.code.own_files import LOCK, OWN
-from ...common.errors import AlreadyExists, InvalidArgument, NotFound
-from ...common.system import system
-from .cluster import START_ONCE, copies_of_script
+from ..capture.code.own_files import LOCK, OWN
+from ..common.errors import AlreadyExists, InvalidArgument, NotFound
+from ..common.system import system
+from .cluster_settings import START_ONCE, copies_of_script
 
 DATA: Final = "data"  # the broker's data directory inside OWN
 LOGS: Final = "logs"  # the directory for what the batch jobs of `Executor.cluster` print

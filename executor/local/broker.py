@@ -18,18 +18,18 @@ from pathlib import Path
 from tempfile import TemporaryFile
 from typing import Any
 
+from ...client.jobs.spec import JobSpec
 from ...common.errors import InvalidArgument, PenstockError
 from ...common.installation import install_hint
 from ...common.units import size_text
 from ...common.warnings import warn, warn_once
 from ...protocol.headers import AS_TASK
 from ...protocol.job_needs import NEED_OPTIONS, Room, pack_needs, ranks_for
-from ..jobs.spec import JobSpec
-from .cluster import Nodes, is_in_a_call, needs_in
-from .node_setup import digest_of_setup, warn_of_early_reads
-from .study import DATA, has_earlier_results, lock
+from ..cluster.node_setup import digest_of_setup, warn_of_early_reads
+from ..cluster_settings import Nodes, is_in_a_call, needs_in
+from ..study import DATA, has_earlier_results, lock
 
-PROGRAM = "penstock.cli.local.private_pool"
+PROGRAM = "penstock.executor.local.process"
 OPENED = "opened"  # The file that shows that a study is ready for new calls.
 LOOK_S = 0.01
 RANKS_MAX = 64  # An MPI call may have this many ranks even on a machine with fewer cores.

@@ -13,17 +13,17 @@ from functools import partial
 from typing import Any, BinaryIO, TypeVar
 
 from ...capture.objects import namesakes
+from ...client.connection.connection import Connection
+from ...client.connection.steps import Steps
+from ...client.jobs.first_errors import FirstError
+from ...client.jobs.outcomes import JobOutcome
+from ...client.large.files import files_of
+from ...client.large.stubs import opened_pickle, saved_whole, whole
+from ...client.types.job_errors import INITIALIZER_FAILED, SAVED_ERROR, is_crash, kind_of, original
+from ...client.types.job_ids import parse_id
 from ...common.errors import JobFailed, NoQuorum, PenstockError, SessionExpired, Timeout
 from ...protocol import values
 from ...protocol.large_values import MARK, MARK_AT, is_stub
-from ..connection.connection import Connection
-from ..connection.steps import Steps
-from ..large.files import files_of
-from ..large.stubs import opened_pickle, saved_whole, whole
-from ..types.job_errors import INITIALIZER_FAILED, SAVED_ERROR, is_crash, kind_of, original
-from ..types.job_ids import parse_id
-from .first_errors import FirstError
-from .outcomes import JobOutcome
 
 log = logging.getLogger("penstock")
 

@@ -9,10 +9,10 @@ from concurrent.futures import Future
 from contextlib import ExitStack
 from typing import Any
 
-from ...protocol.job_status import JobStatus
-from ..display.waiting import FAILED, REUSED, shown_in_python
-from ..jobs.futures import JobFuture, StoredResult
+from ..client.display.waiting import FAILED, REUSED, shown_in_python
+from ..protocol.job_status import JobStatus
 from .blocks import BlockFuture
+from .futures.futures import JobFuture, StoredResult
 
 
 class CountedCalls(deque[JobFuture | StoredResult]):

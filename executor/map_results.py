@@ -9,9 +9,9 @@ from contextlib import contextmanager
 from queue import Empty, SimpleQueue
 from typing import Any
 
-from ..connection.steps import Deadline
-from ..jobs.futures import Begun, JobFuture, StoredResult, withdraw
+from ..client.connection.steps import Deadline
 from .blocks import BlockFuture
+from .futures.futures import Begun, JobFuture, StoredResult, withdraw
 
 
 def in_order(begun: Begun, calls: Iterator[object], deadline: Deadline) -> Iterator[Any]:

@@ -11,12 +11,12 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from ...client.connection.connection import Connection
+from ...client.connection.forks import after_fork_in_child
 from ...common.errors import AlreadyExists, Closed, PenstockError
-from ..connection.connection import Connection
-from ..connection.forks import after_fork_in_child
-from ..jobs.futures import FutureReader
-from ..jobs.loading import process_lost
-from .local_broker import LocalBroker
+from ..futures.futures import FutureReader
+from ..futures.loading import process_lost
+from .broker import LocalBroker
 
 log = logging.getLogger("penstock")
 

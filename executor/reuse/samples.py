@@ -9,9 +9,9 @@ from __future__ import annotations
 from threading import get_ident
 
 from ...capture.code.surroundings import script
-from ..jobs.futures import Unread
-from .reports import tell
-from .stored import job_id
+from ...client.reuse.reports import tell
+from ...client.reuse.stored import job_id
+from ..futures.futures import Unread
 
 _of_script: set[int] = set()  # the hashes of the calls of all executors of this script
 

@@ -6,10 +6,10 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent import futures
 from typing import Any, NamedTuple, TypeVar
 
-from ..connection.base_connection import BaseConnection
-from ..jobs.futures import JobFuture
-from ..jobs.inputs import Handle, Inputs, check_broker, contains, is_same_broker, replaced, with_references
-from ..jobs.spec import JobSpec
+from ..client.connection.base_connection import BaseConnection
+from ..client.jobs.inputs import Handle, Inputs, check_broker, contains, is_same_broker, replaced, with_references
+from ..client.jobs.spec import JobSpec
+from .futures.futures import JobFuture
 
 T = TypeVar("T")
 

@@ -25,31 +25,31 @@ from operator import is_
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from ...capture.code.bundle import digest_of
-from ...capture.code.constants import constants_of
-from ...capture.code.modules import Sources
-from ...capture.code.statements import script_texts
-from ...capture.code.surroundings import warn_of_unsent_variables
-from ...capture.state.ranks import check_mpi_call
-from ...capture.state.sending import StateSender
-from ...common.errors import InvalidArgument, PenstockError
-from ...common.warnings import warn_once
-from ...protocol import values
-from ...protocol.headers import AS_TASK, CALL, STATE, TARGET, without_suffix
-from ...protocol.reuse import DISCARD, SAVED_VALUES
-from ..connection.connection import Connection
-from ..connection.operations import pool_offers
-from ..connection.steps import Deadline, within
-from ..jobs.functions import VERSIONED_CALL, function_job, other_python, unpicklable
-from ..jobs.inputs import CLASSES, Inputs
-from ..jobs.spec import JobSpec, PackedJob
-from ..large.parts import has_values
-from ..types.info import PoolOffer
-from .program import Program, Wishes, may_take_code
+from ..capture.code.bundle import digest_of
+from ..capture.code.constants import constants_of
+from ..capture.code.modules import Sources
+from ..capture.code.statements import script_texts
+from ..capture.code.surroundings import warn_of_unsent_variables
+from ..capture.state.ranks import check_mpi_call
+from ..capture.state.sending import StateSender
+from ..client.code.program import Program, Wishes, may_take_code
+from ..client.connection.connection import Connection
+from ..client.connection.operations import pool_offers
+from ..client.connection.steps import Deadline, within
+from ..client.jobs.functions import VERSIONED_CALL, function_job, other_python, unpicklable
+from ..client.jobs.inputs import CLASSES, Inputs
+from ..client.jobs.spec import JobSpec, PackedJob
+from ..client.large.parts import has_values
+from ..client.types.info import PoolOffer
+from ..common.errors import InvalidArgument, PenstockError
+from ..common.warnings import warn_once
+from ..protocol import values
+from ..protocol.headers import AS_TASK, CALL, STATE, TARGET, without_suffix
+from ..protocol.reuse import DISCARD, SAVED_VALUES
 from .shared_values import SharedValues
 
 if TYPE_CHECKING:
-    from ...capture.objects.pickling import Findings, Pickled
+    from ..capture.objects.pickling import Findings, Pickled
 
 log = logging.getLogger("penstock")
 
@@ -92,7 +92,7 @@ class Prepared(NamedTuple):
 
 @cache
 def _pickling() -> ModuleType:
-    from ...capture.objects import pickling  # imported here because cloudpickle is slow to import
+    from ..capture.objects import pickling  # imported here because cloudpickle is slow to import
 
     return pickling
 
@@ -338,7 +338,7 @@ class CallMaker:
 
     def _dump(self, value: Any, findings: Findings, kwargs: Mapping[str, Any] | None) -> Pickled:
         """Pickle `value`, which is a function or, if `kwargs` is given, the positional arguments of a call."""
-        from ...capture.objects.pickling import dump_arguments, dump_function
+        from ..capture.objects.pickling import dump_arguments, dump_function
 
         if kwargs is None and not callable(value):
             raise InvalidArgument(f"{value!r} is no function", "give a function, followed by its arguments")

@@ -5,15 +5,15 @@ from __future__ import annotations
 import weakref
 from typing import Final
 
+from ...client.connection.base_connection import BaseConnection
+from ...client.connection.queue_ref import QueueRef
+from ...client.jobs.outcomes import JobOutcome
+from ...client.large.files import files_of
+from ...client.session.request import Request
+from ...client.types.job_ids import spans_of
 from ...protocol.job_status import JobStatus
 from ...protocol.large_values import inline_size
 from ...protocol.limits import CANCEL_MAX
-from ..connection.base_connection import BaseConnection
-from ..connection.queue_ref import QueueRef
-from ..large.files import files_of
-from ..session.request import Request
-from ..types.job_ids import spans_of
-from .outcomes import JobOutcome
 
 # Results are deleted whenever they add up to this size. A shared broker keeps more, so that people can look at them.
 PRIVATE_BYTES, SHARED_BYTES = 8 << 20, 128 << 20

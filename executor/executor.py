@@ -21,43 +21,44 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack
 
 from ..capture.code.surroundings import matching_files, named_variables
 from ..capture.objects import namesakes
+from ..client.client import Client
+from ..client.code.program import Wishes, delay_of
+from ..client.connection.forks import after_fork_in_child
+from ..client.connection.operations import describe
+from ..client.connection.steps import Deadline
+from ..client.factory import connect
+from ..client.jobs.functions import FUNCTIONS_QUEUE
+from ..client.jobs.inputs import Handle, check_broker, contains, with_references
+from ..client.jobs.spec import Arguments, JobSpec, Reuse, spec_for, warn_of_partial, with_context, with_lists
+from ..client.jobs.submit import with_queue
+from ..client.jobs.support import EXECUTOR, LOCAL
+from ..client.reuse.options import NO_REUSE, check_version, keeping, reuse_ms_of
+
+# The reading thread would otherwise import these on first use, perhaps while the program exits after Ctrl-C. Defining a
+# named tuple then makes CPython forget the interrupt, and exit with 1 instead of by the signal.
+from ..client.types import job_search, queues  # noqa: F401
+from ..client.types.checks import several
+from ..client.types.message_options import JobOptions
 from ..common.errors import Closed, InvalidArgument, PenstockError, shown
+from ..common.moved import keep_stored_names
 from ..common.units import Duration
 from ..common.warnings import warn_once
 from ..protocol import values
 from ..protocol.headers import FUNCTION, PICKLED
 from ..protocol.markers import is_task
-from .client import Client
-from .code.blocks import OF_SINGLE_JOBS, Blocks
-from .code.calls import CallMaker, CallOptions, Prepared
-from .code.cluster import NOT_OF_CLUSTER, START_ONCE, allocator_fields, copies_of_script, warn_of_unused_nodes
-from .code.local_broker import LocalBroker
-from .code.map_results import as_they_come, in_order, withdrawn
-from .code.private_lifetime import Parts, close_broker, take_over, watch
-from .code.program import Wishes, delay_of
-from .code.stages import Stage, WithOptions, linked
-from .code.study import study_in
-from .connection.forks import after_fork_in_child
-from .connection.operations import describe
-from .connection.steps import Deadline
-from .factory import connect
-from .jobs.functions import FUNCTIONS_QUEUE
-from .jobs.futures import Begun, FutureReader, JobFuture, as_future
-from .jobs.inputs import Handle, check_broker, contains, with_references
-from .jobs.spec import Arguments, JobSpec, Reuse, spec_for, warn_of_partial, with_context, with_lists
-from .jobs.submit import with_queue
-from .jobs.support import EXECUTOR, LOCAL
-from .reuse.options import NO_REUSE, check_version, keeping, reuse_ms_of
-
-# The reading thread would otherwise import these on first use, perhaps while the program exits after Ctrl-C. Defining a
-# named tuple then makes CPython forget the interrupt, and exit with 1 instead of by the signal.
-from .types import job_search, queues  # noqa: F401
-from .types.checks import several
-from .types.message_options import JobOptions
+from .blocks import OF_SINGLE_JOBS, Blocks
+from .calls import CallMaker, CallOptions, Prepared
+from .cluster_settings import NOT_OF_CLUSTER, START_ONCE, allocator_fields, copies_of_script, warn_of_unused_nodes
+from .futures.futures import Begun, FutureReader, JobFuture, as_future
+from .local.broker import LocalBroker
+from .local.lifetime import Parts, close_broker, take_over, watch
+from .map_results import as_they_come, in_order, withdrawn
+from .stages import Stage, WithOptions, linked
+from .study import study_in
 
 if TYPE_CHECKING:
-    from .reuse.executors import Reuser
-    from .reuse.reports import Tally
+    from ..client.reuse.reports import Tally
+    from .reuse.reuser import Reuser
     from .reuse.samples import Samples
 
 T = TypeVar("T")
@@ -518,7 +519,7 @@ class Executor(futures.Executor):
         if not progress:
             calls = begin(begun := Begun())
             return as_they_come(begun, deadline) if unordered else in_order(begun, calls, deadline)
-        from .code.map_progress import CountedCalls
+        from .map_progress import CountedCalls
 
         name = getattr(getattr(fn, "func", fn), "__name__", "calls")
         counted = CountedCalls(name, min(map(length_hint, columns), default=0))
@@ -719,9 +720,9 @@ class Executor(futures.Executor):
     ) -> Begun:  # fmt: skip
         """Add the futures of these calls to `begun`, and return it. With `reports`, print the counts at once."""
         # These modules are imported here because few programs need them.
+        from ..client.reuse.reports import Tally
         from .reuse.calls import Target, submit_planned
-        from .reuse.executors import name_of, plan_jobs
-        from .reuse.reports import Tally
+        from .reuse.reuser import name_of, plan_jobs
         from .reuse.samples import Samples
 
         task, stored = spec.source, self._client._stored_results(spec.queue)
@@ -758,7 +759,7 @@ class Executor(futures.Executor):
                 self._maker = CallMaker(self._client._connection, reader.queue, self._calls, reader.will_progress)
                 reader.why_never = self._maker.why_never
             if self._reuser is None and (reuses or reuse):
-                from .reuse.executors import Reuser
+                from .reuse.reuser import Reuser
 
                 self._maker.state.reuses, reader.spent.takes_all = True, False
                 study = self._broker if self._is_study else None
@@ -854,3 +855,6 @@ def _after_fork_in_child() -> None:
 
 
 after_fork_in_child(_after_fork_in_child)
+
+
+keep_stored_names(__name__)

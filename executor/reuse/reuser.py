@@ -20,22 +20,22 @@ from ...capture.inputs.checks import Viewpoint
 from ...capture.inputs.declared_files import FileDigests
 from ...capture.objects import namesakes
 from ...capture.objects.digests import Doubt, hashed
+from ...client.connection.operations import forget_jobs
+from ...client.connection.steps import Steps
+from ...client.jobs.inputs import Handle, Inputs, check_broker, contains, origins, repeats_in
+from ...client.jobs.spec import Arguments
+from ...client.reuse.reports import Tally
+from ...client.reuse.stored import StoredResults, ids_of, with_options
+from ...client.reuse.tasks import check_of, identify, record_key
+from ...client.session.request import Request
 from ...common.warnings import warn_once
 from ...protocol import values
 from ...protocol.headers import RECORDED, REUSE, STUDY
-from ..code.calls import CallMaker, Made, Prepared
-from ..code.local_broker import LocalBroker
-from ..code.stages import linked
-from ..connection.operations import forget_jobs
-from ..connection.steps import Steps
-from ..jobs.futures import JobFuture
-from ..jobs.inputs import Handle, Inputs, check_broker, contains, origins, repeats_in
-from ..jobs.spec import Arguments
-from ..session.request import Request
+from ..calls import CallMaker, Made, Prepared
+from ..futures.futures import JobFuture
+from ..local.broker import LocalBroker
+from ..stages import linked
 from .calls import CALLS_MAX, Planned, Target
-from .reports import Tally
-from .stored import StoredResults, ids_of, with_options
-from .tasks import check_of, identify, record_key
 
 log = logging.getLogger("penstock")
 
