@@ -34,6 +34,11 @@ _MOVED: Final = {
     ("compute", "capture"): "inputs",
     ("compute.inputs", "capture.inputs"): "commands footprint libraries objects observer origins recorder",
     ("compute.tasks", "capture.code"): "frozen",
+    ("compute.tasks", "compute.calls"): (
+        "batched_calls blocks bundles command_output commands functions import_faults listed_values parent_values "
+        "program_state programs recorded_calls reuse_check"
+    ),
+    ("compute.tasks", "compute.loading"): "import_watch pool_code task_module task_packages",
     ("peers", "common"): "durable_file errors installation lazy_names stderr_log system units",
     ("peers", "protocol"): (
         "access arrays bundles headers job_needs job_status kinds large_values limits log_lines message_options "

@@ -6,6 +6,8 @@
 | `dispatch/` | the supervisor | decides which jobs to lease and where to run them, and reports their outcomes |
 | `rank/` | worker processes and MPI processes | calls the tasks |
 | `protocol/` | all pool processes | the frames and shared files through which these processes communicate |
+| `loading/` | all pool processes | imports the modules that define the tasks |
+| `calls/` | all pool processes | the built-in tasks that run an executor's calls and commands |
 | `tasks/` | all pool processes, and applications | `@task`, `current_job()` and argument validation |
 | `process/` | all pool processes | operating system helpers, such as exiting with the parent process |
 | `forecast/` | - | the tasks of the demo |

@@ -1,4 +1,4 @@
-"""Sends the calls of a `map` with `chunksize` in blocks. `compute/tasks/blocks.py` is the worker's side.
+"""Sends the calls of a `map` with `chunksize` in blocks. `compute/calls/blocks.py` is the worker's side.
 
 A block is a job whose body has the flag `block`, and whose only argument is a list with the arguments of its calls.
 Whatever a block has not run, for example because a call has crashed the worker, is submitted again as single jobs.

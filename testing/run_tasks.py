@@ -24,6 +24,15 @@ from ..common.errors import InvalidArgument, LeaseLost
 from ..compute.dispatch.job_source import JobSpec
 from ..compute.dispatch.putting_back import PutBack, PuttingBack
 from ..compute.dispatch.settlement import UNKNOWN_TASK, reason_of_final
+from ..compute.loading.task_module import (
+    built_in_tasks,
+    choose_tasks,
+    default_task,
+    load_tasks,
+    only_task,
+    serves,
+    unknown_task,
+)
 from ..compute.pool.queue_source import QueueSource
 from ..compute.pool.stand_ins import stand_in_warning
 from ..compute.protocol.frames import Fault, Frame, Jobs, Kind, pack_jobs, unpack, unpack_results
@@ -37,15 +46,6 @@ from ..compute.tasks.job_metadata import BatchMetadata, JobMetadata
 from ..compute.tasks.known import find_task, full_name, known_tasks
 from ..compute.tasks.saved_values import JobOrigin
 from ..compute.tasks.task import Task
-from ..compute.tasks.task_module import (
-    built_in_tasks,
-    choose_tasks,
-    default_task,
-    load_tasks,
-    only_task,
-    serves,
-    unknown_task,
-)
 from ..protocol.headers import BUNDLED, ONLY_TASK, pool_option, without_suffix
 from ..protocol.large_values import INLINE_BYTES
 from ..protocol.log_lines import NOTE

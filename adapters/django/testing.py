@@ -14,8 +14,8 @@ from django.db import connections
 
 from ... import testing
 from ...client import set_default_client
+from ...compute.loading.task_module import serves
 from ...compute.tasks.task import Task
-from ...compute.tasks.task_module import serves
 from ...protocol.access import DEAD_SUFFIX
 from .connections import using
 from .project import project_tasks

@@ -552,8 +552,8 @@ def _first_job(plan: PoolPlan, queue: str, where: str) -> str:
     `where` is the command's --endpoint option, or "" if the command needs none.
     """
     from ...client.jobs.commands import COMMANDS_QUEUE
+    from ...compute.loading.task_module import default_task
     from ...compute.tasks.task import without_mpi
-    from ...compute.tasks.task_module import default_task
 
     # Prefer a task that needs no MPI: the pool may have found that MPI does not work.
     own = [each for each in plan.tasks[queue].values() if each.name == COMMAND or pool_option(each.name) is None]

@@ -193,9 +193,9 @@ def start(
       penstock pool start --tasks my_package.tasks --ranks 4
       penstock pool start --allow my_package.models --allow-commands
     """
+    from ...compute.loading.task_module import search_here
     from ...compute.pool.config import PoolConfig
     from ...compute.pool.pool import run_pool
-    from ...compute.tasks.task_module import search_here
     from ..local.first_process import leave_process_one
 
     leave_process_one()

@@ -279,7 +279,7 @@ def task_of(options: Options, queue: str, module: str | None, name: str | None) 
         if queue != FORECAST_QUEUE or not _is_served_by_demo(options):
             return None
         module = DEMO_TASKS
-    from ...compute.tasks.task_module import default_task, load_tasks
+    from ...compute.loading.task_module import default_task, load_tasks
 
     note_other_code(options)
     found = load_tasks(module, [queue]).values()

@@ -23,7 +23,7 @@ from .node_folder import node_token
 from .processes import PENSTOCK
 
 if TYPE_CHECKING:
-    from ...compute.tasks.task_module import Tasks
+    from ...compute.loading.task_module import Tasks
 
 NAME: Final = "penstock-up"  # The name of the pool's user, role and token.
 CONNECT_S: Final = 2.0

@@ -22,13 +22,13 @@ from ...capture.code.bundle import Bundle
 from ...capture.code.frozen import show_in_tracebacks
 from ...capture.code.modules import Source
 from ...common.errors import InvalidArgument
+from ..calls.bundles import enter
+from ..calls.programs import Entered, programs
+from ..loading.pool_code import PoolCode
+from ..loading.task_module import choose_tasks, default_task, load_tasks, search_here
 from ..tasks import hooks
-from ..tasks.bundles import enter
 from ..tasks.known import find_task, full_name, remembering_tasks
-from ..tasks.pool_code import PoolCode
-from ..tasks.programs import Entered, programs
 from ..tasks.task import Task, refusing_jobs
-from ..tasks.task_module import choose_tasks, default_task, load_tasks, search_here
 
 log = logging.getLogger("penstock")
 

@@ -35,20 +35,20 @@ from ...protocol.headers import (
 )
 from ...protocol.incarnations import INCARNATIONS
 from ...protocol.log_lines import STDERR
+from ..calls.bundles import bundled_task, fetch_bundle
+from ..calls.commands import command_tasks
+from ..calls.functions import AllowedModules, FinalError, with_parents
+from ..calls.programs import programs
+from ..loading.task_module import search_here
 from ..process.lone_mpi import lone_mpi
 from ..rank.calling import Calling, arguments_of, checked_arguments
-from ..tasks.bundles import bundled_task, fetch_bundle
-from ..tasks.commands import command_tasks
 from ..tasks.current_job import Running
-from ..tasks.functions import AllowedModules, FinalError, with_parents
 from ..tasks.hooks import Hooks
 from ..tasks.job_metadata import JobMetadata
 from ..tasks.local_tasks import as_task
-from ..tasks.programs import programs
 from ..tasks.retry_later import OtherVersion
 from ..tasks.saved_values import JobOrigin
 from ..tasks.task import Task
-from ..tasks.task_module import search_here
 from .code import entered, from_script_of_today, local_task, warn_of_other_code
 
 log = logging.getLogger("penstock")

@@ -17,10 +17,10 @@ from typing import Any
 from ...common.errors import InvalidArgument
 from ...protocol.headers import BUNDLED, COMMAND, ON_RANKS
 from ...protocol.job_needs import Needs
+from ..loading.task_module import Tasks, default_task, unknown_task
 from ..process.resources import Resources
 from ..protocol.job_errors import pack_error
 from ..tasks.ending import Ending
-from ..tasks.task_module import Tasks, default_task, unknown_task
 from .in_flight import Group
 from .job_source import JobSpec
 from .placement import ProcessKind, Shape, shape_of

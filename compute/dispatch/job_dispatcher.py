@@ -25,13 +25,13 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
+from ..loading.task_module import Tasks
 from ..process.resources import Resources
 from ..protocol.cancel_flags import CancelFlags
 from ..protocol.frames import Frame, Jobs, Kind, unpack_reports
 from ..protocol.job_errors import pack_error
 from ..protocol.running_slots import RunningSlots
 from ..tasks.ending import NEVER, Ending
-from ..tasks.task_module import Tasks
 from .chunks import ChunkScheduler
 from .collective_jobs import CollectiveJobs
 from .concurrent_jobs import ConcurrentJobs

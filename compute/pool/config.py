@@ -18,15 +18,15 @@ from ...common.system import system
 from ...common.text.moments import next_moment
 from ...common.units import Duration, Moment, duration_ms, moment_ms, size_bytes
 from ...protocol.headers import pool_option, without_suffix
+from ..calls.functions import check_allowed
+from ..loading.pool_code import PoolCode
+from ..loading.task_module import Tasks, default_task, only_task, tasks_by_queue
 from ..process.lone_mpi import lone_mpi
 from ..process.open_files import check_ranks
 from ..process.resources import Resources, cores_of, gpus_of, memory_of
 from ..protocol.pool_settings import PoolSettings
 from ..tasks.ending import NEVER, OVERRUN_S, Ending
-from ..tasks.functions import check_allowed
-from ..tasks.pool_code import PoolCode
 from ..tasks.task import Task, without_mpi
-from ..tasks.task_module import Tasks, default_task, only_task, tasks_by_queue
 from .hosts import check_hosts, count_of, own_address
 from .launcher import command_of, has_mpi
 

@@ -36,12 +36,12 @@ from ...common.sockets.open_files import raise_file_limit
 from ...common.stderr_log import log_to_stderr
 from ...common.system import system
 from ...protocol.bundles import pool_client_name
+from ..loading.pool_code import PoolCode
+from ..loading.task_module import search_here, skipped
 from ..process.process_table import started_ticks
 from ..process.startup import ignore, keep_freed_memory
 from ..protocol.pool_settings import pool_command
 from ..tasks.ending import NEVER, Ending
-from ..tasks.pool_code import PoolCode
-from ..tasks.task_module import search_here, skipped
 from .config import PoolConfig, PoolPlan, ending_of, plan_of, plan_of_tasks
 from .launcher import MPI_IS_OPTIONAL, NoMpi
 from .queue_source import QueueSource

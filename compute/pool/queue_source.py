@@ -36,9 +36,9 @@ from ...protocol.headers import (
 from ...protocol.job_needs import Room
 from ...protocol.large_values import INLINE_BYTES, MARK, MARK_AT
 from ...protocol.runs import RUNS_REVISION, Run
+from ..calls.functions import bundle_to_enter
 from ..dispatch.job_source import JobSpec
 from ..protocol.frames import unpack
-from ..tasks.functions import bundle_to_enter
 from ..tasks.job_metadata import BatchMetadata, needs_of
 from ..tasks.progress import JobReport
 from .kept_results import PoolConsumer, unstorable

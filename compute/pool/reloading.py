@@ -20,9 +20,9 @@ from typing import Final, NoReturn
 from ...capture.code.modules import files_below, stamp_of
 from ...common.errors import PenstockError
 from ...common.system import system
-from ..tasks.pool_code import VARIABLE, PoolCode
-from ..tasks.task_module import skipped
-from ..tasks.task_packages import may_define_tasks
+from ..loading.pool_code import VARIABLE, PoolCode
+from ..loading.task_module import skipped
+from ..loading.task_packages import may_define_tasks
 from .config import PoolConfig, plan_of_tasks
 from .source_files import SourceFiles
 

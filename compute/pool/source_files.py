@@ -7,7 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from ...capture.code.modules import Source, files_of, is_own, stamp_of
-from ..tasks.pool_code import PoolCode
+from ..loading.pool_code import PoolCode
 
 
 class SourceFiles:

@@ -24,8 +24,8 @@ from ...common.errors import InvalidArgument, NotFound, ProtocolError
 from ...protocol.headers import ONLY_TASK, TASK, client_header, pool_option
 from ...protocol.job_status import JobStatus
 from ...protocol.log_lines import NOTE
+from ..loading.task_module import Tasks
 from ..tasks.known import full_name
-from ..tasks.task_module import Tasks
 
 log = logging.getLogger("penstock")
 

@@ -19,9 +19,9 @@ from ...protocol.headers import pool_option
 from ...protocol.limits import DIGESTS_MAX, WANTED_MAX
 from ...protocol.queue_options import pack_options
 from ...protocol.version import PROTOCOLS, RESULTS_PROTOCOL
-from ..tasks.pool_code import PoolCode
+from ..loading.pool_code import PoolCode
+from ..loading.task_module import default_task
 from ..tasks.task import Task
-from ..tasks.task_module import default_task
 from .queue_watch import QueueWatch
 
 log = logging.getLogger("penstock")

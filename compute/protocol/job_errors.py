@@ -15,13 +15,13 @@ from types import FrameType, MappingProxyType, TracebackType
 from ...client.jobs.commands import OUTPUT_MAX
 from ...client.types.job_errors import MESSAGE_MAX, arguments_of, fitted, pickle_of, shortened, words_of
 from ...common.errors import CommandFailed, PenstockError
-from ..tasks.import_faults import missing_module_hint
+from ..calls.import_faults import missing_module_hint
 from .frames import pack, unpack
 
 Stacks = Mapping[int, str]  # Python stack traces by rank. See process/stacks.py.
 
 # The directories of Penstock's code that calls tasks.
-_CALLERS = {Path(__file__).parents[1] / folder for folder in ("rank", "tasks", "debugging")}
+_CALLERS = {Path(__file__).parents[1] / folder for folder in ("rank", "tasks", "calls", "loading", "debugging")}
 # asyncio is included because its event loop calls coroutines.
 _OWN_CODE = _CALLERS | {Path(os.__file__).with_name("asyncio")}
 

@@ -14,10 +14,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from ...capture.code.frozen import FrozenModules
+from ..loading.pool_code import PoolCode
+from ..loading.task_module import Tasks, tasks_by_queue
 from ..tasks.ending import NEVER, Ending
-from ..tasks.pool_code import PoolCode
 from ..tasks.saved_values import JobOrigin
-from ..tasks.task_module import Tasks, tasks_by_queue
 
 if TYPE_CHECKING:
     from ...client.tracing import Tracing

@@ -10,14 +10,14 @@ from ...common.errors import InvalidArgument, PermissionDenied
 from ...protocol.bundles import Reference
 from ...protocol.headers import BUNDLED, TARGET, without_suffix
 from ...protocol.log_lines import NOTE
+from ..calls.bundles import bundled_task, enter, fetch_bundle
+from ..calls.functions import bundle_to_enter
+from ..calls.programs import Entered, programs
 from ..process.process_state import ProcessState
 from ..process.read_files import ReadFiles
 from ..protocol.pool_settings import PoolSettings
-from ..tasks.bundles import bundled_task, enter, fetch_bundle
 from ..tasks.current_job import Running
 from ..tasks.forks import OnlyParent
-from ..tasks.functions import bundle_to_enter
-from ..tasks.programs import Entered, programs
 from ..tasks.task import Task
 from .calling import Calling
 from .lifetime import adopt

@@ -36,16 +36,16 @@ from ...protocol.headers import (
 from ...protocol.large_values import MARK, MARK_AT, InPieces, pack_stub
 from ...protocol.log_lines import NOTE
 from ...protocol.values import has_marked_keys, pack, unpack, unpack_marked
+from ..calls.functions import FinalError
+from ..calls.recorded_calls import RecordedCall, recorded_call
 from ..protocol.frames import Fault
 from ..protocol.job_errors import pack_exception, trace_of_user
 from ..tasks.current_job import CurrentJob, cancellable, mark_coroutine, mark_returned, running_call
 from ..tasks.ending import Killed
 from ..tasks.failure_log import FailureLog
 from ..tasks.forks import OnlyParent
-from ..tasks.functions import FinalError
 from ..tasks.hooks import Hooks
 from ..tasks.job_metadata import Headers, JobMetadata
-from ..tasks.recorded_calls import RecordedCall, recorded_call
 from ..tasks.result_error import DID_RUN, PICKLE_HINT, ResultError, check_batch, result_error_in, unsendable
 from ..tasks.retry_later import OtherVersion, RetryLater
 from ..tasks.saved_values import JobOrigin
@@ -254,7 +254,7 @@ def _notes(task: Task[..., Any], minute: float) -> Iterator[int]:
 
 def _check_submitter(task: Task[..., Any]) -> None:
     """Tell the running jobs if their submitter had other code, or did not have the task and so lacked its options."""
-    from ..tasks.reuse_check import mark_other_code  # imported here because few pools need it
+    from ..calls.reuse_check import mark_other_code  # imported here because few pools need it
 
     if not pool_option(task.name):  # The built-in task for plain functions checks the function that it calls.
         mark_other_code(task)
@@ -311,7 +311,7 @@ def checked_arguments(
     """
     arguments, signature, inputs = arguments_of(body), task._signature, dict[str, Any]()
     if headers and FROM_PARENTS in headers and not pool_option(task.name):
-        from ..tasks.parent_values import for_task  # Imported late to keep startup fast.
+        from ..calls.parent_values import for_task  # Imported late to keep startup fast.
 
         inputs = for_task(arguments, headers, signature, origin)
         arguments |= inputs

@@ -14,8 +14,8 @@ import subprocess
 import threading
 from queue import SimpleQueue
 
+from ..loading.pool_code import VARIABLE as CODE_VARIABLE
 from ..protocol.pool_settings import PoolSettings, pool_command
-from ..tasks.pool_code import VARIABLE as CODE_VARIABLE
 
 IDLE_S = 5.0  # The extra pool exits after being idle for this long.
 GRACE_S = 7 * 86_400.0  # A very long grace period, so that a job that has started in the extra pool can finish.

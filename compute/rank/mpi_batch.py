@@ -21,12 +21,12 @@ from typing import Any
 
 from ...protocol.headers import CALL
 from ...protocol.large_values import is_stub
+from ..calls.batched_calls import batch_of_calls
 from ..process.job_meter import meter
 from ..process.lone_mpi import is_finalized
 from ..protocol.frames import Fault, Frame, Jobs, Kind, pack, unpack, unpack_jobs
 from ..protocol.job_errors import job_cancelled, with_remark
 from ..protocol.shares import share_of
-from ..tasks.batched_calls import batch_of_calls
 from ..tasks.current_job import Running
 from ..tasks.job_metadata import JobMetadata
 from ..tasks.task import Task

@@ -15,6 +15,8 @@ from typing import Any
 
 from ...client.trace_choice import tracing_of_pool
 from ...protocol.headers import RECORDED
+from ..calls.programs import programs
+from ..calls.recorded_calls import start_recorder
 from ..process.job_meter import meter
 from ..process.mpi_files import unlink_names
 from ..process.open_files import close_foreign_pipes, socket_that_closes_first
@@ -27,8 +29,6 @@ from ..protocol.pool_settings import PoolSettings
 from ..protocol.watcher_link import LinkSettings
 from ..tasks.current_job import Running
 from ..tasks.ending import Killed, pool_stop
-from ..tasks.programs import programs
-from ..tasks.recorded_calls import start_recorder
 from ..tasks.subprocesses import SubprocessWatch
 from ..tasks.task import Task
 from .bundled_jobs import BundledJobs

@@ -13,8 +13,8 @@ from typing import Any, Final
 
 from ...common.stderr_log import enable_own_loggers, line_formatter
 from ...protocol.headers import BUNDLED, TASK, pool_option, without_suffix
+from ..calls.programs import programs
 from ..tasks.current_job import JobLogHandler, printing_call
-from ..tasks.programs import programs
 
 
 class _Handler(logging.StreamHandler[Any]):

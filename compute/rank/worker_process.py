@@ -35,6 +35,9 @@ from ...client.trace_choice import tracing_of_pool
 from ...common.system import system
 from ...common.units import size_text
 from ...protocol.headers import BUNDLED, TARGET
+from ..calls.functions import bundle_to_enter
+from ..calls.programs import programs
+from ..calls.recorded_calls import holds_old_inputs, start_recorder
 from ..process.job_meter import meter
 from ..process.lone_mpi import lone_mpi
 from ..process.printing import flush_output
@@ -49,9 +52,6 @@ from ..protocol.running_slots import CONCURRENT, RENEWED, RunningSlots
 from ..tasks.current_job import Reporter, Running, open_calls, unlogged
 from ..tasks.ending import Killed, pool_stop
 from ..tasks.forks import OnlyParent
-from ..tasks.functions import bundle_to_enter
-from ..tasks.programs import programs
-from ..tasks.recorded_calls import holds_old_inputs, start_recorder
 from ..tasks.subprocesses import SubprocessWatch
 from ..tasks.task import Task, without_mpi
 from .bundled_jobs import BundledJobs

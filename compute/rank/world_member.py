@@ -17,6 +17,7 @@ from operator import or_
 from typing import Any
 
 from ...protocol.headers import TIME_LIMIT, client_header, pool_option
+from ..calls.recorded_calls import holds_old_inputs, is_recording
 from ..process.printing import flush_output
 from ..process.program_end import ProgramEnd
 from ..protocol.frames import Frame, Kind
@@ -25,7 +26,6 @@ from ..protocol.pool_settings import PoolSettings
 from ..protocol.shares import CommUse
 from ..tasks.current_job import Running
 from ..tasks.job_metadata import JobMetadata
-from ..tasks.recorded_calls import holds_old_inputs, is_recording
 from ..tasks.task import Task
 from .counted_calls import CountedCalls, replace_attribute
 from .leftover_check import CommunicatorSupply, CompiledCode, MpiSettings, Windows, has_unread_messages

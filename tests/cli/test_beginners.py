@@ -6,7 +6,7 @@ import pytest
 
 import penstock
 from penstock.cli.main import run as command_line
-from penstock.compute.tasks.commands import _find
+from penstock.compute.calls.commands import _find
 
 COMMANDS = {
     "job submit study params.xlsx": "study --from params.xlsx",

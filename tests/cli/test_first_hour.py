@@ -24,8 +24,8 @@ from penstock.client.login import starting_pools
 from penstock.client.messages.in_order import parts
 from penstock.common.errors import InvalidArgument, NotFound, TooLarge
 from penstock.common.text.decoding import PART_BYTES, byte_lines, read_bytes
+from penstock.compute.loading import import_watch
 from penstock.compute.process import resources
-from penstock.compute.tasks import import_watch
 
 
 def test_a_missing_queue_is_awaited_only_while_a_pool_starts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -26,8 +26,8 @@ from penstock.cli.common.exit_codes import Refused
 from penstock.cli.local.ports import ReservedPorts
 from penstock.cli.local.private_daemon import PrivateDaemon, wait_endpoint
 from penstock.cli.main import cli
+from penstock.compute.loading.task_module import tasks_by_queue
 from penstock.compute.pool.registry import PoolState, pool_status
-from penstock.compute.tasks.task_module import tasks_by_queue
 from penstock.peers.raft.log import SafetyViolation
 
 pytestmark = pytest.mark.slow

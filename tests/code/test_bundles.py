@@ -21,9 +21,9 @@ from penstock.cli.local.node_folder import node_token
 from penstock.cli.local.processes import PENSTOCK, stop
 from penstock.client.code import program
 from penstock.client.jobs.spec import JobSpec
+from penstock.compute.calls import bundles
 from penstock.compute.dispatch.chunks import ChunkScheduler
 from penstock.compute.dispatch.placement import ProcessKind
-from penstock.compute.tasks import bundles
 from penstock.compute.tasks.job_metadata import JobMetadata
 from penstock.compute.tasks.saved_values import JobOrigin
 from penstock.protocol.bundles import TABLE_OPTIONS, code_of_owner, pool_client_name, reference_in

@@ -8,8 +8,8 @@ from kit.waiting import wait_for_log, wait_until
 
 import penstock
 from penstock.cli.local.processes import PENSTOCK
+from penstock.compute.loading.task_module import default_task, load_tasks, skipped, tasks_by_queue
 from penstock.compute.tasks.known import remembering_tasks
-from penstock.compute.tasks.task_module import default_task, load_tasks, skipped, tasks_by_queue
 
 BROKEN = "\nimport missing_library"
 

@@ -20,13 +20,13 @@ from penstock.client import Client, connect
 from penstock.common.installation import install_hint
 from penstock.compute.dispatch.job_source import JobSpec
 from penstock.compute.dispatch.settlement import Counters
+from penstock.compute.loading.task_module import load_tasks
 from penstock.compute.pool.config import PoolConfig, plan_of
 from penstock.compute.pool.pool import PoolProcess, first_state, spawn_pool
 from penstock.compute.pool.registry import PoolState
 from penstock.compute.pool.supervisor import Supervisor
 from penstock.compute.tasks.job_metadata import BatchMetadata
 from penstock.compute.tasks.progress import JobReport
-from penstock.compute.tasks.task_module import load_tasks
 from penstock.protocol.job_needs import Room
 from penstock.protocol.values import pack, unpack
 

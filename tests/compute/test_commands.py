@@ -17,11 +17,11 @@ from kit.waiting import wait_until
 import penstock
 from penstock import Client, CommandFailed, InvalidArgument, JobFailed
 from penstock.client.jobs.commands import CommandResult
+from penstock.compute.calls.commands import run_command
 from penstock.compute.pool.launcher import command_of
 from penstock.compute.process import program_runner
 from penstock.compute.process.process_table import started_ticks
 from penstock.compute.process.runners import Runner
-from penstock.compute.tasks.commands import run_command
 from penstock.compute.tasks.current_job import Running, current_job
 from penstock.compute.tasks.job_metadata import JobMetadata
 from penstock.compute.tasks.saved_values import JobOrigin

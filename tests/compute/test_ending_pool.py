@@ -18,10 +18,10 @@ from kit.waiting import wait_until
 import penstock
 from penstock.client import Client
 from penstock.common.errors import Interrupted, InvalidArgument, JobFailed
+from penstock.compute.calls.commands import run_command
 from penstock.compute.dispatch.leasing import TimeLeft
 from penstock.compute.pool.config import PoolConfig, ending_of
 from penstock.compute.pool.pool import PoolProcess
-from penstock.compute.tasks.commands import run_command
 from penstock.compute.tasks.current_job import Running
 from penstock.compute.tasks.ending import NEVER, Ending
 from penstock.compute.tasks.job_metadata import JobMetadata

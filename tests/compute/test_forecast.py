@@ -20,7 +20,7 @@ from penstock.compute.forecast.demo import largest_error, plot, random_jobs
 from penstock.compute.forecast.line import Lines, past_errors
 from penstock.compute.forecast.store import VARIABLE, made_up, read_csv
 from penstock.compute.forecast.tasks import forecast_all
-from penstock.compute.tasks.task_module import load_tasks
+from penstock.compute.loading.task_module import load_tasks
 
 MACRO = Path(package.__file__).parent / "us_macro.csv"
 

@@ -12,10 +12,10 @@ import pytest
 
 from penstock import InvalidArgument, JobFailed, connect
 from penstock.client.jobs.functions import function_job
+from penstock.compute.calls.functions import AllowedModules
+from penstock.compute.loading.task_module import default_task, tasks_by_queue
 from penstock.compute.pool.config import PoolConfig, plan_of
-from penstock.compute.tasks.functions import AllowedModules
 from penstock.compute.tasks.task import Task
-from penstock.compute.tasks.task_module import default_task, tasks_by_queue
 from penstock.protocol.headers import FUNCTION, PICKLED
 from penstock.testing import Broker
 from penstock.testing.fixtures import broker as broker

@@ -13,10 +13,10 @@ from typing import Any
 import pytest
 
 from penstock.common.errors import InvalidArgument
+from penstock.compute.calls.functions import AllowedModules
+from penstock.compute.loading import import_watch
+from penstock.compute.loading.task_module import load_tasks
 from penstock.compute.protocol.job_errors import pack_exception
-from penstock.compute.tasks import import_watch
-from penstock.compute.tasks.functions import AllowedModules
-from penstock.compute.tasks.task_module import load_tasks
 from penstock.protocol.values import unpack
 
 TASK = "from penstock import task\n\n@task(queue={queue!r})\ndef square(n: int) -> int:\n    return n * n\n"

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 import pytest
 
 import penstock
-from penstock.compute.tasks.functions import _with_pickled_result
+from penstock.compute.calls.functions import _with_pickled_result
 from penstock.compute.tasks.result_error import ResultError, result_error_in
 from penstock.testing import Broker
 

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
+from penstock.compute.loading.pool_code import PoolCode
 from penstock.compute.pool.source_files import SourceFiles
-from penstock.compute.tasks.pool_code import PoolCode
 
 TASKS = """
 import {model}

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from penstock.common.errors import InvalidArgument
+from penstock.compute.loading.task_module import default_task, load_tasks, tasks_by_queue
 from penstock.compute.tasks.task import Task
-from penstock.compute.tasks.task_module import default_task, load_tasks, tasks_by_queue
 
 
 @pytest.fixture

@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from penstock.compute.tasks import value_cache
-from penstock.compute.tasks.value_cache import ValueCache
+from penstock.compute.calls import value_cache
+from penstock.compute.calls.value_cache import ValueCache
 
 
 class Pool:

@@ -8,12 +8,12 @@ from pathlib import Path
 import pytest
 
 from penstock.common.errors import InvalidArgument
+from penstock.compute.calls.commands import NOT_INHERITED
 from penstock.compute.pool.hosts import check_hosts, launcher_names, placement
 from penstock.compute.process.lone_mpi import ON_THIS_HOST
 from penstock.compute.process.places import Place
 from penstock.compute.process.resources import gpus_of_mpi_process, memory_of
 from penstock.compute.protocol import watcher_link
-from penstock.compute.tasks.commands import NOT_INHERITED
 
 STEP = {"CUDA_VISIBLE_DEVICES": "0,1,2,3", "SLURM_STEP_TASKS_PER_NODE": "4(x2),2"}
 

@@ -20,8 +20,8 @@ from .....cli.main import main
 from .....client import Client, set_default_client
 from .....client.process_client import defaults
 from .....common.errors import PenstockError
+from .....compute.loading.task_module import imported_with
 from .....compute.tasks.task import Task
-from .....compute.tasks.task_module import imported_with
 from ...relay import Sweeper, databases, has_outbox
 
 TASKS: Final = "penstock.adapters.django.worker"

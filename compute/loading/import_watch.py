@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from types import CodeType, FrameType
 
-from .import_faults import MAIN, root_of
+from ..calls.import_faults import MAIN, root_of
 
 log = logging.getLogger("penstock")
 

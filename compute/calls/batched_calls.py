@@ -8,12 +8,12 @@ from typing import Any
 
 from ...client.jobs.functions import FUNCTIONS_QUEUE
 from ...protocol.headers import STUDY
-from .current_job import Running, mark_returned, running_call
+from ..tasks.current_job import Running, mark_returned, running_call
+from ..tasks.result_error import ResultError, check_batch
+from ..tasks.task import Task
 from .functions import FinalError, attach_pickle, pickled_result, with_parents
 from .programs import programs
 from .recorded_calls import recorded_call
-from .result_error import ResultError, check_batch
-from .task import Task
 
 
 def batch_of_calls(name: str, first: Running, first_call: Mapping[str, Any]) -> Task[..., Any]:

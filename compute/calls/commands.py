@@ -41,11 +41,11 @@ from ..process.lone_mpi import OF_A_RANK, ON_THIS_HOST
 from ..process.process_table import how_it_ended
 from ..process.runners import Runner, runners
 from ..process.threads import NUMBA_VARIABLE
+from ..tasks.current_job import CurrentJob, Running, current_job, running_call
+from ..tasks.ending import Killed
+from ..tasks.task import Task
 from .command_output import Output
-from .current_job import CurrentJob, Running, current_job, running_call
-from .ending import Killed
 from .functions import FinalError
-from .task import Task
 
 if os.name != "nt":  # `penstock.testing` imports this module on Windows too.
     from ..process import program_runner

@@ -22,8 +22,8 @@ from ...protocol import values
 from ...protocol.bundles import Reference, reference_in
 from ...protocol.headers import BUNDLE, STATE
 from ...protocol.log_lines import NOTE
+from ..tasks.current_job import Running, running_call
 from .bundles import fetch_bundle, may_import_script, place_of_script
-from .current_job import Running, running_call
 from .listed_values import buffer_of
 
 if TYPE_CHECKING:

@@ -33,7 +33,7 @@ from ...protocol.large_values import InPieces
 from ...protocol.limits import SAVED_BYTES
 from ...protocol.log_lines import NOTE
 from ..process.job_meter import meter
-from .current_job import Running
+from ..tasks.current_job import Running
 from .program_state import process_doubts
 from .programs import programs
 

@@ -14,9 +14,9 @@ from ...common.errors import PenstockError
 from ...protocol.large_values import PART_BYTES, InPieces, pack_stub
 from ...protocol.limits import SAVED_BYTES
 from ...protocol.values import pack
-from .job_metadata import JobMetadata
-from .progress import LINE_MAX
-from .saved_values import JobOrigin
+from ..tasks.job_metadata import JobMetadata
+from ..tasks.progress import LINE_MAX
+from ..tasks.saved_values import JobOrigin
 
 KEPT_BYTES: Final = 30_000  # The bytes of an excerpt that come from the start, and again from the end.
 PATIENCE_S: Final = 60.0  # How long storing an output may take, apart from the time for its size.
@@ -81,7 +81,7 @@ class Output:
         from ...client.connection.steps import Deadline, within
         from ...client.large.files import files_of
         from ...client.large.stubs import least_spread
-        from .large_results import stored
+        from ..tasks.large_results import stored
 
         end_s = min(end_s, time.monotonic() + PATIENCE_S + self._size / SLOW_BYTES_PER_S)
         blocks: Any = [self._first + self._last] if self._file is None else _Blocks(self._file, self._size)

@@ -36,15 +36,15 @@ from ...protocol.headers import (
 )
 from ...protocol.large_values import InPieces
 from ..process.lone_mpi import lone_mpi
+from ..tasks.current_job import mark_returned, running_call
+from ..tasks.ending import Killed
+from ..tasks.local_tasks import as_task
+from ..tasks.result_error import DID_RUN, PICKLE_HINT, ResultError, unsendable
+from ..tasks.task import Task
 from .blocks import NUMBERS, Call, Outcomes, run_block
-from .current_job import mark_returned, running_call
-from .ending import Killed
 from .import_faults import missing_module_hint, other_module
-from .local_tasks import as_task
 from .programs import InitializerFailed, programs
 from .recorded_calls import recorded_call
-from .result_error import DID_RUN, PICKLE_HINT, ResultError, unsendable
-from .task import Task
 
 _IMMUTABLE: Final = NUMBERS | {str, bytes}
 

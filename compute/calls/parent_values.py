@@ -24,12 +24,12 @@ from ...protocol.headers import AFTER, PARENT_QUEUES, client_header
 from ...protocol.job_status import JobStatus
 from ...protocol.large_values import is_stub
 from ...protocol.values import ParentValue, is_marked, unpack_marked
-from .current_job import running_call
-from .job_metadata import Headers
-from .saved_values import JobOrigin
+from ..tasks.current_job import running_call
+from ..tasks.job_metadata import Headers
+from ..tasks.saved_values import JobOrigin
 
 if TYPE_CHECKING:
-    from .signature import Signature
+    from ..tasks.signature import Signature
 
 FEW: Final = 16  # Up to this many parents of one queue are read with a request each, which saves a round trip.
 Job = tuple[str, int]

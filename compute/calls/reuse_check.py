@@ -13,8 +13,8 @@ from ...protocol.headers import REUSE
 from ...protocol.log_lines import NOTE
 from ...protocol.reuse import OTHER_CODE
 from ...protocol.values import pack
-from .current_job import running_call
-from .task import Task
+from ..tasks.current_job import running_call
+from ..tasks.task import Task
 
 # The digests by task or function. Each is computed before the first job, because jobs may fill caches in globals.
 _own: dict[Any, str] = {}

@@ -17,7 +17,7 @@ from ...capture.state.seeds import NEVER, Draws, repetition_warning, seed_warnin
 from ...common.errors import InvalidArgument, PermissionDenied
 from ...protocol.headers import BUNDLE
 from ...protocol.log_lines import NOTE
-from .current_job import Running
+from ..tasks.current_job import Running
 
 log = logging.getLogger("penstock")
 

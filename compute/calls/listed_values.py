@@ -17,8 +17,8 @@ from ...client.large.files import files_of, private_buffer
 from ...common.errors import InvalidArgument, NotFound
 from ...protocol.bundles import Reference
 from ...protocol.large_values import FILES, listed_in, name_of
-from .job_metadata import JobMetadata
-from .saved_values import JobOrigin
+from ..tasks.job_metadata import JobMetadata
+from ..tasks.saved_values import JobOrigin
 from .value_cache import ValueCache
 
 SEEN_MAX: Final = 10_000

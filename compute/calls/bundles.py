@@ -26,10 +26,10 @@ from ...capture.code.modules import Source, Sources
 from ...capture.code.surroundings import definitions_in
 from ...common.errors import InvalidArgument, shown
 from ...protocol.bundles import Reference
-from .job_metadata import JobMetadata
+from ..tasks.job_metadata import JobMetadata
+from ..tasks.saved_values import JobOrigin
+from ..tasks.task import Task, refusing_jobs
 from .listed_values import download
-from .saved_values import JobOrigin
-from .task import Task, refusing_jobs
 
 
 def fetch_bundle(origin: JobOrigin, reference: Reference, job: JobMetadata | None = None) -> Bundle:

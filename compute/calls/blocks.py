@@ -12,10 +12,10 @@ from typing import Any, Final
 
 from ...common.errors import Interrupted, JobCancelled
 from ...protocol.headers import TASK
-from . import forks
-from .current_job import running_call
-from .ending import Killed
-from .retry_later import RetryLater
+from ..tasks import forks
+from ..tasks.current_job import running_call
+from ..tasks.ending import Killed
+from ..tasks.retry_later import RetryLater
 
 NUMBERS: Final = frozenset({type(None), bool, int, float})
 BYTES_MAX: Final = 64 << 20  # A block ends once its results have this size, so that they need not all fit into memory.

@@ -13,13 +13,13 @@ from ...client.jobs.commands import COMMANDS_QUEUE
 from ...client.jobs.functions import FUNCTIONS_QUEUE
 from ...common.errors import InvalidArgument
 from ...protocol.headers import pool_option
+from ..calls.commands import command_tasks, refused_command
+from ..calls.functions import function_tasks, refused_function
+from ..calls.import_faults import import_error, other_module
 from ..process.lone_mpi import lone_mpi
-from .commands import command_tasks, refused_command
-from .functions import function_tasks, refused_function
-from .import_faults import import_error, other_module
+from ..tasks.task import Task
+from ..tasks.task_mistakes import warn
 from .import_watch import watched_import
-from .task import Task
-from .task_mistakes import warn
 from .task_packages import task_submodules
 
 Tasks = dict[str, Task[..., Any]]
