@@ -25,8 +25,8 @@ from typing import Any, Final, NamedTuple
 from ..common.moved import stored_name
 from .code import modules
 from .code.constants import ATOMS, LOOK_UPS, names_in_strings, referenced
-from .code.modules import Source, Sources, attributes_of, codes_in
-from .code.surroundings import imports_of, script
+from .code.modules import Source, Sources, attributes_of, codes_in, script
+from .code.surroundings import imports_of
 from .objects import definitions, namesakes
 from .objects.digests import Digester, Doubt, digest_of_atoms, hashed
 

@@ -17,7 +17,6 @@ from ..protocol import values
 from ..protocol.headers import BUNDLED, COMMAND, VALUES
 from ..protocol.large_values import MISSING
 from ..protocol.markers import is_task
-from .code.program import Program, Wishes, delay_of
 from .connection import operations
 from .connection.base_connection import BaseConnection, Consistency
 from .connection.queue_ref import QueueRef
@@ -48,6 +47,7 @@ from .types.message_options import JobOptions
 from .users import BaseUsers
 
 if TYPE_CHECKING:
+    from .code.program import Program
     from .reuse.stored import StoredResults
     from .types.job_search import JobFilter
 
@@ -308,6 +308,8 @@ class BaseClient(Generic[P, C, M, J, A, S, W, U]):
     def _program(self, queue: str, is_isolated: bool) -> Program:
         key = queue, is_isolated
         if key not in self._programs:
+            from .code.program import Program, Wishes  # A program that only sends messages never needs this.
+
             self._programs[key] = Program(self._connection, queue, Wishes(is_isolated))
         return self._programs[key]
 
@@ -316,7 +318,7 @@ class BaseClient(Generic[P, C, M, J, A, S, W, U]):
         if "bundle" not in spec.features:
             return spec
         program, task = self._program(spec.queue, True), spec.source
-        return spec.with_headers((yield from program.for_task(task.__module__, task.name, delay_of(spec.options))))
+        return spec.with_headers((yield from program.for_task(task.__module__, task.name, spec.options)))
 
     def _stored_results(self, queue: str) -> StoredResults:
         from .reuse.stored import StoredResults
@@ -376,5 +378,5 @@ class BaseClient(Generic[P, C, M, J, A, S, W, U]):
             spec = spec if inputs is None else spec.with_inputs(inputs)
             if made:
                 program = self._program(queue, False)
-                spec = spec.with_headers((yield from program.for_map(function, pickled, delay_of(options))))
+                spec = spec.with_headers((yield from program.for_map(function, pickled, options)))
         return (yield from self._submit_packed(spec, [*map(values.pack, bodies)]))

@@ -5,3 +5,8 @@
 
 Start reading at `errors.py`.
 """
+
+import time
+from typing import Final
+
+IMPORTED_S: Final = time.time()  # The time of `import penstock`. Most other modules are loaded only on first use.

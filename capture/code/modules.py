@@ -8,7 +8,6 @@ import os
 import re
 import sys
 import sysconfig
-import time
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import cache, lru_cache
@@ -18,6 +17,7 @@ from importlib.util import find_spec
 from types import CodeType, FunctionType, ModuleType
 from typing import Final, NamedTuple
 
+from ...common import IMPORTED_S
 from ...protocol.bundles import VERSION_LENGTH
 from . import autoreload
 
@@ -32,7 +32,6 @@ _IMPORTS: Final = re.compile(
 # The next two patterns start with a fixed word, which a search finds much faster than the start of a statement.
 _IMPORT_TO_END: Final = re.compile(r"import(?:.*\\\n)*.*")
 _IMPORT_CALLS: Final = re.compile(r"import(?:_module|__)\(\s*f?['\"](\w+)")
-_IMPORTED_S: Final = time.time()
 # A module's file is compared with the loaded module only if it was written after Penstock was imported, or at most this
 # many seconds before.
 EARLIER_S: Final = 60.0
@@ -280,7 +279,7 @@ def _functions_of(module: ModuleType) -> Iterator[FunctionType]:
 def _was_edited(module: ModuleType, source: Source) -> bool:
     """Return whether a recent edit has made a file's functions or constants differ from its loaded module."""
     try:
-        if type(module.__loader__) is not SourceFileLoader or os.stat(source.path).st_mtime < _IMPORTED_S - EARLIER_S:
+        if type(module.__loader__) is not SourceFileLoader or os.stat(source.path).st_mtime < IMPORTED_S - EARLIER_S:
             return False
         tree = ast.parse(source.text, source.path)
         compiled = {_behaviour(code) for code in codes_in(compile(tree, source.path, "exec", dont_inherit=True))}
@@ -290,7 +289,7 @@ def _was_edited(module: ModuleType, source: Source) -> bool:
     if any(_behaviour(code) not in compiled for code in codes if code.co_filename == module.__file__):
         return True
     stored = [node.id for node in ast.walk(tree) if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store)]
-    return os.stat(source.path).st_mtime > _IMPORTED_S and any(
+    return os.stat(source.path).st_mtime > IMPORTED_S and any(
         repr(vars(module).get(name)) != repr(value) for name, value in _constants(tree) if stored.count(name) == 1
     )
 
@@ -313,3 +312,13 @@ def codes_in(code: CodeType) -> Iterator[CodeType]:
 def _behaviour(code: CodeType) -> tuple[object, ...]:
     constants = (_behaviour(each) if isinstance(each, CodeType) else each for each in code.co_consts)
     return code.co_name, code.co_code, code.co_names, *constants
+
+
+@cache
+def script() -> Source | None:
+    """Return the source of the script that runs as `__main__`, or None in a notebook. The file is read only once."""
+    path = getattr(sys.modules.get("__main__"), "__file__", None)
+    if isinstance(path, str) and path.endswith(".py"):
+        with suppress(OSError), open(path, "rb") as file:
+            return Source(os.path.abspath(path), file.read())
+    return None

@@ -17,8 +17,7 @@ from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
 from .constants import ATOMS
-from .modules import attributes_of, loaded_modules
-from .surroundings import script
+from .modules import attributes_of, loaded_modules, script
 
 Key = tuple[str, ...]  # the name of a module, followed by the attributes or items, such as "[0]", that lead to a value
 MISSING: Final[Any] = object()

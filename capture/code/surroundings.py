@@ -17,7 +17,7 @@ from typing import Final
 
 from ...common.errors import InvalidArgument, shown
 from ...common.system import system
-from .modules import Source, attributes_of, codes_in
+from .modules import attributes_of, codes_in
 from .own_files import is_of_study
 
 log = logging.getLogger("penstock")
@@ -94,16 +94,6 @@ def _matches(pattern: str, directory: str) -> Iterator[str]:
         path = os.path.normpath(os.path.join(directory, name))
         inside = glob.glob(os.path.join(glob.escape(path), "**"), recursive=True) if os.path.isdir(path) else [path]
         yield from (each for each in inside if os.path.isfile(each) and not is_of_study(each))
-
-
-@cache
-def script() -> Source | None:
-    """Return the source of the script that runs as `__main__`, or None in a notebook. The file is read only once."""
-    path = getattr(sys.modules.get("__main__"), "__file__", None)
-    if isinstance(path, str) and path.endswith(".py"):
-        with suppress(OSError), open(path, "rb") as file:
-            return Source(os.path.abspath(path), file.read())
-    return None
 
 
 @cache

@@ -48,6 +48,10 @@ class Namespace:
         self.definitions: dict[str, Any] = {}  # the program's type aliases and `NewType` objects, by key
         _namespaces.add(self)
 
+    def load(self, packed: Sequence[Any], fetch: Fetch) -> Any:
+        """Load a pickle of this namespace's program."""
+        return load(packed, self, fetch)
+
 
 _namespaces: weakref.WeakSet[Namespace] = weakref.WeakSet()
 _current: ContextVar[Namespace] = ContextVar("penstock-namespace")

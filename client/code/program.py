@@ -15,15 +15,8 @@ from typing import Any, Final, NamedTuple
 
 from ...capture.code import autoreload
 from ...capture.code.bundle import BUNDLE_BYTES_MAX, Bundle, digest_of, only_digests
-from ...capture.code.modules import Source, Sources, loaded_modules, own_path, reachable, sources_of, stamp_of
-from ...capture.code.surroundings import (
-    definitions_in,
-    imports_of,
-    library_versions,
-    matching_files,
-    named_variables,
-    script,
-)
+from ...capture.code.modules import Source, Sources, loaded_modules, own_path, reachable, script, sources_of, stamp_of
+from ...capture.code.surroundings import definitions_in, imports_of, library_versions, matching_files, named_variables
 from ...common.errors import InvalidArgument, LimitReached, PermissionDenied, ProtocolError, TooLarge
 from ...common.units import duration_ms, moment_ms, size_text
 from ...protocol.bundles import Reference
@@ -156,14 +149,14 @@ class Program:
         header = self.header(bundle, has_sources, delay_s)
         return (yield from self.store(bundle, has_sources, delay_s)) if header is None else header
 
-    def for_task(self, module: str, task: str, delay_s: float) -> Steps[dict[str, str]]:
+    def for_task(self, module: str, task: str, options: Mapping[str, Any]) -> Steps[dict[str, str]]:
         """Return the headers for the jobs of a task with `bundle=True`. Raises InvalidArgument."""
         if module == "__main__":
             module = self._add_script(task)
-        header = yield from self._stored_header(self.look([module]), True, delay_s)
+        header = yield from self._stored_header(self.look([module]), True, delay_of(options))
         return {**header, TARGET: f"{module}:{task}"}
 
-    def for_map(self, function: Any, is_pickled: bool, delay_s: float) -> Steps[dict[str, str]]:
+    def for_map(self, function: Any, is_pickled: bool, options: Mapping[str, Any]) -> Steps[dict[str, str]]:
         """Return the job header that refers to the bundle for `Client.map`.
 
         It is empty if the program has no modules of its own.
@@ -176,7 +169,7 @@ class Program:
             return {}
         queue = self.kept.place.queue
         has_sources = is_pickled or may_take_code((yield from pool_offers(queue)), queue)
-        return (yield from self._stored_header(bundle, has_sources, delay_s))
+        return (yield from self._stored_header(bundle, has_sources, delay_of(options)))
 
     def keep(self, data: Any, delay_s: float) -> Steps[str]:
         """Store a part of the program's state for the workers, and return its hash."""

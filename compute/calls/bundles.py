@@ -17,13 +17,11 @@ import tempfile
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from ...capture.code import modules
-from ...capture.code.bundle import Bundle
 from ...capture.code.frozen import FrozenModules, root_of, show_in_tracebacks
 from ...capture.code.modules import Source, Sources
-from ...capture.code.surroundings import definitions_in
 from ...common.errors import InvalidArgument, shown
 from ...protocol.bundles import Reference
 from ..tasks.job_metadata import JobMetadata
@@ -31,9 +29,14 @@ from ..tasks.saved_values import JobOrigin
 from ..tasks.task import Task, refusing_jobs
 from .listed_values import download
 
+if TYPE_CHECKING:
+    from ...capture.code.bundle import Bundle
+
 
 def fetch_bundle(origin: JobOrigin, reference: Reference, job: JobMetadata | None = None) -> Bundle:
     """Download the bundle of a job, and verify it. Raises InvalidArgument or PermissionDenied."""
+    from ...capture.code.bundle import Bundle  # Plain tasks never need this module.
+
     parts: list[bytes] = []
     download(origin, reference, job, reference.digest, parts.append)
     bundle = Bundle.unpack(b"".join(parts))
@@ -47,6 +50,8 @@ def enter(bundle: Bundle, cache: Path, own: FrozenModules | None) -> None:
 
     Raises InvalidArgument if a path in the bundle would escape the `cache` directory.
     """
+    importlib.import_module(".program_state", __package__)  # The bundle could hide standard modules that it needs.
+
     tops = {name.partition(".")[0] for name in bundle.modules}
     finder = FrozenModules({}, False)
     # If the pool itself has all the needed modules, the call keeps the pool's working directory and data files.
@@ -91,6 +96,8 @@ def may_import_script(bundle: Bundle, path: str) -> bool:
 
     The file must have an `if __name__ == "__main__":` guard, and its definitions must match those in the bundle.
     """
+    from ...capture.code.surroundings import definitions_in  # Plain tasks never need this module.
+
     try:
         text = Path(path).read_bytes()
     except OSError:

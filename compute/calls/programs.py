@@ -1,6 +1,7 @@
 """What a worker process keeps for each program that submits calls through an executor.
 
-This is the program's code bundle, its global variables, and its large argument values.
+This is the program's code bundle, its global variables, and its large argument values. Workers of plain tasks load
+this module too, so it imports most of `capture/` on first use.
 """
 
 from __future__ import annotations
@@ -13,10 +14,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from ...capture.code import modules
-from ...capture.code.bundle import Bundle, digest_of
-from ...capture.code.surroundings import library_versions
-from ...capture.objects import unpickling
-from ...capture.objects.unpickling import Namespace
 from ...common.errors import InvalidArgument, PermissionDenied
 from ...protocol import values
 from ...protocol.bundles import Reference, reference_in
@@ -27,6 +24,8 @@ from .bundles import fetch_bundle, may_import_script, place_of_script
 from .listed_values import buffer_of
 
 if TYPE_CHECKING:
+    from ...capture.code.bundle import Bundle
+    from ...capture.objects.unpickling import Fetch, Namespace
     from .program_state import ProgramStates
 
 NAMESPACES_MAX: Final = 16  # A worker process keeps the global variables of this many submitting programs.
@@ -115,6 +114,8 @@ class Programs:
         """Write a warning to the job's log for each imported library whose version differs from the submitter's."""
         if not self._libraries or self._modules == len(sys.modules) or (running := running_call()) is None:
             return
+        from ...capture.code.surroundings import library_versions
+
         self._modules, ours = len(sys.modules), library_versions()
         for name in sorted(self._libraries.keys() & ours.keys()):
             if (theirs := self._libraries.pop(name)) != ours[name]:
@@ -138,12 +139,14 @@ class Programs:
                 self._started[header] = self._initialize(running, space, fetch)
             if (error := self._started[header]) is not None:
                 raise InitializerFailed(f"the initializer has raised {type(error).__name__}: {error}") from error
-        args, kwargs = unpickling.load(arguments, space, fetch)
-        return unpickling.load(function, space, fetch), args, kwargs
+        args, kwargs = space.load(arguments, fetch)
+        return space.load(function, fetch), args, kwargs
 
     def _namespace(self, name: str) -> Namespace:
         space = self._namespaces.pop(name, None)
         if space is None:
+            from ...capture.objects.unpickling import Namespace
+
             space = Namespace()
             if self.entered is not None and (path := place_of_script(self.entered.bundle, self.entered.cache)):
                 space.module.__file__ = path
@@ -156,7 +159,7 @@ class Programs:
             sys.modules["__main__"] = space.module
         return space
 
-    def _initialize(self, running: Running, space: Namespace, fetch: unpickling.Fetch) -> BaseException | None:
+    def _initialize(self, running: Running, space: Namespace, fetch: Fetch) -> BaseException | None:
         if self.entered is not None:
             packed = self.entered.bundle.initializer
         else:
@@ -166,7 +169,7 @@ class Programs:
             if len(self._started) >= MET_MAX:
                 self._started.clear()
             return None
-        initializer = self.initializer = unpickling.load(values.unpack(packed), space, fetch)
+        initializer = self.initializer = space.load(values.unpack(packed), fetch)
         try:
             with self._states.initializing():
                 initializer()
@@ -197,6 +200,8 @@ def _bundle_of(running: Running, reference: Reference) -> Bundle:
 
 def _compare_files(running: Running, reference: Reference, module: str) -> None:
     """Write a warning to the job's log if the pool's own modules differ from the submitter's copies."""
+    from ...capture.code.bundle import digest_of
+
     try:
         theirs = _bundle_of(running, reference).modules
     except (InvalidArgument, PermissionDenied) as error:

@@ -1,60 +1,28 @@
-"""Records the inputs of the calls whose results may be reused, and stores the records with their jobs."""
+"""Decides which calls are recorded. A process loads the recorder only for a call whose result may be reused."""
 
 from __future__ import annotations
 
-import logging
-import os
-import sys
 import threading
-from collections.abc import Sequence
-from contextlib import suppress
-from hashlib import sha256
-from operator import attrgetter
-from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
-from ...capture.code.variables import MISSING
-from ...capture.inputs.origins import task_packages
-from ...capture.inputs.record import (
-    DRAWN,
-    JOB_SIZE,
-    JOB_SIZE_WARNING,
-    READ,
-    UNKNOWN,
-    VARIABLE,
-    WARNED,
-    Record,
-    is_in_batch_job,
-    unseen_warning,
-    with_trailer,
-)
 from ...protocol.headers import RECORDED
-from ...protocol.large_values import InPieces
-from ...protocol.limits import SAVED_BYTES
-from ...protocol.log_lines import NOTE
-from ..process.job_meter import meter
 from ..tasks.current_job import Running
-from .program_state import process_doubts
-from .programs import programs
 
 if TYPE_CHECKING:
-    from ...capture.inputs.recorder import Recorder
-
-log = logging.getLogger("penstock")
+    from .call_record import CallRecorder, RecordedCall
 
 
-_MAY_HAVE_SAVED: Final = attrgetter("may_have_saved")
-_recorders: list[Recorder] = []  # This process has at most one.
+_recorders: list[CallRecorder] = []  # This process has at most one.
 _lock: Final = threading.Lock()
 
 
-def start_recorder(pool_directory: str) -> Recorder:
+def start_recorder(pool_directory: str) -> CallRecorder:
     """Start watching this process, unless that has already happened, and return its recorder."""
-    from ...capture.inputs.recorder import Recorder  # Imported late to keep startup fast.
+    from .call_record import CallRecorder  # Imported late to keep startup fast.
 
     with _lock:
         if not _recorders:
-            _recorders.append(Recorder(os.path.join(pool_directory, ""), lambda: meter.thread_id))
+            _recorders.append(CallRecorder(pool_directory))
         return _recorders[0]
 
 
@@ -72,111 +40,6 @@ def recorded_call(running: Running | None) -> RecordedCall | None:
     if running is not None and running.origin.pool_directory:
         for job in running.metadata:
             if job.headers and type(key := job.headers.get(RECORDED)) is str:
-                return RecordedCall(running, key)
+                recorder = _recorders[0] if _recorders else start_recorder(running.origin.pool_directory)
+                return recorder.start_call(running, key)
     return None
-
-
-class RecordedCall:
-    """The recording of a call. Call `begin` before the user's function, `finish` after it, and `close` in any case."""
-
-    __slots__ = ("_function", "_recorder", "_recording", "_running")
-
-    def __init__(self, running: Running, key: str) -> None:
-        self._running = running
-        self._recorder = _recorders[0] if _recorders else start_recorder(running.origin.pool_directory)
-        self._recording = self._recorder.open(key)
-
-    def close(self) -> None:
-        self._running.record_so_far = None
-        self._recorder.close(self._recording)
-
-    def begin(self, function: Any, arguments: Sequence[Any], package: str = "") -> None:
-        """Note the user's function and its arguments. `package` is the package of a task."""
-        recorder, running, self._function = self._recorder, self._running, function
-        if package:
-            task_packages.add(package)
-        if not recorder.project and (entered := programs.entered) is not None:
-            recorder.project, recorder.is_portable = entered.bundle.directory, entered.bundle.is_isolated
-        recorder.begin(self._recording, (function, programs.initializer), arguments)
-        running.record_so_far = self._record_so_far
-        if True in map(_MAY_HAVE_SAVED, running.metadata):
-            for earlier in filter(None, [job._saved.earlier_inputs() for job in running.jobs()]):
-                recorder.resume(self._recording, earlier)
-
-    def note_draws(self, drawn: Sequence[tuple[str, int]]) -> None:
-        """Record the result of `Draws.unseeded`, so that a later program with a seed is warned too."""
-        self._mark([f"{DRAWN}{package} {when}" for package, when in drawn])
-
-    def _note_doubts(self) -> None:
-        footprint, running = self._recording.footprint, self._running
-        asks_for_size = footprint is not None and (VARIABLE, JOB_SIZE) in footprint.inputs
-        if asks_for_size and JOB_SIZE_WARNING not in running.doubts and is_in_batch_job():
-            running.doubts += (JOB_SIZE_WARNING,)
-            running.log([NOTE + JOB_SIZE_WARNING])
-        if process_doubts or self._running.doubts:
-            self._mark([WARNED + text for text in (*process_doubts, *self._running.doubts)])
-
-    def _mark(self, names: Sequence[str]) -> None:
-        marks = {(VARIABLE, name): (None, MISSING) for name in names}
-        self._recording.earlier = {**(self._recording.earlier or {}), **marks}
-
-    def finish_pickled(self, result: bytes | InPieces) -> bytes | InPieces:
-        """Return a pickled result with the record appended."""
-        if not (record := self._record()):
-            return result
-        if isinstance(result, InPieces):
-            return InPieces.of_bytes(result.buffers, with_trailer(b"", record))
-        return with_trailer(result, record)
-
-    def finish(self, comm: Any = None) -> bytes:
-        """Return the record to pass to `store`. All ranks of a collective job must call this with their `comm`."""
-        return _fitted(self._record()) if self.share(comm) == 0 else b""
-
-    def share(self, comm: Any) -> int:
-        """Add what the other ranks of `comm` have used, and return this rank's number. `comm` may be None."""
-        if comm is None or sys.modules["mpi4py.MPI"].Is_finalized():
-            return 0
-        own = self._record()
-        for other in {*comm.allgather(own)} - {own, b""}:
-            self._recorder.resume(self._recording, other)
-        return int(comm.Get_rank())
-
-    def store(self, record: bytes) -> None:
-        """Save a record with each job of the call."""
-        for job in self._running.jobs() if record else ():
-            if RECORDED in job._headers:
-                job._saved.keep_inputs(record, is_final=True)
-
-    def _record_so_far(self, comm: Any = None) -> bytes:
-        if comm is not None:
-            own = self._record_so_far()
-            for other in {*comm.allgather(own)} - {own, b""}:
-                self._recorder.resume(self._recording, other)
-            return b""
-        self._note_doubts()
-        return _fitted(self._recorder.record(self._recording, is_final=False))
-
-    def _record(self) -> bytes:
-        self._note_doubts()
-        if self._running.is_distrusted:
-            self._recording.earlier = {**(self._recording.earlier or {}), (READ, "a signal during the call"): UNKNOWN}
-        record = self._recorder.record(self._recording)
-        if self._recording.is_incomplete:
-            self._warn_once()
-        return record
-
-    def _warn_once(self) -> None:
-        """Warn of unknown reads, unless a worker of this pool has already done so for the function."""
-        function = getattr(self._function, "func", self._function)
-        name = str(getattr(function, "__qualname__", type(function).__qualname__))
-        with suppress(FileExistsError):
-            digest = sha256(self._recording.key.encode()).hexdigest()[:16]
-            Path(self._running.origin.pool_directory, f"warned-{digest}").touch(exist_ok=False)
-            log.warning("%s", unseen_warning(name))
-
-
-def _fitted(record: bytes) -> bytes:
-    """Replace a record that is too large for a saved value with a record that lets the call run again."""
-    if len(record) <= SAVED_BYTES:
-        return record
-    return Record.unpack(record)._replace(inputs=((READ, "more files than a job can list", UNKNOWN),)).pack()

@@ -21,7 +21,7 @@ from ...common.system import system
 
 # These are the modules that the first call of a study would import.
 _IMPORTED = (
-    "..rank.worker_process", "..calls.program_state", "..tasks.large_results", "...capture.inputs.recorder",
+    "..rank.worker_process", "..tasks.large_results", "..calls.call_record", "...capture.code.bundle",
     "...capture.objects.pickling",
 )  # fmt: skip
 

@@ -9,7 +9,7 @@ from contextlib import AbstractContextManager, closing, contextmanager, nullcont
 from contextvars import Context, copy_context
 from functools import lru_cache, partial
 from itertools import count
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from ...client.types.job_errors import reason_of
 from ...client.values.plain_values import is_converted
@@ -37,7 +37,7 @@ from ...protocol.large_values import MARK, MARK_AT, InPieces, pack_stub
 from ...protocol.log_lines import NOTE
 from ...protocol.values import has_marked_keys, pack, unpack, unpack_marked
 from ..calls.functions import FinalError
-from ..calls.recorded_calls import RecordedCall, recorded_call
+from ..calls.recorded_calls import recorded_call
 from ..protocol.frames import Fault
 from ..protocol.job_errors import pack_exception, trace_of_user
 from ..tasks.current_job import CurrentJob, cancellable, mark_coroutine, mark_returned, running_call
@@ -51,6 +51,9 @@ from ..tasks.retry_later import OtherVersion, RetryLater
 from ..tasks.saved_values import JobOrigin
 from ..tasks.task import Task
 from ..tasks.typed_results import pack_converted
+
+if TYPE_CHECKING:
+    from ..calls.call_record import RecordedCall
 
 # How many jobs of a task get a warning in each minute and process. Writing a log costs more than a tiny job.
 NOTES_MAX: Final = 100

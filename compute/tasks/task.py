@@ -18,7 +18,7 @@ from contextvars import ContextVar
 from functools import cached_property, update_wrapper
 from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, Protocol, TypeAlias, TypeVar, Unpack, overload
 
-from ...capture.code.surroundings import script
+from ...capture.code.modules import script
 from ...client.jobs.inputs import contains
 from ...client.jobs.spec import JobSpec, Reuse, with_lists
 from ...client.reuse.options import NO_REUSE, check_version, keeping, reuse_ms_of

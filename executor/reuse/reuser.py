@@ -13,8 +13,8 @@ from itertools import groupby, islice, zip_longest
 from operator import itemgetter
 from typing import Any
 
-from ...capture.code.modules import stamp_of
-from ...capture.code.surroundings import matching_files, named_variables, script
+from ...capture.code.modules import script, stamp_of
+from ...capture.code.surroundings import matching_files, named_variables
 from ...capture.fingerprint import Digests, Fingerprint, Parts, Scope, digest_of_parts, loaded_sources
 from ...capture.inputs.checks import Viewpoint
 from ...capture.inputs.declared_files import FileDigests

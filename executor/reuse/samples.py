@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from threading import get_ident
 
-from ...capture.code.surroundings import script
+from ...capture.code.modules import script
 from ...client.reuse.reports import tell
 from ...client.reuse.stored import job_id
 from ..futures.futures import Unread
