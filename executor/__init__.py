@@ -1,1 +1,16 @@
-"""`Executor`: futures, studies, and the private broker on one machine or a cluster. Start reading at `executor.py`."""
+"""`Executor`: futures, studies, and the private broker on one machine or a cluster.
+
+| part | what it does |
+|---|---|
+| `executor`, `stages` | have the methods that users call |
+| `specs` | combines the options of the executor, a stage and a task |
+| `submitter` | decides how each call is sent, and owns the connection |
+| `calls`, `blocks`, `shared_values` | turn calls into jobs, and store large values once |
+| `map_results`, `map_progress` | yield and count the results of `map` |
+| `futures/` | turns outcomes into results |
+| `reuse/`, `study` | let calls take stored results, and lock the directory that keeps them |
+| `local/`, `cluster/`, `cluster_settings` | run the private broker, and get nodes from Slurm or PBS |
+| `client_access` | is the only module that uses the private members of clients and tasks |
+
+`capture/` pickles the calls, and `compute/calls/` runs them. Start reading at `executor.py`.
+"""

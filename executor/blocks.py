@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import io
 import pickle
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import CancelledError
 from contextlib import suppress
 from functools import partial
@@ -24,8 +24,10 @@ from ..protocol.headers import TASK
 from ..protocol.job_status import JobStatus
 from ..protocol.large_values import LARGE_BYTES
 from .calls import CallMaker, Prepared
-from .futures.futures import Begun, FutureReader, JobFuture
+from .futures.call import Call
+from .futures.futures import Begun, JobFuture
 from .futures.loading import exception_of
+from .futures.reader import FutureReader
 
 # With one of these options, each call needs a job of its own.
 OF_SINGLE_JOBS: Final = frozenset({"time_limit", "max_failures", "ttl", "ranks"})
@@ -36,40 +38,47 @@ def _nothing(first: int) -> list[JobFuture]:
     return []
 
 
-class BlockFuture(JobFuture):
-    """The future of a block. `singles` submits the block's calls from a given number on, and returns their futures."""
-
-    def __init__(self, count: int, singles: Callable[[int], list[JobFuture]], *arguments: Any) -> None:
-        super().__init__(*arguments)
-        self._count, self._singles = count, singles
-
+class _BlockCall(Call):
     def settle(self, outcome: JobOutcome) -> None:
         if outcome.status == JobStatus.DEAD and kind_of(outcome.data) != INITIALIZER_FAILED:
-            self.set_result(([], {}, {}))
+            self.succeed(([], {}, {}))
         else:
             super().settle(outcome)
 
+
+class BlockFuture(JobFuture):
+    """The future of a block. `singles` submits the block's calls from a given number on, and returns their futures."""
+
+    _call_class = _BlockCall
+    rest: Sequence[JobFuture] = ()  # the futures of the calls that the block has left to single jobs
+
+    def __init__(self, count: int, singles: Callable[[int], list[JobFuture]], *arguments: Any) -> None:
+        super().__init__(*arguments)
+        self.count, self._singles = count, singles
+
     def set_result(self, result: Any) -> None:
-        if len(result[0]) < self._count and not self._is_withdrawn and not self.done():
-            self._rest = self._singles(len(result[0]))
+        if len(result[0]) < self.count and not self._call.is_withdrawn and not self.done():
+            self.rest = self._singles(len(result[0]))
         self._singles = _nothing  # It refers to the arguments of all calls.
         super().set_result(result)
 
     def results(self, timeout: float | None) -> Iterable[Any]:
         """Wait for the block, and return the results of the calls that it has run. A failed call raises in its turn."""
         plain, packed, errors = self.result(timeout)
-        is_whole = len(plain) + len(self._rest) == self._count
+        is_whole = len(plain) + len(self.rest) == self.count
         return plain if is_whole and not packed and not errors else self._decoded(plain, packed, errors, is_whole)
 
     def _decoded(
         self, plain: list[Any], packed: dict[int, bytes], errors: dict[int, bytes], is_whole: bool
     ) -> Iterator[Any]:
+        call = self._call
+        load: Callable[[bytes], Any] = pickle.loads if call.is_pickled else values.unpack
         for number, value in enumerate(plain):
             if number in errors:
-                outcome = JobOutcome(self._reader.queue, self._receipt.wait(), JobStatus.DEAD, errors[number], None)
+                outcome = JobOutcome(call.reader.queue, call.receipt.wait(), JobStatus.DEAD, errors[number], None)
                 assert outcome.error is not None
-                raise exception_of(outcome, outcome.error, self._pickled, None)
-            yield (pickle.loads if self._pickled else values.unpack)(packed.pop(number)) if number in packed else value
+                raise exception_of(outcome, outcome.error, call.is_pickled, None)
+            yield load(packed.pop(number)) if number in packed else value
         if not is_whole:
             raise CancelledError
 
@@ -93,7 +102,7 @@ class Blocks:
     ) -> None:
         self._maker, self._reader, self._spec, self._size = maker, reader, spec, size
         self._function, self._prepared = function, prepared
-        self._is_pickled, self._has_code = maker._options.is_pickled, False
+        self._is_pickled, self._has_code = maker.options.is_pickled, False
 
     def submit(self, calls: Iterator[Iterable[Any]], is_ready: bool, begun: Begun) -> JobFuture | None:
         """Submit the next block, and return its future, or None if there are no more calls.
@@ -139,12 +148,12 @@ class Blocks:
         body, like = self._maker.body_of(self._spec, self._function, self._prepared, (items,), {}, own := list[str]())
         used += own
         if used or self._has_code:
-            header = self._maker._program.listing(like.header or {}, used)
+            header = self._maker.program.listing(like.header or {}, used)
             like = like._replace(header=header | ({TASK: VERSIONED_CALL} if self._has_code else {}))
         make = partial(BlockFuture, len(items), partial(self._singles, body, like, items))
         # After one crash, the calls become single jobs. More attempts would only repeat the calls before the crash.
         job = like._replace(body=values.pack({**body, "block": True}), args={**like.args, "max_failures": 1})
-        return self._reader.submit(job, self._maker._options.pickled_results, begun, None, make)
+        return self._reader.submit(job, self._maker.options.pickled_results, begun, None, make)
 
     def _singles(self, body: dict[str, Any], like: PackedJob, items: list[Any], first: int) -> list[JobFuture]:
         """Submit the calls of a block from the number `first` on as single jobs. This needs no lock of the executor."""
@@ -156,13 +165,13 @@ class Blocks:
                 data = pickle.dumps((item, {})) if type(item) is tuple else item
                 own = {"arguments": [data, [], []] if type(data) is bytes else data}
             job = like._replace(body=values.pack(body | own))
-            futures.append(self._reader.submit(job, self._maker._options.pickled_results))
+            futures.append(self._reader.submit(job, self._maker.options.pickled_results))
         return futures
 
     def _release(self, used: list[str], block: Any) -> None:
         """Release the stored values of a block once its single jobs, if it has any, are done too."""
-        for future in block._rest[-1:]:
+        for future in block.rest[-1:]:
             # Each job holds its values at the broker, and the last job is sent after all others.
             future.add_done_callback(lambda _: self._maker.release(used))
-        if not block._rest:
+        if not block.rest:
             self._maker.release(used)

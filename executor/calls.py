@@ -102,11 +102,11 @@ class CallMaker:
 
     def __init__(self, connection: Connection, queue: str, options: CallOptions, may_wait: Callable[[], bool]) -> None:
         """`may_wait` returns whether earlier calls will finish while the calling thread waits for disk space."""
-        self._connection, self._queue, self._options = connection, queue, options
+        self._connection, self._queue, self.options = connection, queue, options
         self._wishes = options.wishes or Wishes()
-        self._program = Program(connection, queue, self._wishes)
+        self.program = Program(connection, queue, self._wishes)
         self._namespace = options.namespace or os.urandom(6).hex()
-        self._values = SharedValues(connection, self._program.kept, options.delay_s, may_wait)
+        self._values = SharedValues(connection, self.program.kept, options.delay_s, may_wait)
         self._state_values: dict[str, list[str]] = {}  # for each stored part of the state, the parts that it names
         self._with_values: tuple[object, list[str], Mapping[str, str]] = None, [], NO_HEADER  # the cache of `_listing`
         self._lock = threading.RLock()
@@ -137,7 +137,7 @@ class CallMaker:
         used: list[str] = []
         if inputs is not None:
             spec = spec.with_inputs([inputs])
-            if self._options.is_pickled and (classes := inputs.classes):
+            if self.options.is_pickled and (classes := inputs.classes):
                 kwargs = {**kwargs, CLASSES: [*classes]}
         body, like = self.body_of(spec, function, prepared, args, kwargs, used)
         return PackedJob(values.pack(body), like.header, like.args), partial(self.finished, used) if used else None
@@ -147,12 +147,12 @@ class CallMaker:
         used: list[str],
     ) -> tuple[dict[str, Any], PackedJob]:  # fmt: skip
         """Return the body for a call, and a job that lacks only this body. `used` gets the call's stored values."""
-        options, final = self._options, "max_failures" not in spec.options
+        options, final = self.options, "max_failures" not in spec.options
         with self._lock:
             try:
                 if options.wishes is not None:
                     self._look_around()
-                if options.wishes is not None and options.is_pickled and not self._program.is_refused:
+                if options.wishes is not None and options.is_pickled and not self.program.is_refused:
                     task, body, header = self._pickled(function, args, kwargs, prepared, final, used)
                 else:
                     task, body = function_job(
@@ -182,7 +182,7 @@ class CallMaker:
 
     def check_reused(self, spec: JobSpec, function: Any) -> None:
         """Give the warnings about an MPI function whose calls are not sent, because their results are reused."""
-        if spec.uses_mpi and spec.options.get("ranks") != 1 and self._options.is_pickled:
+        if spec.uses_mpi and spec.options.get("ranks") != 1 and self.options.is_pickled:
             with self._lock:
                 self._dump(function, findings := self._findings(), None)
                 self._copies_generator = findings.copies_generator
@@ -202,18 +202,18 @@ class CallMaker:
 
     def _listing(self, header: Mapping[str, str], used: list[str]) -> Mapping[str, str]:
         if self._with_values[0] is not header or self._with_values[1] != used:
-            self._with_values = header, [*used], self._program.listing(header, used)
+            self._with_values = header, [*used], self.program.listing(header, used)
         return self._with_values[2]
 
     def _add_state(self, header: Mapping[str, str]) -> Mapping[str, str]:
         if self._with_state[0] is not header or self._with_state[1] != self.state.digest:
             place = os.path.join(self._wishes.secrets, self.state.digest)
             parts = self._state_values.get(self.state.digest, [])
-            self._with_state = header, self.state.digest, self._program.listing({**header, STATE: place}, parts)
+            self._with_state = header, self.state.digest, self.program.listing({**header, STATE: place}, parts)
         return self._with_state[2]
 
     def _keep(self, data: Any) -> str:
-        digest = self._connection.run(self._program.keep(data, self._options.delay_s))
+        digest = self._connection.run(self.program.keep(data, self.options.delay_s))
         if not self._wishes.secrets:  # A description has the hashes of its parts, which have the hashes of theirs.
             named = [it for name, it in self._state_values.items() if type(data) is bytes and name.encode() in data]
             self._state_values[digest] = [digest, *chain.from_iterable(named)]
@@ -230,13 +230,13 @@ class CallMaker:
         After the last call, pass the result's `used` to `release`.
         """
         with self._lock:
-            if self._options.wishes is None or not self._options.is_pickled:
+            if self.options.wishes is None or not self.options.is_pickled:
                 return None
             self._look_around()
             findings, used = self._findings(), list[str]()
             pickled = self._dump(function, findings, None)
             self._header(findings.modules, findings.has_code)
-            if self._program.is_refused or self._has_only_old_pools:
+            if self.program.is_refused or self._has_only_old_pools:
                 return None
             self.state.update(findings.roots | (self._start.roots if self._start else {}), is_forced=True)
             return Prepared(pickled, self._values.pack(pickled, used, at_once=True), findings, used)
@@ -245,31 +245,31 @@ class CallMaker:
         """Return the modules of the bundle that pickled calls run with, after adding the modules in `names`."""
         with self._lock:
             self._look_around()
-            return self._program.look(names).modules
+            return self.program.look(names).modules
 
     def state_parts(self, function: Any, mark: object) -> tuple[dict[str, bytes], frozenset[str]]:
         """Return the result of `StateSender.parts_of` for a function and the initializer."""
         with self._lock:
-            if self._options.wishes is None or self._program.is_refused:
+            if self.options.wishes is None or self.program.is_refused:
                 return {}, frozenset()
-            return self.state.parts_of([function, *filter(None, [self._options.initializer])], mark)
+            return self.state.parts_of([function, *filter(None, [self.options.initializer])], mark)
 
     def renew_workers(self) -> None:
         """Make later calls run in new worker processes."""
         with self._lock:
-            self._program.renew()
+            self.program.renew()
             self._of_map = None, 0.0, NO_HEADER
 
     def sends_code(self) -> bool:
         """Return whether pickled calls run this program's modules, rather than the pool's own files."""
         with self._lock:
-            if self._options.wishes is not None and not self._options.is_local:
+            if self.options.wishes is not None and not self.options.is_local:
                 self._header((), False)  # Only storing the bundle shows whether the broker refuses it.
-            return self._options.wishes is not None and not self._program.is_refused
+            return self.options.wishes is not None and not self.program.is_refused
 
     def takes_blocks(self) -> bool:
         """Return whether all pools can run blocks of this executor's calls."""
-        options = self._options
+        options = self.options
         with self._lock:
             self._look_around()
             if options.is_pickled and not (VERSIONED_CALL in self._runs and self.sends_code()):
@@ -286,7 +286,7 @@ class CallMaker:
     def close(self, has_failures: bool) -> None:
         """Release the bundles and large values of this executor. If the broker is unreachable, it does so later."""
         with self._lock, suppress(PenstockError):
-            self._connection.run(within(Deadline(CLOSE_S), self._program.kept.close(keeps_rows=has_failures)))
+            self._connection.run(within(Deadline(CLOSE_S), self.program.kept.close(keeps_rows=has_failures)))
 
     def why_never(self) -> InvalidArgument | None:
         """Return an error if all of the queue's pools that run pickled calls have another Python version.
@@ -300,9 +300,9 @@ class CallMaker:
 
     def _look_around(self) -> None:
         now_s = time.monotonic()
-        if not self._program.kept.is_claimed:
+        if not self.program.kept.is_claimed:
             self._claim_again()
-        if now_s >= self._variables_s and not self._options.is_local:
+        if now_s >= self._variables_s and not self.options.is_local:
             self._variables_s = now_s + ASK_S / 10
             warn_of_unsent_variables(self._wishes.env)
         if VERSIONED_CALL not in self._runs and now_s >= self._ask_s:
@@ -314,17 +314,17 @@ class CallMaker:
             self._may_take_code = may_take_code(self._offers, self._queue)
             self._are_pools_here = {offer.info.host for offer in self._offers} == {socket.gethostname()}
             self._ask_s = time.monotonic() + ASK_S
-        if self._options.initializer is not None and self._start is None:
+        if self.options.initializer is not None and self._start is None:
             findings = self._findings()
-            pickled = self._dump(self._options.initializer, findings, None)
+            pickled = self._dump(self.options.initializer, findings, None)
             packed = self._values.pack(pickled, used := list[str](), at_once=True, is_code=True)
-            self._program.initializer, self._program.initial_values, self._start = values.pack(packed), used, findings
+            self.program.initializer, self.program.initial_values, self._start = values.pack(packed), used, findings
 
     def _claim_again(self) -> None:
         """Claim the stored values in a new session, and arrange to store again what the broker has lost."""
-        lost = {*self._connection.run(self._program.kept.claim_again())}
+        lost = {*self._connection.run(self.program.kept.claim_again())}
         self._of_map = None, 0.0, NO_HEADER
-        if not lost.isdisjoint(self._program.initial_values):
+        if not lost.isdisjoint(self.program.initial_values):
             self._start = None
         if not lost.isdisjoint(self._state_values):
             self._state_values = {}
@@ -332,7 +332,7 @@ class CallMaker:
 
     def _findings(self) -> Findings:
         findings: Findings = _pickling().Findings(
-            not self._are_pools_here, self._options.writes_mapped, self._wishes.sends_state
+            not self._are_pools_here, self.options.writes_mapped, self._wishes.sends_state
         )
         return findings
 
@@ -364,7 +364,7 @@ class CallMaker:
         self, function: Any, args: Sequence[Any], kwargs: Any, prepared: Prepared | None, final: bool, used: list[str]
     ) -> tuple[str, dict[str, Any], Mapping[str, str]]:
         """Return the task, body and header of a pickled call, and add the hashes of its stored values to `used`."""
-        options, is_of_map = self._options, prepared is not None
+        options, is_of_map = self.options, prepared is not None
         arguments = _pickling().dump_atoms(args, kwargs)  # This also imports cloudpickle, which `_constant` needs.
         prepared = prepared or self._constant(function)
         if prepared is not None and arguments is not None and self._start is None:  # Nothing new can be found.
@@ -386,7 +386,7 @@ class CallMaker:
             self._of_map = findings, time.monotonic() + lasts_s, self._header(findings.modules, findings.has_code)
         header = self._of_map[2]
         classic = partial(function_job, function, args, kwargs, True, final, options.pickled_results)
-        if self._program.is_refused or self._has_only_old_pools:
+        if self.program.is_refused or self._has_only_old_pools:
             return *classic(), header
         self.latest_roots, self._copies_generator = findings.roots, findings.copies_generator
         if roots or not is_of_map:
@@ -408,7 +408,7 @@ class CallMaker:
         return *classic(body), header
 
     def _header(self, modules: Any, has_code: bool) -> Mapping[str, str]:
-        program, options = self._program, self._options
+        program, options = self.program, self.options
         bundle = program.look(modules, has_code)
         if not (program.has_modules or options.is_pickled):
             return NO_HEADER

@@ -1,36 +1,27 @@
 """An implementation of `concurrent.futures.Executor` that runs calls in pools.
 
-Each call becomes a job, so it survives a restart of the broker and runs again if its pool dies. `CallMaker` turns a
-call into a job, and `FutureReader` resolves the futures.
+Each call becomes a job, so it survives a restart of the broker and runs again if its pool dies. This module checks
+the arguments, and `Submitter` does the work.
 """
 
 from __future__ import annotations
 
 import os
-import threading
-import weakref
-from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent import futures
 from contextlib import suppress
 from functools import partial
-from itertools import chain, islice, starmap
 from operator import index, length_hint
-from types import FunctionType, TracebackType
-from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack
+from types import TracebackType
+from typing import Any, Self, TypeVar, Unpack
 
 from ..capture.code.surroundings import matching_files, named_variables
-from ..capture.objects import namesakes
 from ..client.client import Client
 from ..client.code.program import Wishes, delay_of
-from ..client.connection.forks import after_fork_in_child
-from ..client.connection.operations import describe
 from ..client.connection.steps import Deadline
-from ..client.factory import connect
 from ..client.jobs.functions import FUNCTIONS_QUEUE
-from ..client.jobs.inputs import Handle, check_broker, contains, with_references
-from ..client.jobs.spec import Arguments, JobSpec, Reuse, spec_for, warn_of_partial, with_context, with_lists
-from ..client.jobs.submit import with_queue
+from ..client.jobs.inputs import Handle, contains
+from ..client.jobs.spec import Reuse, spec_for, with_lists
 from ..client.jobs.support import EXECUTOR, LOCAL
 from ..client.reuse.options import NO_REUSE, check_version, keeping, reuse_ms_of
 
@@ -39,31 +30,23 @@ from ..client.reuse.options import NO_REUSE, check_version, keeping, reuse_ms_of
 from ..client.types import job_search, queues  # noqa: F401
 from ..client.types.checks import several
 from ..client.types.message_options import JobOptions
-from ..common.errors import Closed, InvalidArgument, PenstockError, shown
+from ..common.errors import InvalidArgument, PenstockError, shown
 from ..common.moved import keep_stored_names
 from ..common.units import Duration
-from ..common.warnings import warn_once
-from ..protocol import values
 from ..protocol.headers import FUNCTION, PICKLED
-from ..protocol.markers import is_task
-from .blocks import OF_SINGLE_JOBS, Blocks
-from .calls import CallMaker, CallOptions, Prepared
+from .calls import CallOptions
 from .cluster_settings import NOT_OF_CLUSTER, START_ONCE, allocator_fields, copies_of_script, warn_of_unused_nodes
-from .futures.futures import Begun, FutureReader, JobFuture, as_future
+from .futures.futures import Begun, JobFuture
 from .local.broker import LocalBroker
-from .local.lifetime import Parts, close_broker, take_over, watch
-from .map_results import as_they_come, in_order, withdrawn
-from .stages import Stage, WithOptions, linked
+from .local.lifetime import take_over
+from .map_results import as_they_come, in_order
+from .specs import Specs, forced
+from .stages import Stage
 from .study import study_in
-
-if TYPE_CHECKING:
-    from ..client.reuse.reports import Tally
-    from .reuse.reuser import Reuser
-    from .reuse.samples import Samples
+from .submitter import Submitter
 
 T = TypeVar("T")
 
-_NEVER_HANDLES = frozenset({type(None), bool, int, float, str, bytes})
 NOT_HERE = {
     "max_workers": "the ranks of the pools decide how many calls run at once; for fewer, use map(..., buffersize=N), "
     "or limit the queue for all programs: penstock queue configure NAME --max-leased N; "
@@ -141,10 +124,6 @@ class Executor(futures.Executor):
     """
 
     _broker: LocalBroker | None = None
-    _is_study = False
-    _counts_jobs = False  # true if something, such as a rate limit, needs a job for each call
-    _is_entered = False  # true inside the executor's `with` block
-    _refusal = "cannot schedule new futures after shutdown"
 
     def __init__(
         self,
@@ -164,46 +143,31 @@ class Executor(futures.Executor):
         **options: Unpack[JobOptions],
     ) -> None:
         _refuse_process_options(endpoint, options := with_lists(options))
-        self._options: dict[str, Any] = {name: value for name, value in options.items() if name not in NOT_HERE}
+        own: dict[str, Any] = {name: value for name, value in options.items() if name not in NOT_HERE}
         if initializer is not None and not callable(initializer):
             raise TypeError("initializer must be a callable")
         patterns = _patterns(files)
         wishes = _wishes(bundle, initializer is not None, env, patterns, state, self._broker)
         age_ms = reuse_ms_of(reuse)
         check_version(version, age_ms is not None)
-        self._is_forced = reuse is False
-        self._files = patterns, os.getcwd()
-        self._reuser: Reuser | None = None
-        self._samples: Samples | None = None
-        self._tallies: dict[str, Tally] = {}  # the counts of reused calls to report at shutdown, by the function's name
-        self._calls = CallOptions(
+        is_isolated = wishes is not None and wishes.is_isolated
+        calls = CallOptions(
             wishes,
-            is_pickled=pickled or pickled_results or (wishes is not None and wishes.is_isolated),
+            is_pickled=pickled or pickled_results or is_isolated,
             pickled_results=pickled_results,
             delay_s=delay_of(options),
             setup=self._broker.setup if self._broker else "",
             initializer=None if initializer is None else partial(initializer, *initargs),
             is_local=self._broker is not None,
-            is_study=self._is_study,
+            is_study=self._broker is not None and self._broker.study is not None,
         )
         create = options.get("create", queue == FUNCTIONS_QUEUE)
-        given = {**self._options, "create": keeping([age_ms]) if create is True else create}
-        spec = spec_for(
-            LOCAL if self._broker else EXECUTOR, queue, PICKLED if self._calls.is_pickled else FUNCTION, given
-        )
+        given = {**own, "create": keeping([age_ms]) if create is True else create}
+        spec = spec_for(LOCAL if self._broker else EXECUTOR, queue, PICKLED if calls.is_pickled else FUNCTION, given)
         spec.pack(b"")  # reject invalid options early
-        # the spec for calls of plain functions
-        self._spec = spec._replace(reuse=None if age_ms is None else Reuse(age_ms, False, version))
-        self._spec = self._spec if self._broker is None else self._broker.fitted(self._spec)
-        self._latest: tuple[object, JobSpec] = None, spec  # the latest task of a local executor, and its spec
-        self._owns_client = not isinstance(endpoint, Client)
-        self._client = endpoint if isinstance(endpoint, Client) else connect(endpoint)
-        self._maker: CallMaker | None = None
-        self._readers: dict[str, FutureReader] = {}
-        self._lock = threading.RLock()
-        self._closed = False
-        self._fork_error: Closed | None = None  # set in the child after a fork
-        _executors.add(self)
+        spec = spec._replace(reuse=None if age_ms is None else Reuse(age_ms, False, version))
+        self._specs = Specs(spec, own, self._broker, reuse is False, is_isolated)
+        self._submitter = Submitter(endpoint, self._broker, self._specs, calls, patterns)
 
     @classmethod
     def local(
@@ -341,24 +305,24 @@ class Executor(futures.Executor):
         if study is not None:
             take_over(study)
         executor = cls.__new__(cls)
-        broker = LocalBroker(ranks, per_child and index(per_child), study, cluster)
-        executor._broker, executor._is_study = broker, study is not None
-        executor._counts_jobs = per_child is not None
+        Executor._use_broker(
+            executor, LocalBroker(ranks, per_child and index(per_child), study, cluster), options, is_forced
+        )
+        return executor
+
+    def _use_broker(self, broker: LocalBroker, options: Mapping[str, Any], is_forced: bool) -> None:
+        self._broker = broker
         try:
-            Executor.__init__(executor, broker.endpoint, **{"pickled_results": True, "bundle": True, **options})
+            Executor.__init__(self, broker.endpoint, **{"pickled_results": True, "bundle": True, **options})
         except BaseException:
             broker.close()
             raise
-        executor._spec = _forced(executor._spec, is_forced)
-        watch(executor, Parts(executor._readers, executor._client._connection, executor._client.close, broker))
-        return executor
+        self._specs.plain = forced(self._specs.plain, is_forced)
 
     @property
     def num_workers(self) -> int:
         """The number of calls that can run at once, which is the number of ranks in all pools of the queue."""
-        if self._broker is not None:
-            return self._broker.ranks
-        return sum(pool.ranks for pool in self._client.pools() if self._spec.queue in pool.queues)
+        return self._submitter.count_workers()
 
     @property
     def _max_workers(self) -> int:
@@ -379,21 +343,8 @@ class Executor(futures.Executor):
                 automatically.
             RuntimeError: The executor has been shut down.
         """
-        spec, fn = self._staged(fn)
-        if spec.reuse is None:
-            return self._submit(spec, fn, None, None, args, kwargs)
-        reached: namesakes.Reached = {}
-        future = as_future(self._submit_reusing(spec, fn, None, deque(), [(args, kwargs)], reached=reached)[0])
-        code = {cls: None for some in reached.values() for cls, _ in some.values()}
-        inputs = with_references((args, kwargs), is_pickled=True)[1] if contains((args, kwargs), Handle) else None
-        if spec.reuse.version is not None and self._reuser is not None:
-            function = fn.func if type(fn) is partial else fn
-            function = spec.source.function if spec.source else function
-            code |= self._reuser.classes_of(function)
-            future._versioned = [function, *code, *(inputs.versioned if inputs else ())]
-        code |= inputs.classes if inputs else {}
-        future._code = code, [*self._maker.latest_roots.values()] if self._maker else ()
-        return future
+        spec, fn = self._specs.resolve(fn)
+        return self._submitter.submit(spec, fn, args, kwargs)
 
     def options(
         self, *, reuse: bool | Duration | None = None, version: str | None = None, **options: Unpack[JobOptions]
@@ -413,44 +364,20 @@ class Executor(futures.Executor):
             InvalidArgument: An option is invalid or not supported.
         """
         options = with_lists(options)
-        spec_for(LOCAL if self._broker else EXECUTOR, self._spec.queue, FUNCTION, options).pack(b"")
-        check_version(version, reuse_ms_of(reuse) is not None or self._spec.reuse is not None)
+        spec_for(LOCAL if self._broker else EXECUTOR, self._specs.plain.queue, FUNCTION, options).pack(b"")
+        check_version(version, reuse_ms_of(reuse) is not None or self._specs.plain.reuse is not None)
         of_reuse = {name: it for name, it in (("reuse", reuse), ("version", version)) if it is not None}
         return Stage(self, {**options, **of_reuse})
 
-    def _staged(self, given: Any) -> tuple[JobSpec, Any]:
-        """Return the spec and the function for some calls. A stage wraps its function."""
-        if type(given) is not WithOptions:
-            spec = self._spec_of(given)
-            if spec is not self._spec and self._broker is not None:
-                spec = self._broker.with_all_ranks(spec)
-            return with_context(spec), given
-        (function, stage), own = given, self._spec_of(given.function)
-        if (latest := stage._latest) is None or latest[0] is not own:
-            options = {**own.options, **stage._options}
-            if options.get("ranks") and own.source is not None:
-                own.source._job_spec({"ranks": options["ranks"]})  # This refuses a task that is not collective.
-            asked, version, reuse = options.pop("reuse", None), options.pop("version", None), own.reuse
-            if (age_ms := reuse_ms_of(asked)) is not None:
-                reuse = Reuse(age_ms, False, reuse and reuse.version)
-            reuse = reuse and reuse._replace(version=version or reuse.version)
-            spec = _forced(own._replace(options=options, reuse=reuse), asked is False)
-            if version and own.source is not None and self._broker is None:
-                warn_once(f"the version of a stage does not apply to the task {own}")
-            if self._broker is not None:
-                spec = self._broker.with_all_ranks(self._broker.fitted(spec))
-            latest = stage._latest = own, spec
-        return with_context(latest[1]), function
-
     def __repr__(self) -> str:
-        broker, pending = self._broker, sum(len(it._waiting) + len(it._sent) for it in [*self._readers.values()])
-        where = f"for the queue {self._spec.queue}"
+        broker, pending = self._broker, sum(it.count_pending() for it in [*self._submitter.readers.values()])
+        where = f"for the queue {self._specs.plain.queue}"
         if broker is not None:
             where = (
                 f"with {broker.ranks} local workers" if broker.nodes is None else f"on up to {broker.nodes.most} nodes"
             )
             where += f" in {broker.study.parent}" if broker.study else ""
-        return f"<{type(self).__name__} {where}, {'shut down, ' * self._closed}{pending} pending>"
+        return f"<{type(self).__name__} {where}, {'shut down, ' * self._submitter.is_closed}{pending} pending>"
 
     def map(
         self,
@@ -510,12 +437,13 @@ class Executor(futures.Executor):
         if buffersize is not None and (buffersize < 1 or unordered):
             raise ValueError("buffersize must be 1 or more, and cannot be combined with unordered")
         deadline = Deadline(timeout)
-        spec, fn = self._staged(fn)
+        spec, fn = self._specs.resolve(fn)
         if spec.reuse is not None and not isinstance(reuse, bool):
             raise InvalidArgument(f"reuse is {shown(reuse)}", "give True or False")
         columns = iterable.iterables if isinstance(iterable, _Zip) else (iterable,)
         chunksize = 1 if chunksize == 1 or contains(columns, Handle) else chunksize
-        begin = partial(self._begin, _forced(spec, not reuse), fn, iterable, chunksize, buffersize)
+        spec, is_ready = forced(spec, not reuse), _is_ready(iterable) or type(iterable) is _ReadyZip
+        begin = partial(self._submitter.begin_map, spec, fn, iterable, is_ready, chunksize, buffersize)
         if not progress:
             calls = begin(begun := Begun())
             return as_they_come(begun, deadline) if unordered else in_order(begun, calls, deadline)
@@ -532,60 +460,9 @@ class Executor(futures.Executor):
             counted.complete()
         return counted.closing(as_they_come(counted, deadline) if unordered else in_order(counted, calls, deadline))
 
-    def _begin(
-        self, spec: JobSpec, fn: Any, iterable: Iterable[Any], chunksize: int, buffersize: int | None, begun: Begun
-    ) -> Iterator[Any]:
-        """Submit the first calls of a `map`, and return an iterator that submits one more job for each item."""
-        prepared = None
-        if buffersize is None and (spec.source is None or self._broker is not None):
-            prepared = self._call_maker().prepare(fn if spec.source is None else spec.source._local_call(fn)[0])
-        is_ready = _is_ready(iterable) or type(iterable) is _ReadyZip
-        calls: Iterator[Any] = (self._submit(spec, fn, prepared, begun, tuple(each), {}) for each in iterable)
-        try:
-            with withdrawn(begun):
-                if spec.reuse is not None:
-                    send = partial(self._submit_reusing, spec, fn, prepared, begun)
-                    arguments: Iterator[Arguments] = ((tuple(each), {}) for each in iterable)
-                    if buffersize is None:
-                        send(arguments, is_lazy=not is_ready, reports=True)
-                    calls = (send([each]) for each in arguments)
-                elif chunksize > 1 and (size := self._block_size(spec, chunksize, buffersize, is_ready)) > 1:
-                    blocks = Blocks(self._call_maker(), self._readers[spec.queue], spec, fn, prepared, size)
-                    calls = iter(partial(self._submit_block, blocks, iter(iterable), is_ready, begun), None)
-                    buffersize = buffersize and buffersize // size
-                if buffersize is not None and spec.reuse is None:
-                    calls = map(_mark_streamed, calls)
-                deque(islice(calls, buffersize), maxlen=0)
-                # The results in a private broker are read only by this program, as soon as they exist.
-                if buffersize is None and len(begun) > 1 and self._broker is None:
-                    begun[0]._reader.keep(begun)
-        finally:
-            if prepared is not None and self._maker is not None:
-                self._maker.release(prepared.used)
-        return calls
-
-    def _block_size(self, spec: JobSpec, chunksize: int, buffersize: int | None, is_ready: bool) -> int:
-        """Return how many calls of a `map` may share a job."""
-        wishes = self._calls.wishes
-        if spec.source is not None or any(spec.options.get(name) is not None for name in OF_SINGLE_JOBS):
-            return 1
-        if not is_ready and wishes is not None and (wishes.env or wishes.files):  # These may change between calls.
-            return 1
-        if not self._call_maker().takes_blocks() or self._counts_jobs:
-            return 1
-        return chunksize if buffersize is None else min(chunksize, buffersize // max(1, self.num_workers))
-
-    def _submit_block(self, blocks: Blocks, calls: Iterator[Any], is_ready: bool, begun: Begun) -> JobFuture | None:
-        first = [*islice(calls, 1)]
-        if first:
-            self._call_maker()  # This raises an exception after `shutdown`.
-        if contains(first, Handle):  # Such a call waits for its own parents.
-            return self._submit(blocks._spec, blocks._function, blocks._prepared, begun, tuple(first[0]), {})
-        return blocks.submit(chain(first, calls), is_ready, begun)
-
     def cancel_all(self) -> None:
         """Cancel all unfinished calls. Running calls are killed after the pool's `--cancel-grace`, by default 5 s."""
-        for reader in self._readers.values():
+        for reader in self._submitter.readers.values():
             reader.withdraw_all(running=True)
 
     def terminate_workers(self) -> None:
@@ -595,10 +472,9 @@ class Executor(futures.Executor):
         `BrokenProcessPool`, and the worker processes exit within a few seconds. A shared pool keeps running: only this
         executor's calls are cancelled, as by `cancel_all`.
         """
-        with self._lock:
-            self._closed = True
+        self._submitter.refuse_calls()
         try:
-            for reader in self._readers.values():
+            for reader in self._submitter.readers.values():
                 reader.abort(fails_leased=self._broker is not None)
         finally:
             self.shutdown(wait=False)
@@ -615,177 +491,27 @@ class Executor(futures.Executor):
                 the program does not exit before they finish.
             cancel_futures: If true, cancel the calls that no pool has leased yet.
         """
-        with self._lock:
-            self._closed = True
-        if cancel_futures:
-            for reader in self._readers.values():
-                reader.withdraw_all()
-        if wait:
-            self._finish()
-        else:
-            threading.Thread(target=self._finish, name="end of an executor").start()
+        self._submitter.shutdown(wait, cancel_futures)
 
     def __enter__(self) -> Self:
-        self._is_entered = True
+        self._submitter.is_entered = True
         return self
 
     def __exit__(
         self, error_type: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self._is_entered = False
+        self._submitter.is_entered = False
         if isinstance(error, KeyboardInterrupt):
             with suppress(PenstockError):
-                for reader in self._readers.values():
+                for reader in self._submitter.readers.values():
                     reader.let_calls_save()
                 self.cancel_all()
         self.shutdown()
 
-    def _forked(self) -> None:
-        self._lock, self._maker, self._tallies = threading.RLock(), None, {}
-        self._fork_error = Closed(
-            "this executor was made in the parent process", "create a new executor after the fork"
-        )
-        for reader in self._readers.values():
-            reader.forked(self._fork_error)
 
-    def _finish(self) -> None:
-        for reader in self._readers.values():
-            reader.join()
-            reader.loader.detach()
-        while self._tallies:
-            self._tallies.pop(next(iter(self._tallies))).report("run")
-        maker, self._maker = self._maker, None
-        if maker is not None and self._broker is None:
-            maker.close(any(reader.has_failures for reader in self._readers.values()))
-        if self._owns_client:
-            self._client.close()
-        if self._broker is not None:
-            close_broker(self._broker)
-
-    def _spec_of(self, function: Any) -> JobSpec:
-        """Describe the jobs for the calls of a function or a task."""
-        if type(function) is FunctionType:
-            return self._spec
-        own, wishes = self._spec, self._calls.wishes
-        task = function.func if type(function) is partial and self._broker else function
-        if not is_task(task):
-            warn_of_partial(task)
-            return own
-        if (latest := self._latest)[0] is function:
-            return latest[1]
-        age_ms, is_forced, version = own.reuse or (None, self._is_forced, None)
-        spec = spec_for(LOCAL if self._broker else EXECUTOR, task, None, self._options, age_ms)
-        if spec.reuse and age_ms:
-            spec = spec._replace(reuse=spec.reuse._replace(age_ms=min(age_ms, spec.reuse.age_ms)))
-        spec = _forced(spec, is_forced)
-        if self._broker is None:
-            if version or (wishes and wishes.is_isolated):
-                warn_once(f"the executor's version, bundle, initializer, env and files do not apply to the task {spec}")
-            return spec
-        # The private pool knows no tasks, so it gets the task's function as a pickle.
-        spec, reuse = spec.source._as_function(spec)._replace(queue=own.queue, unpack=None), spec.reuse
-        reuse = reuse and reuse._replace(version=" ".join(filter(None, (version, reuse.version))) or None)
-        self._latest = function, (spec := self._broker.fitted(spec._replace(reuse=reuse)))
-        return spec
-
-    def _submit(
-        self, spec: JobSpec, function: Any, prepared: Prepared | None, begun: Begun | None, args: Any, kwargs: Any
-    ) -> JobFuture:
-        if spec.source is not None and self._broker is None:
-            spec, (body,) = spec.for_calls([(args, kwargs)])
-            check_broker(self._client._connection, spec.inputs)
-            with self._lock:
-                reader = self._reader(spec)
-                spec = reader._run(self._client._with_code(spec)) if "bundle" in spec.features else spec
-                return reader.submit(spec.pack(values.pack(body)), False, begun, spec.unpack)
-        if spec.source is not None:
-            function, prepare = spec.source._local_call(function)
-            args, kwargs = prepare(args, kwargs)
-        inputs = None
-        if not _NEVER_HANDLES.issuperset(map(type, (*args, *kwargs.values()))) and contains((args, kwargs), Handle):
-            args, kwargs, inputs = linked(self._client._connection, args, kwargs, self._calls.is_pickled)
-        with self._lock:
-            job, when_done = (maker := self._call_maker()).make(spec, function, prepared, args, kwargs, inputs)
-            future = self._readers[spec.queue].submit(job, self._calls.pickled_results, begun)
-            future._code = (maker.latest_roots.values(),)
-        if inputs is not None:  # A temporary executor keeps a result as long as its future exists.
-            future.add_done_callback(partial(_let_go, inputs.handles))
-        if when_done is not None:
-            future.add_done_callback(when_done)
-        return future
-
-    def _submit_reusing(
-        self, spec: JobSpec, function: Any, prepared: Prepared | None, begun: Begun, calls: Iterable[Arguments],
-        is_lazy: bool = False, reports: bool = False, reached: namesakes.Reached | None = None,
-    ) -> Begun:  # fmt: skip
-        """Add the futures of these calls to `begun`, and return it. With `reports`, print the counts at once."""
-        # These modules are imported here because few programs need them.
-        from ..client.reuse.reports import Tally
-        from .reuse.calls import Target, submit_planned
-        from .reuse.reuser import name_of, plan_jobs
-        from .reuse.samples import Samples
-
-        task, stored = spec.source, self._client._stored_results(spec.queue)
-        stored.has_earlier = self._broker is None or self._broker.has_earlier_results
-        self._samples = self._samples or Samples()
-        name = name_of(function if task is None else task.function)
-        tally = Tally(name) if reports else self._tallies.setdefault(name, Tally(name))
-        if task is not None and self._broker is None:
-            target = Target(self._reader(spec), stored, self._client._run(self._client._with_code(spec)))
-            planned = plan_jobs(target, calls, tally)
-        else:
-            self._call_maker(reuses=True)
-            assert self._reuser is not None
-            target = Target(self._readers[spec.queue], stored, spec, self._calls.pickled_results)
-            if task is not None:
-                function, prepare = task._local_call(function)
-                calls = starmap(prepare, calls)
-            planned = self._reuser.plan(target, function, prepared, calls, is_lazy, tally)
-        had_reused = tally.reused
-        with namesakes.using({} if reached is None else reached):  # `planned` is lazy, and computes fingerprints here.
-            submit_planned(target, planned, tally, begun, None if task and task._reuse_ms else self._samples)
-        if tally.reused and not had_reused and (task is None or self._broker is not None):
-            self._call_maker().check_reused(spec, function)
-        if reports:
-            tally.report()
-        return begun
-
-    def _call_maker(self, reuses: bool = False) -> CallMaker:
-        if (maker := self._maker) is not None and not (reuses or self._closed):
-            return maker
-        with self._lock:
-            reader, reuse = self._reader(self._spec), self._spec.reuse
-            if self._maker is None:
-                self._maker = CallMaker(self._client._connection, reader.queue, self._calls, reader.will_progress)
-                reader.why_never = self._maker.why_never
-            if self._reuser is None and (reuses or reuse):
-                from .reuse.reuser import Reuser
-
-                self._maker.state.reuses, reader.spent.takes_all = True, False
-                study = self._broker if self._is_study else None
-                self._reuser = Reuser(self._maker, reuse and reuse.version, *self._files, study)
-            return self._maker
-
-    def _reader(self, spec: JobSpec) -> FutureReader:
-        """Return the FutureReader for the queue of some new jobs, creating the reader on first use."""
-        queue, broker = spec.queue, self._broker
-        with self._lock:
-            if self._fork_error is not None or self._closed:
-                raise self._fork_error or RuntimeError(self._refusal)
-            if queue not in self._readers:
-                # Describe the queue, so that a missing queue raises an error or is created now.
-                info = self._client._run(with_queue(self._client._connection, spec, partial(describe, queue)))
-                self._counts_jobs |= any(info.options.get(name) for name in ("rate", "result_queue"))
-                prints = broker is None or not broker.prints
-                self._readers[queue] = FutureReader(self._client.producer(queue), prints, broker is not None)
-                self._readers[queue].spent.takes_all = broker is not None and not self._is_study
-                if self._is_study and broker is not None:
-                    self._readers[queue].interrupt_study = broker.interrupt
-            return self._readers[queue]
-
-
-def _forced(spec: JobSpec, is_forced: bool) -> JobSpec:
-    return spec._replace(reuse=spec.reuse._replace(is_forced=True)) if is_forced and spec.reuse else spec
+def submitter_of(executor: Executor) -> Submitter:
+    """Return the internal side of an executor, for adapters."""
+    return executor._submitter  # noqa: SLF001
 
 
 def _refuse_process_options(endpoint: object, options: Mapping[str, object]) -> None:
@@ -828,14 +554,6 @@ def _is_ready(iterable: object) -> bool:
     return type(iterable) in (list, tuple, range, set) or type(iterable).__name__ in ("ndarray", "Series")
 
 
-def _mark_streamed(future: JobFuture) -> None:
-    future._is_streamed = True
-
-
-def _let_go(handles: list[Handle], future: object) -> None:
-    handles.clear()
-
-
 class _Zip(zip):  # type: ignore[type-arg]
     """A `zip` that knows its iterables."""
 
@@ -844,17 +562,6 @@ class _Zip(zip):  # type: ignore[type-arg]
 
 class _ReadyZip(_Zip):
     """A `zip` of iterables whose items already exist."""
-
-
-_executors: weakref.WeakSet[Executor] = weakref.WeakSet()
-
-
-def _after_fork_in_child() -> None:
-    for executor in list(_executors):
-        executor._forked()
-
-
-after_fork_in_child(_after_fork_in_child)
 
 
 keep_stored_names(__name__)

@@ -27,7 +27,7 @@ class CountedCalls(deque[JobFuture | StoredResult]):
     def append(self, call: JobFuture | StoredResult) -> None:
         super().append(call)
         with self._lock:
-            self._added += call._count if isinstance(call, BlockFuture) else 1
+            self._added += call.count if isinstance(call, BlockFuture) else 1
             self._display.total = max(self._display.total, self._added)
         if isinstance(call, StoredResult):
             self._count(REUSED, 1)
@@ -39,14 +39,14 @@ class CountedCalls(deque[JobFuture | StoredResult]):
             self.append(call)
 
     def _finished(self, call: Any) -> None:
-        count = call._count if isinstance(call, BlockFuture) else 1
+        count = call.count if isinstance(call, BlockFuture) else 1
         if call.cancelled() or Future.exception(call) is not None:
             self._count(JobStatus.CANCELLED if call.cancelled() else FAILED, count)
         elif isinstance(call, BlockFuture):
             values, _, errors = call.result()
             self._count(FAILED, len(errors))
             self._count(JobStatus.DONE, len(values) - len(errors))
-            for single in call._rest:
+            for single in call.rest:
                 Future.add_done_callback(single, self._finished)
         else:
             self._count(JobStatus.DONE, 1)

@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Collection, Iterator
 from concurrent.futures import Future
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from queue import Empty, SimpleQueue
 from typing import Any
 
 from ..client.connection.steps import Deadline
+from ..common.errors import PenstockError
 from .blocks import BlockFuture
-from .futures.futures import Begun, JobFuture, StoredResult, withdraw
+from .futures.futures import Begun, JobFuture, StoredResult, as_call, call_of
 
 
 def in_order(begun: Begun, calls: Iterator[object], deadline: Deadline) -> Iterator[Any]:
@@ -32,7 +33,7 @@ def in_order(begun: Begun, calls: Iterator[object], deadline: Deadline) -> Itera
                 yield take()  # Storing the result in a variable would keep it in memory until the next result is read.
                 continue
             yield from begun[0].results(deadline.left_s)
-            begun.extendleft(reversed(rest := begun.popleft()._rest))  # type: ignore[union-attr]
+            begun.extendleft(reversed(rest := begun.popleft().rest))  # type: ignore[union-attr]
             if not (extra := len(rest)):
                 next(calls, None)
             del rest
@@ -66,7 +67,7 @@ def as_they_come(begun: Begun, deadline: Deadline) -> Iterator[Any]:
             if type(calls[0]) is not BlockFuture:
                 yield take(calls)
                 continue
-            deque(map(watch, calls[0]._rest), maxlen=0)
+            deque(map(watch, calls[0].rest), maxlen=0)
             del unread[calls[0]]
             yield from calls[0].results(None)
 
@@ -80,8 +81,23 @@ def withdrawn(calls: Collection[JobFuture | StoredResult]) -> Iterator[None]:
     try:
         yield
     except KeyboardInterrupt:
-        withdraw(calls, running=True)
+        _withdraw(calls, running=True)
         raise
     except BaseException:
-        withdraw(calls)
+        _withdraw(calls)
         raise
+
+
+def _withdraw(begun: Collection[JobFuture | StoredResult], running: bool = False) -> None:
+    """Cancel the calls that no pool has leased yet. After Ctrl-C, pass `running` to stop the leased calls too.
+
+    All calls must belong to one queue. Errors from the broker are ignored.
+    """
+    for each in begun:  # Nobody will read these results, so an equal call need not be another sample.
+        as_call(each).mark_read()
+    singles = [it for each in begun if isinstance(each, BlockFuture) for it in each.rest]
+    if waiting := [call_of(it) for it in (*begun, *singles) if isinstance(it, JobFuture) and not it.done()]:
+        with suppress(PenstockError):
+            if running:
+                waiting[0].reader.let_calls_save(waiting)
+            waiting[0].reader.withdraw(waiting, running)

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent import futures
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, TypeVar
 
 from ..client.connection.base_connection import BaseConnection
 from ..client.jobs.inputs import Handle, Inputs, check_broker, contains, is_same_broker, replaced, with_references
-from ..client.jobs.spec import JobSpec
-from .futures.futures import JobFuture
+from .futures.futures import JobFuture, call_of
+from .specs import StageSpec, WithOptions
 
 T = TypeVar("T")
 
@@ -26,12 +26,13 @@ def linked(connection: BaseConnection, args: Any, kwargs: Any, is_pickled: bool)
         return known[future] if future in known else known.setdefault(future, of_future(future))
 
     def of_future(handle: JobFuture) -> Any:
-        is_foreign = not is_same_broker(connection, own := handle._reader._producer._connection) or (
+        call = call_of(handle)
+        is_foreign = not is_same_broker(connection, own := call.reader.connection) or (
             own is not connection and own.dead is not None and own.session.files is not None
         )
         if is_foreign and not handle.done():
-            check_broker(connection, [handle._source()])
-        return handle._unchanged_result() if is_foreign else handle._as_argument()
+            check_broker(connection, [call.source()])
+        return call.unchanged_result(handle) if is_foreign else call.as_argument(handle)
 
     value = replaced((args, kwargs), JobFuture, passed)
     if not contains(value, Handle):
@@ -46,7 +47,7 @@ class Stage(futures.Executor):
 
     def __init__(self, executor: Any, options: Mapping[str, Any]) -> None:
         self._executor, self._options = executor, options  # These may include `reuse` and `version`.
-        self._latest: tuple[JobSpec, JobSpec] | None = None  # a spec of the executor, and that spec with the options
+        self._spec = StageSpec(options)
 
     def options(self, **options: Any) -> Stage:
         """Return a stage with these options in addition."""
@@ -55,17 +56,17 @@ class Stage(futures.Executor):
 
     def submit(self, fn: Callable[..., Any], /, *args: Any, **kwargs: Any) -> JobFuture:
         """Like `Executor.submit`, with the options of this stage."""
-        future: JobFuture = self._executor.submit(WithOptions(fn, self), *args, **kwargs)
+        future: JobFuture = self._executor.submit(WithOptions(fn, self._spec), *args, **kwargs)
         return future
 
     def map(self, fn: Callable[..., T], *iterables: Iterable[Any], **options: Any) -> Iterator[T]:
         """Like `Executor.map`, with the options of this stage."""
-        results: Iterator[T] = self._executor.map(WithOptions(fn, self), *iterables, **options)
+        results: Iterator[T] = self._executor.map(WithOptions(fn, self._spec), *iterables, **options)
         return results
 
     def starmap(self, fn: Callable[..., T], *arguments: Any, **options: Any) -> Iterator[T]:
         """Like `Executor.starmap`, with the options of this stage."""
-        results: Iterator[T] = self._executor.starmap(WithOptions(fn, self), *arguments, **options)
+        results: Iterator[T] = self._executor.starmap(WithOptions(fn, self._spec), *arguments, **options)
         return results
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
@@ -73,10 +74,3 @@ class Stage(futures.Executor):
 
     def __repr__(self) -> str:
         return f"{self._executor!r}.options({', '.join(f'{name}={it!r}' for name, it in self._options.items())})"
-
-
-class WithOptions(NamedTuple):
-    """A function on its way from a stage to the executor."""
-
-    function: Any
-    stage: Stage

@@ -13,7 +13,7 @@ from joblib.parallel import AutoBatchingMixin, ParallelBackendBase, SequentialBa
 from ...client import Client
 from ...client.jobs.functions import FUNCTIONS_QUEUE
 from ...client.types.message_options import JobOptions
-from ...executor.executor import Executor
+from ...executor.executor import Executor, submitter_of
 from ...executor.futures.futures import JobFuture
 from .arrays import ArrayFolder, run, run_isolated, shared_arrays
 
@@ -47,10 +47,11 @@ class PenstockBackend(AutoBatchingMixin, ParallelBackendBase):
     @property
     def _executor(self) -> Executor:
         if self._connected is None:
-            self._connected = executor = self._connect()
+            self._connected = self._connect()
+            submitter = submitter_of(self._connected)
             # Share one namespace, so that the workers' caches stay warm from one `Parallel` to the next, and let calls
             # write to a `numpy.memmap`. joblib's default backend, loky, behaves the same way.
-            executor._calls = executor._calls._replace(namespace=f"{NAMESPACE}{os.getpid()}", writes_mapped=True)
+            submitter.options = submitter.options._replace(namespace=f"{NAMESPACE}{os.getpid()}", writes_mapped=True)
         return self._connected
 
     def effective_n_jobs(self, n_jobs: int | None) -> int:
@@ -90,7 +91,7 @@ class PenstockBackend(AutoBatchingMixin, ParallelBackendBase):
         return self.effective_n_jobs(n_jobs)
 
     def submit(self, func: Callable[[], Any], callback: Callable[[Future[Any]], object] | None = None) -> JobFuture:
-        if self._arrays is None and shared_arrays(func) and self._executor._call_maker().takes_blocks():
+        if self._arrays is None and shared_arrays(func) and submitter_of(self._executor).call_maker().takes_blocks():
             future = self._executor.submit(run_isolated, func)
         elif self._arrays is None:
             future = self._executor.submit(func)

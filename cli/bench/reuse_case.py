@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from ...client.jobs.functions import FUNCTIONS_QUEUE
 from ...client.reuse.reports import log
-from ...executor.executor import Executor
+from ...executor.executor import Executor, submitter_of
 from ..common.exit_codes import Refused
 from .cases import Row, Setting
 
@@ -46,9 +46,10 @@ def reuse(setting: Setting) -> Row:
         ):
             rate_of(lambda: [*study.map(price, range(calls))])
             rate = rate_of(lambda: [*study.map(price, range(calls))])
-            if study._client.describe(FUNCTIONS_QUEUE).next != calls:
+            client = submitter_of(study).client
+            if client.describe(FUNCTIONS_QUEUE).next != calls:
                 raise Refused("the second run has submitted jobs")
-            read_rate = rate_of(study._client.job_array(f"{FUNCTIONS_QUEUE}/0-{calls - 1}").results)
+            read_rate = rate_of(client.job_array(f"{FUNCTIONS_QUEUE}/0-{calls - 1}").results)
     finally:
         log.setLevel(level)
     row: Row = {"case": "reuse", "nodes": 1, "jobs": calls, "rate": round(rate), "read_rate": round(read_rate)}

@@ -65,7 +65,7 @@ class Program:
         self.initial_values: list[str] = []  # the names of the initializer's large values
         self.is_refused = False  # true if the broker refuses to store this client's bundles
         self._wishes = wishes
-        self._directory = os.getcwd()
+        self.directory = os.getcwd()
         self._modules: dict[str, ModuleType] = {}
         self._loaded: Sources = {}
         self._sources: Sources = {}
@@ -218,7 +218,7 @@ class Program:
         if before is None or loaded != self._loaded or not self._names.issuperset(names):
             self._names.update(names)
             self._loaded, self._sources = loaded, reachable(loaded, self._names, self._sources)
-        self._files = matching_files(wishes.files, self._directory)
+        self._files = matching_files(wishes.files, self.directory)
         seen, self._seen = self._seen, self._quick_look()
         if before is None:
             bundle = self._first_bundle()
@@ -237,8 +237,8 @@ class Program:
         wishes = self._wishes
         return Bundle(
             self._sources,
-            directory=self._directory,
-            inode=os.stat(self._directory).st_ino,
+            directory=self.directory,
+            inode=os.stat(self.directory).st_ino,
             path=tuple(own_path()),
             needed=tuple(sorted({name.partition(".")[0] for name in self._names if name in self._sources})),
             libraries=self._libraries(),

@@ -183,9 +183,12 @@ class BaseConnection(ABC):
         with self.lock:
             if self._local is None:
                 check_free_files(FILES)
-                hello = {**self._hello, "read_only": True}
-                self._local = type(self)(self._endpoints, hello, self.retry_for_ms, self.credentials)
+                self._local = self.open_another(read_only=True)
             return self._local
+
+    def open_another(self, **hello: Any) -> Self:
+        """Return a new connection to the same broker, with the same settings and credentials."""
+        return type(self)(self._endpoints, self._hello | hello, self.retry_for_ms, self.credentials)
 
     def reader(self, consistency: Consistency) -> Self:
         """Return the connection for reads with this consistency. Raises InvalidArgument for an unknown value."""

@@ -21,6 +21,7 @@ from ...client.jobs.functions import FUNCTIONS_QUEUE
 from ...common.errors import PenstockError
 from ...compute.process.lone_mpi import HOLDS_NO_CPUS, OF_A_RANK, is_in_step
 from ...protocol.job_needs import Room
+from ..client_access import connection_of
 from ..cluster_settings import Nodes
 from .decisions import Pool, arranged, fitting
 from .node_pool import GRACE_S, REACH_S, UNREACHABLE, run_node_pool
@@ -54,7 +55,7 @@ class Lead:
         self._table, self._log = client.table(TABLE), run.log_of(tag)
         self._children: list[_Child] = []
         self._usable = [*range(len(own))]
-        self._error = ""  # why the latest node was given up
+        self.error = ""  # why the latest node was given up
         self._explain_s = math.inf  # when to tell the program that an MPI call is waiting for other calls
         self._environment = {
             name: value for name, value in os.environ.items() if not (_OF_A_STEP.match(name) or OF_A_RANK.match(name))
@@ -81,8 +82,8 @@ class Lead:
             self._children.remove(child)
             self._exited(child)
         kinds = fitting(self._client.demand(FUNCTIONS_QUEUE), self._nodes)
-        if self._error and any(kind.ready and width > len(self._usable) for kind, width in kinds):
-            self._report(self._error, len(self._usable) + 1)
+        if self.error and any(kind.ready and width > len(self._usable) for kind, width in kinds):
+            self._report(self.error, len(self._usable) + 1)
         busy = self._busy_nodes() if any(width > 1 for _, width in kinds) else set()
         pools = {Pool(it.nodes, not busy.isdisjoint(it.nodes), it.is_leaving): it for it in self._children}
         start, retire = arranged(self._usable, [*pools], kinds)
@@ -172,7 +173,7 @@ class Lead:
                 self._report(text, 2)
                 time.sleep(1.0)  # The program needs a moment to cancel these calls.
                 return
-            self._error = text
+            self.error = text
             self._usable.remove(child.nodes[0])
             self._report(text, 0 if self._usable else 1)
         elif child.process.returncode or self._run.job:
@@ -199,7 +200,7 @@ def main(run: Run, tag: str) -> int:
         client = run.connect(f"lead of {NAME}/{tag}", REACH_S)
     except PenstockError as error:
         raise PenstockError(error.message, UNREACHABLE if error.retryable else error.hint) from error
-    client._connection.is_impatient = True
+    connection_of(client).is_impatient = True
     lead = Lead(run, client, tag, own)
     try:
         while not (stops or lead.is_over):
@@ -208,7 +209,7 @@ def main(run: Run, tag: str) -> int:
     finally:
         if stops and not lead.wait(1.0):  # The batch system has usually told the pools too.
             lead.stop(GRACE_S * 2)
-    return int(bool(lead._error))
+    return int(bool(lead.error))
 
 
 if __name__ == "__main__":

@@ -21,6 +21,7 @@ from ...compute.pool.forked_workers import fork_workers
 from ...compute.pool.pool import run_and_tell
 from ...compute.pool.supervisor import Supervisor
 from ...compute.process import program_runner
+from ..client_access import connection_of
 from .run import NAME, RETIRE, STOP, TABLE, Run
 from .setup import path_after_setup
 
@@ -80,8 +81,8 @@ class _Watch:
             self._client = run.connect(f"orders of {config.name}", REACH_S)
         except PenstockError as error:
             raise PenstockError(error.message, UNREACHABLE if error.retryable else error.hint) from error
-        self._client._connection.retry_for(round(1000 * SILENCE_S))
-        self._client._connection.is_impatient = True
+        connection_of(self._client).retry_for(round(1000 * SILENCE_S))
+        connection_of(self._client).is_impatient = True
         self._tag, self._id, self._config, self._directory = tag, id, config, directory
         self._supervisor: Supervisor | None = None
         self._is_ready = threading.Event()

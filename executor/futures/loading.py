@@ -24,6 +24,7 @@ from ...client.types.job_ids import parse_id
 from ...common.errors import JobFailed, NoQuorum, PenstockError, SessionExpired, Timeout
 from ...protocol import values
 from ...protocol.large_values import MARK, MARK_AT, is_stub
+from ..client_access import warn_of_other_code
 
 log = logging.getLogger("penstock")
 
@@ -128,7 +129,7 @@ class ResultLoader:
         if not pickled:
             outcome.data = self._download(partial(whole, self._queue, outcome.offset, stub))
             return outcome.value
-        outcome._warn_of_other_code()
+        warn_of_other_code(outcome)
         files = files_of(self._connection)
         with opened_pickle(self._download, files, self._queue, outcome.offset, stub, classes is not None) as file:
             return _unpickled(classes, pickle.load, file)
@@ -178,7 +179,7 @@ class ResultLoader:
         if old.session.files is not None:
             return self._connection.run(steps)
         if self._later is None:
-            self._later = type(old)(old._endpoints, old._hello, old.retry_for_ms, old.credentials)
+            self._later = old.open_another()
             weakref.finalize(self, self._later.close)
         return self._later.run(steps)
 

@@ -42,11 +42,11 @@ class SpentResults:
         files, size = files_of(self._connection), self._kept_bytes + inline_size(outcome.data or b"")
         return files is None or size < PRIVATE_BYTES or size < min(KEPT_BYTES, files.room_bytes() // 2)
 
-    def keep_for(self, future: object, outcome: JobOutcome, has_saved: bool) -> None:
-        """Keep a result as long as its future exists, because the future may be an argument of a later call."""
+    def keep_for(self, call: object, outcome: JobOutcome, has_saved: bool) -> None:
+        """Keep a result as long as its call exists, because the call's future may be an argument of a later call."""
         if outcome.status == _DONE:
             self._kept_bytes += (size := inline_size(outcome.data or b""))
-            weakref.finalize(future, self._abandoned.append, (outcome.offset, size, has_saved)).atexit = False
+            weakref.finalize(call, self._abandoned.append, (outcome.offset, size, has_saved)).atexit = False
 
     def add_abandoned(self) -> None:
         """Add the kept results whose futures are gone."""

@@ -63,7 +63,7 @@ class LocalBroker:
             )
         self.prints = sys.stdout is sys.__stdout__ and sys.stderr is sys.__stderr__
         self.environment = dict(os.environ)
-        self.study = study
+        self.study, self.jobs_per_process = study, jobs_per_process
         self._pid = os.getpid()
         self._is_closing = self._is_watched = False
         locks = [] if study is None else [lock(study)]

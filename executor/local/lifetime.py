@@ -9,16 +9,26 @@ import weakref
 from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 from ...client.connection.connection import Connection
 from ...client.connection.forks import after_fork_in_child
 from ...common.errors import AlreadyExists, Closed, PenstockError
-from ..futures.futures import FutureReader
 from ..futures.loading import process_lost
+from ..futures.reader import FutureReader
 from .broker import LocalBroker
 
 log = logging.getLogger("penstock")
+
+
+class Owner(Protocol):
+    """The `Submitter` of an executor. It exists as long as the executor does, or a `map` that may submit more calls."""
+
+    is_entered: bool
+    is_closed: bool
+    refusal: str
+
+    def shutdown(self) -> None: ...
 
 
 class Parts(NamedTuple):
@@ -30,11 +40,11 @@ class Parts(NamedTuple):
     broker: LocalBroker
 
 
-_studies: dict[LocalBroker, tuple[Path, weakref.ref[Any], Parts]] = {}
+_studies: dict[LocalBroker, tuple[Path, weakref.ref[Owner], Parts]] = {}
 after_fork_in_child(_studies.clear)
 
 
-def watch(executor: Any, parts: Parts) -> None:
+def watch(executor: Owner, parts: Parts) -> None:
     """Fail an executor's calls if its processes cannot run them, and stop the processes once it has been dropped."""
     broker = parts.broker
     broker.watch(partial(_give_up, parts), partial(_refuse, parts))
@@ -49,7 +59,7 @@ def take_over(study: Path) -> None:
         if path != study.resolve():
             continue
         earlier = reference()
-        if earlier is not None and earlier._is_entered and not earlier._closed:
+        if earlier is not None and earlier.is_entered and not earlier.is_closed:
             raise AlreadyExists(
                 f"the study in {study.parent} is in use by an executor of this program, inside its `with` block",
                 "use that executor, or another directory",
@@ -59,7 +69,7 @@ def take_over(study: Path) -> None:
                 "waiting for the calls of an earlier executor in %s; its kill_workers() stops them", path.parent
             )
         if earlier is not None:
-            earlier._refusal = f"a later Executor.local() has taken over the study in {path.parent}; use that executor"
+            earlier.refusal = f"a later Executor.local() has taken over the study in {path.parent}; use that executor"
             earlier.shutdown()
         else:
             _close(parts)

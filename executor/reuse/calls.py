@@ -24,7 +24,9 @@ from ...protocol.job_status import JobStatus
 from ...protocol.large_values import is_stub, pieces_of, refs_in
 from ...protocol.reuse import CONTINUE, FOUND_MAX, SAVED_VALUES, Stored
 from ..calls import Made
-from ..futures.futures import Begun, FutureReader, JobFuture, StoredResult, Unread
+from ..futures.call import Unread
+from ..futures.futures import Begun, JobFuture, StoredResult, as_call
+from ..futures.reader import FutureReader
 from .samples import Samples
 
 CALLS_MAX: Final = FOUND_MAX  # the most calls that are looked up together
@@ -73,6 +75,7 @@ def submit_planned(
 def _submit(target: Target, planned: Sequence[Planned], tally: Tally, begun: Begun, samples: Samples | None) -> None:
     reader, stored, spec, is_pickled = target
     assert spec.reuse is not None
+    run, producer = reader.connection.run, reader.access.producer
     _, header, args = spec.pack(b"")
     like = Batch([b""], [header], args)
     # A call without a fingerprint is not looked up, and its random id joins no other call.
@@ -82,18 +85,18 @@ def _submit(target: Target, planned: Sequence[Planned], tally: Tally, begun: Beg
         call.id, unread = samples.number(each.id, group) if samples and each.id else (call.id, None)
         call.earlier = each.earlier if call.id == each.id else ""
         series.append(unread)
-    cursor = reader._run(present_cursor())  # Jobs that are unfinished at the lookup will finish after this position.
+    cursor = run(present_cursor())  # Jobs that are unfinished at the lookup will finish after this position.
     ref = QueueRef(reader.queue)
-    reader._run(ref.tie(stored.find([call for call in calls if call.state == FORCED], spec.reuse)))
+    run(ref.tie(stored.find([call for call in calls if call.state == FORCED], spec.reuse)))
     if ref.incarnation is None:
-        reader._run(ref.ask())
+        run(ref.ask())
     if stored.has_earlier:
-        reader._run(find_earlier(stored, calls, spec.reuse))
+        run(find_earlier(stored, calls, spec.reuse))
     done = sorted({call.offset for call in calls if call.offset is not None and call.state == Stored.DONE})
     # The results of a study are loaded when they are read, even after its executor has been shut down.
-    files = files_of(reader._producer._connection)
+    files = files_of(reader.connection)
     of_study = files if is_pickled and files and files.is_durable else None
-    results = reader._run(ref.tie(_results(reader.queue, done, spec.unpack, of_study, files is None)))
+    results = run(ref.tie(_results(reader.queue, done, spec.unpack, of_study, files is None)))
     if is_pickled and (records := {at: it for at, each in results.items() if (it := _record_of(each.data or b""))}):
         recorded = [call for call in calls if call.offset in records]
         stored.check_inputs(recorded, [records[call.offset] for call in recorded])
@@ -101,12 +104,12 @@ def _submit(target: Target, planned: Sequence[Planned], tally: Tally, begun: Beg
     futures: list[JobFuture | StoredResult | None] = [None] * len(calls)
     for index, call in enumerate(calls):
         if call.offset in results:
-            futures[index] = StoredResult(reader, ref, results[call.offset], is_pickled)
+            futures[index] = StoredResult(reader, ref, results[call.offset], is_pickled, spec.unpack)
         elif call.state == Stored.DONE:  # The result was deleted just now.
             call.offset, call.state = None, Stored.GONE
     try:
-        for batch, some in _batches(planned, calls, reader._producer.max_batch):
-            reader._run(stored.add(reader._producer, batch, [calls[index] for index in some], spec.reuse))
+        for batch, some in _batches(planned, calls, producer.max_batch):
+            run(stored.add(producer, batch, [calls[index] for index in some], spec.reuse))
             for index, (job, when_done) in some.items():
                 own = None if calls[index].state in (Stored.DONE, Stored.UNFINISHED) else job
                 future = futures[index] = reader.adopt(ref, calls[index].offset, cursor, own, is_pickled, spec.unpack)
@@ -121,7 +124,7 @@ def _submit(target: Target, planned: Sequence[Planned], tally: Tally, begun: Beg
         begun.extend(filter(None, futures))
         for made, unread in zip(futures, series, strict=True):
             if made is not None:
-                made._unread = unread
+                as_call(made).unread = unread
             elif unread is not None:
                 unread.count -= 1
     if samples and any(

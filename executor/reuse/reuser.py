@@ -32,7 +32,7 @@ from ...common.warnings import warn_once
 from ...protocol import values
 from ...protocol.headers import RECORDED, REUSE, STUDY
 from ..calls import CallMaker, Made, Prepared
-from ..futures.futures import JobFuture
+from ..futures.futures import JobFuture, call_of
 from ..local.broker import LocalBroker
 from ..stages import linked
 from .calls import CALLS_MAX, Planned, Target
@@ -53,7 +53,7 @@ class Reuser:
     def __init__(
         self, maker: CallMaker, version: str | None, files: Sequence[str], directory: str, study: LocalBroker | None
     ) -> None:
-        self._maker, self._calls, self._version, self._study = maker, maker._options, version, study
+        self._maker, self._calls, self._version, self._study = maker, maker.options, version, study
         self._files, self._directory = files, directory
         self._known: Parts = {}  # the latest digest of each part of any function
         self._digests = FileDigests(study.study if study and files else None)
@@ -82,7 +82,7 @@ class Reuser:
         def link(args: Any, kwargs: Any) -> tuple[Any, Any, Inputs | None]:
             if not contains((args, kwargs), Handle):
                 return args, kwargs, None
-            return linked(reader._producer._connection, args, kwargs, self._calls.is_pickled)
+            return linked(reader.connection, args, kwargs, self._calls.is_pickled)
 
         def make(args: Sequence[Any], kwargs: Mapping[str, Any], inputs: Inputs | None) -> Made:
             job, release = self._maker.make(spec, function, prepared, args, kwargs, inputs)
@@ -99,7 +99,7 @@ class Reuser:
             yield from (Planned(None, partial(make, *link(*each)), not is_lazy, why) for each in calls)
             return
         parts = with_options(parts, spec)
-        prefix, tally.changed = reader._run(stored.prepare(name, parts | newer, age_ms))
+        prefix, tally.changed = reader.connection.run(stored.prepare(name, parts | newer, age_ms))
         earlier = stored.earlier_prefix(parts)
         # A pool that calls the function by its name may run its own files, so it has to compare the code.
         if not self._calls.is_pickled and version is None:
@@ -122,7 +122,7 @@ class Reuser:
             # The user's iterator may change an argument for the next call. A copy lets this call wait for its lookup.
             if is_lazy and digests.is_plain and len(data := pickle.dumps((args, kwargs))) <= COPIED_BYTES:
                 (args, kwargs), is_fixed = pickle.loads(data), True
-            of_parents += reader._run(origins(spec.queue, inputs.sources)) if inputs else b""
+            of_parents += reader.connection.run(origins(spec.queue, inputs.sources)) if inputs else b""
             if inputs is None and not of_parents:
                 id, earlier_id = ids_of(prefix, earlier, digests)
             else:
@@ -132,11 +132,11 @@ class Reuser:
                 fingerprint.forget_arguments()
 
     def _viewpoint(self, name: str, tally: Tally) -> Viewpoint:
-        calls, directory = self._calls, self._maker._program._directory
+        calls, directory = self._calls, self._maker.program.directory
         return Viewpoint(name, directory, calls.is_local, calls.setup, tally.unwatched.add, self._maker.state.variables)
 
     def _warn_of_chdir(self) -> None:
-        if self._calls.is_local and os.getcwd() != (directory := self._maker._program._directory):
+        if self._calls.is_local and os.getcwd() != (directory := self._maker.program.directory):
             warn_once(f"calls still run in {directory}, although this program has left it: pass absolute paths")
 
     def classes_of(self, function: Any) -> dict[Any, None]:
@@ -240,9 +240,9 @@ def plan_jobs(target: Target, calls: Iterable[Arguments], tally: Tally) -> Itera
     """Yield the calls of a task on a shared pool with their ids."""
     jobs = ((spec, values.pack(body)) for spec, (body,) in (target.spec.for_calls([each]) for each in calls))
     for spec, same in groupby(jobs, itemgetter(0)):
-        check_broker(target.reader._producer._connection, spec.inputs)
+        check_broker(target.reader.connection, spec.inputs)
         while bodies := [body for _, body in islice(same, CALLS_MAX)]:
-            own, ids, doubt = target.reader._run(identify(target.stored, spec, bodies, tally))
+            own, ids, doubt = target.reader.connection.run(identify(target.stored, spec, bodies, tally))
             job = own.pack(b"")
             for pair, body in zip_longest(ids, bodies):
                 id, earlier = pair or (None, "")
@@ -263,12 +263,13 @@ def _check_files(
     future: JobFuture,
 ) -> None:
     """Delete the result or checkpoint of a finished call if a declared file has changed since its submission."""
+    call = call_of(future)
     changed = next((path for path, stamp in stamps.items() if stamp_of(path) != stamp), None)
     if changed is not None and not future.cancelled() and future.exception() is None:
         log.warning("a result is not kept for reuse, because %s changed before its call had finished", changed)
-        future._reader._run(forget_jobs(stored.queue, [(future._receipt.wait(), 1)]))
-    elif changed is not None and is_study and future._receipt.offset is not None:
-        future._reader._run(_forget_checkpoint(stored.queue, future._receipt.offset, changed))
+        call.reader.connection.run(forget_jobs(stored.queue, [(call.receipt.wait(), 1)]))
+    elif changed is not None and is_study and call.receipt.offset is not None:
+        call.reader.connection.run(_forget_checkpoint(stored.queue, call.receipt.offset, changed))
     if then is not None:
         then(future)
 

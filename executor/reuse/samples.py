@@ -11,7 +11,7 @@ from threading import get_ident
 from ...capture.code.modules import script
 from ...client.reuse.reports import tell
 from ...client.reuse.stored import job_id
-from ..futures.futures import Unread
+from ..futures.call import Unread
 
 _of_script: set[int] = set()  # the hashes of the calls of all executors of this script
 

@@ -395,7 +395,7 @@ def test_after_a_fork_the_child_needs_an_executor_of_its_own(broker: Broker, cli
     executor = Executor(broker.endpoints)
     waiting = executor.submit(time.sleep, 0)  # no pool runs it before the fork
     reader, writer = os.pipe()
-    with executor._lock, waiting._reader._changed:  # as if other threads used them at this moment
+    with executor._submitter._lock, waiting._call.reader._changed:  # as if other threads used them at this moment
         child = os.fork()
     if child == 0:
         try:

@@ -95,6 +95,9 @@ def pytest_configure() -> None:
     pytest.raises = raises_with_any_text
     subprocess.run = run_in_fork
     penstock.cli.metrics.Figures = Families
+    # A test of forks holds these two private locks.
+    penstock.Executor._lock = property(lambda executor: executor._submitter._lock)
+    penstock.JobFuture._reader = property(lambda future: future._call.reader)
     for before, now in MODULES.items():
         parent, _, name = before.rpartition(".")
         sys.modules[before] = importlib.import_module(now)

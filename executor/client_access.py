@@ -1,0 +1,92 @@
+"""The executor's interface to the internals of clients, tasks and outcomes.
+
+Users handle these objects, so their internal members start with an underscore. No other module of `executor/` uses
+those members.
+"""
+
+# ruff: noqa: SLF001
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
+
+from ..client.client import Client
+from ..client.connection.connection import Connection
+from ..client.jobs.first_errors import FirstError
+from ..client.jobs.outcomes import JobOutcome, Unpacker
+from ..client.jobs.spec import JobSpec, PackedJob
+from ..client.messages.receipt import Receipt
+from ..client.types.message_options import Shape
+from ..protocol.incarnations import INCARNATION
+
+if TYPE_CHECKING:
+    from ..client.reuse.stored import StoredResults
+
+
+def connection_of(client: Client) -> Connection:
+    return client._connection
+
+
+class QueueAccess:
+    """One queue of a client. The caller ensures that only one thread at a time calls `send`."""
+
+    def __init__(self, client: Client, queue: str) -> None:
+        self._client, self._shape = client, Shape({})  # The shape has the options of the latest job.
+        self.name, self.connection, self.producer = queue, connection_of(client), client.producer(queue)
+        self.wait_if_crowded = self.producer._wait_if_crowded
+
+    def send(self, job: PackedJob) -> Receipt:
+        """Send a job without blocking. Store its receipt, and then call `wait_if_crowded`."""
+        if self._shape.args is not job.args:
+            self._shape = Shape(job.args)
+        return self.producer._gather_at_once(job.body, job.header, self._shape)
+
+    def with_code(self, spec: JobSpec) -> JobSpec:
+        """Upload the code of a task with `bundle=True`, and return the spec with headers that refer to the code."""
+        return self.connection.run(self._client._with_code(spec)) if "bundle" in spec.features else spec
+
+    def stored_results(self) -> StoredResults:
+        return self._client._stored_results(self.name)
+
+
+class TaskAccess:
+    """The task behind a spec."""
+
+    def __init__(self, spec: JobSpec) -> None:
+        self._spec, self._task = spec, spec.source
+
+    def has_reuse(self) -> bool:
+        return bool(self._task._reuse_ms)
+
+    def check_ranks(self, ranks: object) -> None:
+        """Raise InvalidArgument unless the task can run on these ranks."""
+        self._task._job_spec({"ranks": ranks})
+
+    def local_spec(self) -> JobSpec:
+        """Return the spec for a private pool, which knows no tasks, and gets the task's function as a pickle."""
+        spec: JobSpec = self._task._as_function(self._spec)
+        return spec
+
+    def local_call(self, called: Any) -> tuple[Any, Callable[..., Any]]:
+        """Return the function to send to a private pool, and a function that prepares each call's arguments."""
+        pair: tuple[Any, Callable[..., Any]] = self._task._local_call(called)
+        return pair
+
+
+def incarnation_of(receipt: Receipt) -> str | None:
+    """Return the incarnation of the queue that has stored a job."""
+    return receipt._batch.answer.get(INCARNATION)
+
+
+def first_error_of(outcome: JobOutcome) -> FirstError | None:
+    """Return the failure of an earlier stage that has cancelled a job."""
+    return outcome._first[0] if outcome._first else None
+
+
+def set_unpacker(outcome: JobOutcome, unpack: Unpacker | None) -> None:
+    outcome._unpack = unpack
+
+
+def warn_of_other_code(outcome: JobOutcome) -> None:
+    outcome._warn_of_other_code()

@@ -1,0 +1,212 @@
+"""What the executor knows about one call, and how the outcome of its job resolves its future."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from concurrent.futures import Future, InvalidStateError, wait
+from contextlib import suppress
+from typing import Any, NamedTuple, Protocol
+
+from ...capture.objects import namesakes
+from ...client.connection.connection import Connection
+from ...client.jobs.inputs import Source
+from ...client.jobs.outcomes import REASON_OF_CANCEL, JobOutcome, Unpacker
+from ...client.messages.receipt import Receipt
+from ...common.errors import PenstockError
+from ...common.warnings import warn_once
+from ...protocol.job_status import JobStatus
+from ..client_access import first_error_of, incarnation_of, set_unpacker
+from .loading import ResultLoader, exception_of
+
+COPIED_BYTES = 1 << 10  # a future keeps a smaller result in its packed form too, in case it becomes an argument
+
+
+class KnownJob(NamedTuple):
+    """A stand-in for the receipt of a job that is already stored."""
+
+    offset: int
+    log_index: int
+    incarnation: str | None = None
+
+    def wait(self) -> int:
+        return self.offset
+
+
+class Unread:
+    """Counts the results of a series of equal calls that the submitting thread has not read."""
+
+    __slots__ = ("count", "group", "is_repeated", "length", "thread")
+
+    def __init__(self, group: object, thread: int, is_repeated: bool) -> None:
+        self.group, self.thread, self.is_repeated = group, thread, is_repeated
+        self.count = self.length = 0
+
+
+class Sample:
+    """A call that may belong to a series of equal calls. `unread` is that series until the result has been read."""
+
+    __slots__ = ("unread",)
+    unread: Unread | None
+
+    def mark_read(self) -> None:
+        if (series := self.unread) is not None and series.thread == threading.get_ident():
+            self.unread = None
+            series.count -= 1
+
+
+class Reader(Protocol):
+    """What a call needs from the `FutureReader` of its queue, which documents these members."""
+
+    queue: str
+    connection: Connection
+    loader: ResultLoader
+    has_failures: bool
+
+    def withdraw(self, calls: Iterable[Call], running: bool = False) -> int: ...
+    def let_calls_save(self, only: Iterable[Call] | None = None) -> None: ...
+    def is_leased(self, call: Call) -> bool: ...
+    def keep_as_input(self, call: Call) -> bool: ...
+
+
+class Call(Sample):
+    """The executor's side of a `JobFuture`.
+
+    A call refers to its future only until it has resolved that future. A result is therefore freed as soon as the
+    program drops the future, without waiting for the garbage collector.
+    """
+
+    header: Any = None  # the headers of the job, unless this call has only joined it
+    unpack: Unpacker | None = None
+    classes: namesakes.Reached | None = None  # set if the outcome comes from another call
+    twin: Call | None = None  # the next call that waits for the same job
+    code: Sequence[Collection[Any]] = ()  # what the call has sent, including the classes that its result may have
+    versioned: Collection[Any] = ()  # see `Source`
+    has_inputs = False  # true if the call takes the results of other calls
+    is_joined = False  # true if the job belongs to another call, so that this call must not cancel it
+    is_streamed = False  # true if the result is read only once, so that the broker need not keep it for long
+    is_input = False  # true if a later call takes the result, which the program then loads only on request
+    is_spent = False  # true if the broker may delete the result as soon as the future has it
+    is_of_map = False  # true if the program never sees the future, so that it cannot become an argument
+    is_read = False  # true once the program has the result, and may change it
+    is_withdrawn = False  # true once the program has tried to cancel the call
+    _original: JobOutcome | None = None  # the outcome, if keeping it costs little memory
+
+    def __init__(self, future: Future[Any], reader: Reader, receipt: Receipt | KnownJob, is_pickled: bool) -> None:
+        self.reader, self.receipt, self.unread = reader, receipt, None
+        self.is_pickled = is_pickled  # whether the caller has asked for a pickled result, so that it may be unpickled
+        self._future: Future[Any] | None = future
+        self._cancel_notified = threading.Lock()  # never released, so waiters are notified of a cancellation only once
+
+    @property
+    def incarnation(self) -> str:
+        """The incarnation of the job's queue. The job must be stored."""
+        receipt = self.receipt
+        return (receipt.incarnation if isinstance(receipt, KnownJob) else incarnation_of(receipt)) or ""
+
+    def is_done(self) -> bool:
+        return (future := self._future) is None or future.done()
+
+    def is_stored(self) -> bool:
+        """Wait for the broker's answer, and return whether it has accepted the job."""
+        with suppress(PenstockError):
+            self.receipt.wait()
+        return self.receipt.offset is not None
+
+    def with_twins(self) -> Iterator[Call]:
+        call: Call | None = self
+        while call is not None:
+            yield call
+            call = call.twin
+
+    def source(self) -> Source:
+        """Describe the job as the parent of a later call."""
+        classes = [it for some in self.code for it in some if isinstance(it, type) and _is_of_script(it)]
+        reader, spans = self.reader, [(self.receipt.wait(), 1)]
+        return Source(
+            reader.connection, reader.queue, spans, False, self.is_pickled, classes, self.versioned, self.incarnation
+        )
+
+    def as_argument(self, future: Future[Any]) -> Any:
+        """Return this call's future, and keep its result in the broker for a later call.
+
+        If a temporary executor has deleted the result, return the value itself.
+        """
+        if self.reader.keep_as_input(self):
+            return future
+        wait([future])
+        return future if future.cancelled() or future.exception() is not None else self.unchanged_result(future)
+
+    def unchanged_result(self, future: Future[Any]) -> Any:
+        """Return the result as the call has returned it, or warn if only the copy that the program has read is left."""
+        if self._original is not None and self.is_read:
+            with suppress(PenstockError):  # A large result may have been deleted.
+                return self.reader.loader.value_of(self._original, self.is_pickled, self.classes)
+        was_read, value = self.is_read, future.result()
+        if was_read and type(value) not in (str, bytes):
+            warn_once(
+                "a call gets this program's copy of a future's result, with any changes, because the original is gone: "
+                "pass future.result() to say that you want this"
+            )
+        self.is_read = was_read
+        return value
+
+    def settle(self, outcome: JobOutcome) -> None:
+        """Resolve the future with the outcome of its job. An outcome that cannot be decoded fails only this future."""
+        first = first_error_of(outcome) if self.has_inputs else None
+        is_cancelled = outcome.status == JobStatus.CANCELLED and outcome.reason == REASON_OF_CANCEL
+        if is_cancelled or (first is not None and first.reason == REASON_OF_CANCEL):
+            self.end_cancelled()
+            return
+        set_unpacker(outcome, self.unpack)
+        if not self.is_of_map and (self.is_input or len(outcome.data or b"") < COPIED_BYTES):
+            self._original = outcome
+        loader, is_pickled = self.reader.loader, self.is_pickled
+        try:
+            error: Exception | None = outcome.error
+            if error is None:
+                value = (loader.unloaded if self.is_input else loader.value_of)(outcome, is_pickled, self.classes)
+            elif first is not None and first.status == JobStatus.DEAD:
+                error = loader.exception_of_stage(first, is_pickled and first.id.startswith(f"{outcome.queue}/"))
+            else:
+                error = exception_of(loader.with_whole_error(outcome, is_pickled), error, is_pickled, self.classes)
+        except Exception as exception:  # Unpickling can raise anything.
+            self.fail(exception)
+            return
+        if error is None:
+            self.succeed(value)
+        else:
+            self.fail(error)
+
+    def succeed(self, value: Any) -> None:
+        if (future := self._future) is not None:
+            try:
+                future.set_result(value)
+            except InvalidStateError:  # The future was cancelled at the same moment.
+                pass
+            except PenstockError as error:  # A block could not submit its remaining calls.
+                self.fail(error)
+            self._future = None
+
+    def fail(self, error: Exception) -> None:
+        self.reader.has_failures = True
+        if (future := self._future) is not None:
+            with suppress(InvalidStateError):
+                future.set_exception(error)
+            self._future = None
+
+    def end_cancelled(self) -> None:
+        if (future := self._future) is not None:
+            if Future.cancel(future) and self._cancel_notified.acquire(blocking=False):
+                future.set_running_or_notify_cancel()
+            self._future = None
+
+    def forked(self, error: Exception) -> None:
+        """Fail the future in the child of a fork. A thread of the parent may have held the future's lock."""
+        if self._future is not None:
+            self._future._condition = threading.Condition()  # noqa: SLF001  # The standard library has no other way.
+        self.fail(error)
+
+
+def _is_of_script(cls: type) -> bool:
+    return cls.__module__ == "__main__" or "<locals>" in cls.__qualname__

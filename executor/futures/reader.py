@@ -1,0 +1,454 @@
+"""The thread that resolves all futures of one queue.
+
+A `FutureReader` reads the queue's outcomes as a stream, so any number of futures needs only one request at a time. Its
+thread runs only while a future is pending. A program therefore waits for its futures at exit, but not for an idle
+executor.
+"""
+
+from __future__ import annotations
+
+import logging
+import sys
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, Container, Iterable, Sequence
+from contextlib import suppress
+from functools import cache
+from typing import Any
+
+from ...capture.objects import namesakes
+from ...client.connection.operations import cancel_jobs
+from ...client.connection.queue_ref import QueueRef
+from ...client.connection.steps import Steps
+from ...client.jobs.completions import WAIT_MS, OutcomeStream, ended_without_outcome, statuses
+from ...client.jobs.first_errors import FirstError
+from ...client.jobs.functions import VERSIONED_CALL
+from ...client.jobs.idle import PATIENCE_S, first_untaken, what_is_wrong
+from ...client.jobs.keeping import keep_together
+from ...client.jobs.outcomes import JobOutcome, Unpacker, explain_cancelled
+from ...client.jobs.spec import PackedJob
+from ...client.large.stubs import least_spread, with_stubs
+from ...client.messages.receipt import Receipt
+from ...client.types.job_ids import spans_of
+from ...common.errors import NoQuorum, NotFound, PenstockError, SessionExpired, Timeout
+from ...protocol.headers import CALL, FROM_PARENTS, TASK
+from ...protocol.job_status import IN_HAND, UNFINISHED, JobStatus
+from ...protocol.large_values import is_stub
+from ...protocol.version import PROTOCOLS, TASKS_PROTOCOL
+from ..client_access import QueueAccess
+from .call import COPIED_BYTES, Call, KnownJob, Reader
+from .futures import AdoptedFuture, Begun, JobFuture, as_call, call_of
+from .loading import ResultLoader, process_lost
+from .printed import LogPrinter
+from .spent import SpentResults
+
+log = logging.getLogger("penstock")
+
+NOT_LEASED = UNFINISHED - IN_HAND
+# When this many requests for outcomes in a row have returned nothing, check whether any pool takes the calls. There are
+# several thresholds, because a pool can stop at any time.
+LOOKS = {PATIENCE_S * 1000 // WAIT_MS * 10**times for times in range(5)}
+LOOK_EACH = 5  # check the pools' Python versions each time that this many requests for outcomes return nothing
+PRINT_S = 1.0
+FILTER_REVISION = PROTOCOLS[TASKS_PROTOCOL].revision  # Such a broker can send outcomes without their results.
+
+
+def _is_call(job: PackedJob) -> bool:
+    """Return whether a job is a pickled call, whose maker has already decided which values to store."""
+    return str((job.header or {}).get(TASK)).startswith(CALL)
+
+
+def _ctrl_c_has_ended_this() -> bool:
+    """Return whether Ctrl-C has ended the main thread, so that the program is only waiting for its calls."""
+    return not threading.main_thread().is_alive() and isinstance(getattr(sys, "last_value", None), KeyboardInterrupt)
+
+
+class FutureReader:
+    """Submits jobs to one queue, and resolves their futures in a background thread."""
+
+    def __init__(self, access: QueueAccess, prints: bool = True, is_patient: bool = False) -> None:
+        """Create a reader for a queue.
+
+        If `prints` is true, the reader prints the jobs' logs. If `is_patient` is true, it never warns that no pool
+        takes the calls.
+        """
+        self.access, self.queue, self.connection = access, access.name, access.connection
+        self.has_failures = False  # true once a future has failed; its job may run again, so the stored code must stay
+        # A function that returns an error if no pool has the Python version that the pickled calls need.
+        self.why_never: Callable[[], Exception | None] = lambda: None
+        # the error for all futures, set when the broker of `Executor.local` has exited
+        self.lost: Exception | None = None
+        self.interrupt_study: Callable[[], None] | None = None  # `LocalBroker.interrupt`, if this is a study
+        self.loader = ResultLoader(self.connection, self.queue)
+        self._ref = QueueRef(self.queue)  # the queue of the jobs in `_waiting`
+        self.spent = SpentResults(self.connection, self._ref)
+        self._least_spread = least_spread(self.connection)
+        self._printer = LogPrinter(self.queue, prints)
+        self._is_patient = is_patient
+        self._printed_s = 0.0
+        self._run = self.connection.run
+        self._changed = threading.Condition()
+        self._sent: list[Call] = []  # the submitted calls whose offsets are not known yet
+        self._waiting: dict[int, Call] = {}  # the pending calls by the offset of their job
+        self._rewind: int | None = None  # the earliest log position from which adopted jobs need outcomes
+        self._arrays: deque[list[Receipt | KnownJob]] = deque()  # the jobs of each `map` that is not declared yet
+        self._reading = False
+        self._thread: threading.Thread | None = None
+        self._first_errors: dict[str, FirstError] = {}
+        self._idle_reads = 0  # the number of consecutive requests for outcomes that returned none
+
+    def submit(
+        self,
+        job: PackedJob,
+        pickled: bool = False,
+        begun: Begun | None = None,
+        unpack: Unpacker | None = None,
+        make: Callable[[Reader, Receipt, bool], JobFuture] = JobFuture,
+    ) -> JobFuture:
+        """Submit a job, and return its future.
+
+        The future is appended to `begun` before this method can block, so that the caller can cancel it after Ctrl-C.
+        """
+        if len(job.body) >= self._least_spread and not (
+            _is_call(job) and len(job.body) < self.connection.session.max_message // 2
+        ):
+            return self._submit_large(job, pickled, begun, unpack, make)
+        return self._submit(job, pickled, begun, unpack, make)
+
+    def _submit(
+        self,
+        job: PackedJob,
+        pickled: bool,
+        begun: Begun | None,
+        unpack: Unpacker | None,
+        make: Callable[..., JobFuture],
+    ) -> JobFuture:
+        # Hold the lock, or the reader thread could read the job's outcome before its call is in `_sent`.
+        with self._changed:
+            future = self._add(make(self, self.access.send(job), pickled), job, unpack, begun)
+        self.access.wait_if_crowded()
+        return future
+
+    def _submit_large(self, job: PackedJob, *arguments: Any) -> JobFuture:
+        """Store the large arguments in a job's body, and then submit the job."""
+
+        def send(bodies: list[bytes]) -> Steps[JobFuture]:
+            future = self._submit(job._replace(body=bodies[0]), *arguments)
+            self.access.producer.send_open()  # The job must reach the broker before its values are released.
+            yield from ()
+            return future
+
+        return self._run(with_stubs(self.connection, self.queue, [job.body], send))
+
+    def will_progress(self) -> bool:
+        """Return whether futures are pending, and can finish while the calling thread waits."""
+        return self._reading and threading.current_thread() is not self._thread
+
+    def adopt(
+        self, ref: QueueRef, offset: int, cursor: int, job: PackedJob | None, pickled: bool, unpack: Unpacker | None
+    ) -> JobFuture:
+        """Return a future for a stored job that was unfinished at the log position `cursor`.
+
+        `job` is None if the job was submitted for another call, which this future only joins.
+        """
+        call = call_of(future := AdoptedFuture(self, KnownJob(offset, cursor + 1, ref.incarnation), pickled))
+        call.is_joined = job is None
+        call.classes = namesakes.reached.get() if job is None else None
+        with self._changed:
+            self._rewind = cursor if self._rewind is None else min(cursor, self._rewind)
+            return self._add(future, job, unpack, None)
+
+    def _add(self, future: JobFuture, job: PackedJob | None, unpack: Unpacker | None, begun: Begun | None) -> JobFuture:
+        """Hand a future to the reader thread, and start that thread if needed. The caller holds the lock."""
+        call = call_of(future)
+        call.unpack = unpack
+        call.has_inputs = job is None or FROM_PARENTS in (job.header or ())
+        call.header = job and job.header
+        self._sent.append(call)
+        if begun is not None:
+            call.is_of_map = True
+            begun.append(future)
+        self._start()
+        return future
+
+    def _start(self) -> None:
+        if not self._reading:
+            self._reading = True
+            self._printed_s = time.monotonic()
+            self._thread = threading.Thread(target=self._read, name=f"futures of {self.queue}")
+            self._thread.start()
+
+    def keep(self, calls: Begun) -> None:
+        """Let the reader thread declare the calls of a `map` as one array, once their jobs are stored."""
+        jobs = [as_call(it).receipt for it in calls]
+        with self._changed:
+            self._arrays.append(jobs)
+            self._start()
+
+    def _declare(self, jobs: list[Receipt | KnownJob]) -> None:
+        offsets = []
+        for job in jobs:
+            try:
+                offsets.append(job.wait())
+            except PenstockError:  # The job's future reports the refusal.
+                continue
+        self._run(keep_together(self.connection, self.queue, spans_of(offsets)))
+
+    def withdraw(self, calls: Iterable[Call], running: bool = False) -> int:
+        """Cancel the jobs that no pool has leased yet, and return their number.
+
+        If `running` is true, leased jobs are cancelled too. A job that a pool leases at this very moment is cancelled
+        in any case, and its result is refused. A future that has only joined a job is cancelled without that job.
+        """
+        calls = [*calls]
+        for call in calls:
+            call.is_withdrawn = True
+        joined = [call for call in calls if call.is_joined and not call.is_done()]
+        for call in joined:
+            call.end_cancelled()
+        own, count = [it for it in calls if not it.is_joined and it.is_stored()], len(joined)
+        for incarnation in {it.incarnation for it in own}:
+            tie = QueueRef(self.queue, incarnation).tie
+            offsets = [it.receipt.wait() for it in own if it.incarnation == incarnation]
+            with suppress(NotFound):  # The queue was deleted, and the reader thread fails its futures.
+                infos = self._run(tie(statuses(self.queue, offsets)))
+                free = [info.offset for info in infos if info.status in (UNFINISHED if running else NOT_LEASED)]
+                count += self._run(tie(cancel_jobs(self.queue, spans_of(free))))
+        return count
+
+    def withdraw_all(self, running: bool = False) -> None:
+        with self._changed:
+            calls = dict.fromkeys(self._pending())  # `_admit` can have a call in both
+        self.withdraw(calls, running)
+
+    def abort(self, fails_leased: bool) -> None:
+        """Cancel all jobs. With `fails_leased`, the futures of leased jobs fail as if their processes had crashed."""
+        calls = self.pending()
+        if calls and fails_leased:
+            offsets = sorted({it.receipt.wait() for it in calls if it.is_stored()})
+            leased = {info.offset for info in self._run(statuses(self.queue, offsets)) if info.status in IN_HAND}
+            for call in calls:
+                if call.receipt.offset in leased:
+                    call.fail(process_lost("the program has stopped the worker process that ran this call"))
+        if calls:
+            self.withdraw(calls, running=True)
+
+    def let_calls_save(self, only: Iterable[Call] | None = None) -> None:
+        """In a study, give the running calls time to save their state or to return, and then cancel all calls.
+
+        With `only`, do nothing if other calls are unfinished, because the program may still need those.
+        """
+        if self.interrupt_study is not None:
+            with self._changed:
+                calls = self._pending()
+            if only is not None and any(not it.is_done() for it in {*calls} - {*only}):
+                return
+            offsets = sorted({it.receipt.wait() for it in calls if it.is_stored()})
+            if any(info.status in UNFINISHED for info in self._run(statuses(self.queue, offsets))):
+                self.interrupt_study()
+
+    def is_leased(self, call: Call) -> bool:
+        offset, ref = call.receipt.wait(), QueueRef(self.queue, call.incarnation)
+        return self._run(ref.tie(statuses(self.queue, [offset])))[0].status in IN_HAND
+
+    def keep_as_input(self, call: Call) -> bool:
+        """Keep a call's result in the broker for a later call. Return false if it may already have been deleted."""
+        with self._changed:
+            call.is_input = call.is_input or not call.is_spent
+        return call.is_input
+
+    def count_pending(self) -> int:
+        return len(self._waiting) + len(self._sent)
+
+    def join(self) -> None:
+        """Wait until all futures are done."""
+        with self._changed:
+            self._changed.wait_for(lambda: not self._reading)
+
+    def forked(self, error: Exception) -> None:
+        """Fail all futures in the child of a fork, which has no reader thread.
+
+        The locks are replaced, because a thread of the parent may have held them.
+        """
+        self._changed, self._reading = threading.Condition(), False
+        for call in self._pending():
+            call.forked(error)
+        self._waiting, self._sent = {}, []
+
+    def pending(self) -> list[Call]:
+        """Return the calls that are not done."""
+        with self._changed:
+            return [call for call in dict.fromkeys(self._pending()) if not call.is_done()]
+
+    def _pending(self) -> list[Call]:
+        return [*(each for call in self._waiting.values() for each in call.with_twins()), *self._sent]
+
+    def _read(self) -> None:
+        """Resolve futures as their outcomes arrive. Runs in the reader thread."""
+        stream: OutcomeStream | None = None
+        while self._is_needed():
+            try:
+                if _ctrl_c_has_ended_this():
+                    self.let_calls_save()
+                    self.withdraw_all(running=True)
+                while self._arrays:
+                    self._declare(self._arrays.popleft())
+                if not self._waiting and self._follow_queue():
+                    stream = None
+                first = self._admit()
+                if stream is None and first is not None:
+                    stream = OutcomeStream(self.queue, first - 1)  # a job can finish in the log entry that creates it
+                if stream is not None and self._rewind is not None:
+                    with self._changed:
+                        stream.cursor, self._rewind = min(stream.cursor, self._rewind), None
+                if stream is not None and self._waiting:
+                    self._settle(stream)
+            except (Timeout, NoQuorum, SessionExpired) as error:
+                # The jobs are safe, so keep trying; callers can limit their wait with `result(timeout=...)`. But a
+                # program that is exiting must not hang until the broker is back.
+                if threading.main_thread().is_alive():
+                    log.warning("no results of %r can be read: %s; trying again", self.queue, error)
+                else:
+                    self._fail_all(error)
+            except NotFound as error:  # The queue was deleted, but the latest calls may be in a new one.
+                self._fail_all(error, keeps_sent=bool(self._waiting))
+            except Exception as error:  # the client is closed, so tell the waiters
+                self._fail_all(error)
+
+    def _is_needed(self) -> bool:
+        with self._changed:
+            self._reading = bool(self._sent or self._waiting or self._arrays)
+            if not self._reading:
+                self._changed.notify_all()
+            return self._reading
+
+    def _follow_queue(self) -> bool:
+        """Turn to the queue of the oldest job in `_sent`, and return whether that is another queue than before."""
+        for call in self._sent[:1]:
+            if call.is_stored() and call.incarnation != self._ref.incarnation:
+                self._ref, self._first_errors = QueueRef(self.queue, call.incarnation), {}
+                self.spent.start_over(self._ref)
+                return True
+        return False
+
+    def _admit(self) -> int | None:
+        """Wait for the offsets of newly sent jobs, and move their calls from `_sent` to `_waiting`.
+
+        Returns the log index at which the earliest of these jobs was stored, or None if there is no such job. Jobs
+        in a new queue with the same name stay in `_sent` until the futures of the deleted queue have failed.
+        """
+        with self._changed:
+            sent = [*self._sent]  # copy the list, because `withdraw_all` must still find the calls in `_sent`
+        stored = []
+        for at, call in enumerate(sent):
+            try:
+                offset = call.receipt.wait()
+            except PenstockError as error:
+                call.fail(error)
+                continue
+            if call.incarnation != self._ref.incarnation:
+                del sent[at:]
+                break
+            stored.append((offset, call))
+        with self._changed:
+            for offset, call in stored:
+                call.twin, self._waiting[offset] = self._waiting.get(offset), call
+            del self._sent[: len(sent)]
+        return min([call.receipt.log_index for _, call in stored], default=None)
+
+    def _settle(self, stream: OutcomeStream) -> None:
+        may_filter = not self._is_patient and self.connection.session.revision >= FILTER_REVISION
+        outcomes = self._run(self._ref.tie(stream.read_own(WAIT_MS, self._own, may_filter)))
+        self._idle_reads = 0 if outcomes else self._idle_reads + 1
+        if self._idle_reads % LOOK_EACH == 1:
+            self._fail_for_other_python()
+        if self._idle_reads in LOOKS and self._waiting and not self._is_patient:
+            self._warn_if_not_taken()
+        self._print(stream.logged)
+        saved = {*stream.saved}
+        self._explain([it for it in outcomes if it.reason and it.offset in self._waiting])
+        self.spent.add_abandoned()
+        for outcome in outcomes or self._run(self._ref.tie(ended_without_outcome(self.queue, list(self._waiting)))):
+            with self._changed:
+                call = self._waiting.pop(outcome.offset, None)
+                is_spent = call is not None and (call.is_streamed or self.spent.takes_all)
+                is_spent = is_spent and call is not None and self._spend(call, outcome, outcome.offset in saved)
+            while call is not None:
+                call.settle(outcome)
+                call.twin, call = None, call.twin
+            if is_spent:
+                self.spent.add(outcome, outcome.offset in saved)
+        if not outcomes:
+            with self._changed:  # Stop waiting for other programs' jobs if all futures that joined them are cancelled.
+                for offset in [at for at, it in self._waiting.items() if all(map(Call.is_done, it.with_twins()))]:
+                    del self._waiting[offset]
+
+    def _spend(self, call: Call, outcome: JobOutcome, has_saved: bool) -> bool:
+        """Return whether the broker may delete a result once its future has it. The caller holds the lock."""
+        data = outcome.data or b""
+        may_be_needed = not call.is_of_map and (len(data) >= COPIED_BYTES or is_stub(data))
+        if call.is_input or (may_be_needed and self.spent.has_room(outcome)):
+            self.spent.keep_for(call, outcome, has_saved)
+        else:
+            call.is_spent = True
+        return call.is_spent
+
+    def _explain(self, outcomes: Sequence[JobOutcome]) -> None:
+        try:
+            if outcomes:
+                self._run(explain_cancelled(outcomes, self._first_errors))
+        except PenstockError as error:  # do not raise, or the outcomes just read would be lost
+            log.warning("the errors of earlier stages cannot be read: %s", error)
+
+    def _own(self) -> Container[int]:
+        self._admit()  # some of the outcomes just read may belong to jobs that were sent during the read
+        return self._waiting
+
+    def _print(self, logged: Iterable[int]) -> None:
+        """Print the logs of jobs that have just finished and, once a second, the new lines of running jobs."""
+        try:
+            self._run(self._printer.show([offset for offset in logged if offset in self._waiting]))
+            if time.monotonic() >= self._printed_s + PRINT_S:
+                self._printed_s = time.monotonic()
+                self._run(self._printer.show_running(self._waiting.keys() - {*logged}))
+        except PenstockError as error:  # do not raise, or the outcomes just read would be lost
+            log.warning("the output of some calls cannot be read: %s", error)
+
+    def _fail_for_other_python(self) -> None:
+        """Cancel and fail the calls with bytecode if all pools have another version of Python."""
+        why_never = cache(self.why_never)
+        self.fail_unstarted(lambda it: why_never() if str((it or {}).get(TASK)).startswith(VERSIONED_CALL) else None)
+
+    def fail_unstarted(self, error_of: Callable[[Any], Exception | None]) -> None:
+        """Cancel and fail the queued calls for whose headers `error_of` returns an exception."""
+        with self._changed:
+            calls = [(it.receipt.offset, it) for it in self._pending()]
+        errors = {at: error for at, it in calls if at is not None and (error := error_of(it.header)) is not None}
+        infos = self._run(self._ref.tie(statuses(self.queue, errors))) if errors else ()
+        free = {info.offset for info in infos if info.status == JobStatus.QUEUED}
+        for offset, call in calls:  # The futures come first, because the reader thread would mark them as cancelled.
+            if offset in free:
+                call.fail(errors[offset])
+        if free:
+            self._run(self._ref.tie(cancel_jobs(self.queue, spans_of(sorted(free)))))
+
+    def _warn_if_not_taken(self) -> None:
+        """Warn if no pool takes the calls, since a waiting program otherwise looks busy.
+
+        If the pools accept all calls, the newest is checked, because it is the least likely to be running.
+        """
+        untaken = self._run(first_untaken(self.queue, spans_of(sorted(self._waiting))))
+        offset = max(self._waiting) if untaken is None else untaken
+        if why := self._run(what_is_wrong(self.queue, offset)):
+            calls = f"{len(self._waiting)} calls wait" if len(self._waiting) > 1 else "1 call waits"
+            log.warning("%s, and %s/%d %s", calls, self.queue, offset, why)
+
+    def _fail_all(self, error: Exception, keeps_sent: bool = False) -> None:
+        with self._changed:
+            kept, self._sent = (self._sent, []) if keeps_sent else ([], self._sent)
+            calls = self._pending()
+            self._arrays.clear()
+            self._waiting, self._sent = {}, kept
+        for call in calls:
+            call.fail(self.lost or error)

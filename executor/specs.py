@@ -1,0 +1,102 @@
+"""Combines the options of an executor, of a stage and of a task into the spec of some jobs."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import partial
+from types import FunctionType
+from typing import Any, NamedTuple
+
+from ..client.jobs.spec import JobSpec, Reuse, spec_for, warn_of_partial, with_context
+from ..client.jobs.support import EXECUTOR, LOCAL
+from ..client.reuse.options import reuse_ms_of
+from ..common.warnings import warn_once
+from ..protocol.markers import is_task
+from .client_access import TaskAccess
+from .local.broker import LocalBroker
+
+
+class StageSpec:
+    """The options of a stage, which may include `reuse` and `version`."""
+
+    def __init__(self, options: Mapping[str, Any]) -> None:
+        self._options = options
+        self._latest: tuple[JobSpec, JobSpec] | None = None  # a spec of the executor, and that spec with the options
+
+    def applied_to(self, own: JobSpec, broker: LocalBroker | None) -> JobSpec:
+        if (latest := self._latest) is not None and latest[0] is own:
+            return latest[1]
+        options = {**own.options, **self._options}
+        if options.get("ranks") and own.source is not None:
+            TaskAccess(own).check_ranks(options["ranks"])
+        asked, version, reuse = options.pop("reuse", None), options.pop("version", None), own.reuse
+        if (age_ms := reuse_ms_of(asked)) is not None:
+            reuse = Reuse(age_ms, False, reuse and reuse.version)
+        reuse = reuse and reuse._replace(version=version or reuse.version)
+        spec = forced(own._replace(options=options, reuse=reuse), asked is False)
+        if version and own.source is not None and broker is None:
+            warn_once(f"the version of a stage does not apply to the task {own}")
+        if broker is not None:
+            spec = broker.with_all_ranks(broker.fitted(spec))
+        self._latest = own, spec
+        return spec
+
+
+class WithOptions(NamedTuple):
+    """A function on its way from a stage to the executor."""
+
+    function: Any
+    stage: StageSpec
+
+
+class Specs:
+    """The specs of one executor. `plain` is the spec for the calls of plain functions.
+
+    With `is_forced`, tasks run even if their results are stored. `is_isolated` says that the executor has its own
+    worker processes.
+    """
+
+    def __init__(
+        self, plain: JobSpec, options: Mapping[str, Any], broker: LocalBroker | None, is_forced: bool, is_isolated: bool
+    ) -> None:
+        self.plain = plain if broker is None else broker.fitted(plain)
+        self._options, self._broker, self._is_forced, self._is_isolated = options, broker, is_forced, is_isolated
+        self._latest: tuple[object, JobSpec] = None, plain  # the latest task of a local executor, and its spec
+
+    def resolve(self, given: Any) -> tuple[JobSpec, Any]:
+        """Return the spec and the function for some calls. A stage wraps its function."""
+        if type(given) is WithOptions:
+            return with_context(given.stage.applied_to(self._spec_of(given.function), self._broker)), given.function
+        spec = self._spec_of(given)
+        if spec is not self.plain and self._broker is not None:
+            spec = self._broker.with_all_ranks(spec)
+        return with_context(spec), given
+
+    def _spec_of(self, function: Any) -> JobSpec:
+        """Describe the jobs for the calls of a function or a task."""
+        if type(function) is FunctionType:
+            return self.plain
+        own = self.plain
+        task = function.func if type(function) is partial and self._broker else function
+        if not is_task(task):
+            warn_of_partial(task)
+            return own
+        if (latest := self._latest)[0] is function:
+            return latest[1]
+        age_ms, is_forced, version = own.reuse or (None, self._is_forced, None)
+        spec = spec_for(LOCAL if self._broker else EXECUTOR, task, None, self._options, age_ms)
+        if spec.reuse and age_ms:
+            spec = spec._replace(reuse=spec.reuse._replace(age_ms=min(age_ms, spec.reuse.age_ms)))
+        spec = forced(spec, is_forced)
+        if self._broker is None:
+            if version or self._is_isolated:
+                warn_once(f"the executor's version, bundle, initializer, env and files do not apply to the task {spec}")
+            return spec
+        spec, reuse = TaskAccess(spec).local_spec()._replace(queue=own.queue, unpack=None), spec.reuse
+        reuse = reuse and reuse._replace(version=" ".join(filter(None, (version, reuse.version))) or None)
+        self._latest = function, (spec := self._broker.fitted(spec._replace(reuse=reuse)))
+        return spec
+
+
+def forced(spec: JobSpec, is_forced: bool) -> JobSpec:
+    return spec._replace(reuse=spec.reuse._replace(is_forced=True)) if is_forced and spec.reuse else spec

@@ -1,0 +1,305 @@
+"""Submits the calls of one executor, and owns its client, its readers and its private broker."""
+
+from __future__ import annotations
+
+import os
+import threading
+import weakref
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
+from itertools import chain, islice, starmap
+from typing import TYPE_CHECKING, Any
+
+from ..capture.objects import namesakes
+from ..client.client import Client
+from ..client.connection.forks import after_fork_in_child
+from ..client.connection.operations import describe
+from ..client.factory import connect
+from ..client.jobs.inputs import Handle, check_broker, contains, with_references
+from ..client.jobs.spec import Arguments, JobSpec
+from ..client.jobs.submit import with_queue
+from ..common.errors import Closed
+from ..protocol import values
+from .blocks import OF_SINGLE_JOBS, Blocks
+from .calls import CallMaker, CallOptions, Prepared
+from .client_access import QueueAccess, TaskAccess, connection_of
+from .futures.futures import Begun, JobFuture, as_future, call_of
+from .futures.reader import FutureReader
+from .local.broker import LocalBroker
+from .local.lifetime import Parts, close_broker, watch
+from .map_results import withdrawn
+from .specs import Specs
+from .stages import linked
+
+if TYPE_CHECKING:
+    from ..client.reuse.reports import Tally
+    from .reuse.reuser import Reuser
+    from .reuse.samples import Samples
+
+_NEVER_HANDLES = frozenset({type(None), bool, int, float, str, bytes})
+
+
+class Submitter:
+    """The part of an `Executor` that does the work. Thread-safe.
+
+    `options` may be replaced until the first call. `files` has the patterns of the declared files.
+    """
+
+    is_entered = False  # true inside the executor's `with` block
+    refusal = "cannot schedule new futures after shutdown"
+
+    def __init__(
+        self, endpoint: str | Sequence[str] | Client | None, broker: LocalBroker | None, specs: Specs,
+        options: CallOptions, files: Sequence[str],
+    ) -> None:  # fmt: skip
+        self.options, self.is_closed = options, False
+        self.readers: dict[str, FutureReader] = {}  # by the name of the queue
+        self._broker, self._specs, self._files = broker, specs, (files, os.getcwd())
+        # This is true if something, such as a rate limit, needs a job for each call.
+        self._counts_jobs = broker is not None and broker.jobs_per_process is not None
+        self._maker: CallMaker | None = None
+        self._reuser: Reuser | None = None
+        self._samples: Samples | None = None
+        self._tallies: dict[str, Tally] = {}  # the counts of reused calls to report at shutdown, by the function's name
+        self._owns_client = not isinstance(endpoint, Client)
+        self.client = endpoint if isinstance(endpoint, Client) else connect(endpoint)
+        self._connection = connection_of(self.client)
+        self._lock = threading.RLock()
+        self._fork_error: Closed | None = None  # set in the child after a fork
+        _submitters.add(self)
+        if broker is not None:
+            watch(self, Parts(self.readers, self._connection, self.client.close, broker))
+
+    def count_workers(self) -> int:
+        if self._broker is not None:
+            return self._broker.ranks
+        return sum(pool.ranks for pool in self.client.pools() if self._specs.plain.queue in pool.queues)
+
+    def submit(self, spec: JobSpec, fn: Any, args: Any, kwargs: Any) -> JobFuture:
+        """Submit one call, and return its future."""
+        if spec.reuse is None:
+            return self._submit(spec, fn, None, None, args, kwargs)
+        reached: namesakes.Reached = {}
+        future = as_future(self._submit_reusing(spec, fn, None, deque(), [(args, kwargs)], reached=reached)[0])
+        code = {cls: None for some in reached.values() for cls, _ in some.values()}
+        inputs = with_references((args, kwargs), is_pickled=True)[1] if contains((args, kwargs), Handle) else None
+        if spec.reuse.version is not None and self._reuser is not None:
+            function = fn.func if type(fn) is partial else fn
+            function = spec.source.function if spec.source else function
+            code |= self._reuser.classes_of(function)
+            call_of(future).versioned = [function, *code, *(inputs.versioned if inputs else ())]
+        code |= inputs.classes if inputs else {}
+        call_of(future).code = code, [*self._maker.latest_roots.values()] if self._maker else ()
+        return future
+
+    def begin_map(
+        self, spec: JobSpec, fn: Any, iterable: Iterable[Any], is_ready: bool, chunksize: int,
+        buffersize: int | None, begun: Begun,
+    ) -> Iterator[Any]:  # fmt: skip
+        """Submit the first calls of a `map`, and return an iterator that submits one more job for each item.
+
+        `is_ready` says that all items already exist, so that taking one cannot change an earlier one.
+        """
+        prepared = None
+        if buffersize is None and (spec.source is None or self._broker is not None):
+            prepared = self.call_maker().prepare(fn if spec.source is None else TaskAccess(spec).local_call(fn)[0])
+        calls: Iterator[Any] = (self._submit(spec, fn, prepared, begun, tuple(each), {}) for each in iterable)
+        try:
+            with withdrawn(begun):
+                if spec.reuse is not None:
+                    send = partial(self._submit_reusing, spec, fn, prepared, begun)
+                    arguments: Iterator[Arguments] = ((tuple(each), {}) for each in iterable)
+                    if buffersize is None:
+                        send(arguments, is_lazy=not is_ready, reports=True)
+                    calls = (send([each]) for each in arguments)
+                elif chunksize > 1 and (size := self._block_size(spec, chunksize, buffersize, is_ready)) > 1:
+                    blocks = Blocks(self.call_maker(), self.readers[spec.queue], spec, fn, prepared, size)
+                    alone = partial(self._submit, spec, fn, prepared, begun)
+                    calls = iter(partial(self._submit_block, blocks, alone, iter(iterable), is_ready, begun), None)
+                    buffersize = buffersize and buffersize // size
+                if buffersize is not None and spec.reuse is None:
+                    calls = map(_mark_streamed, calls)
+                deque(islice(calls, buffersize), maxlen=0)
+                # The results in a private broker are read only by this program, as soon as they exist.
+                if buffersize is None and len(begun) > 1 and self._broker is None:
+                    self.readers[spec.queue].keep(begun)
+        finally:
+            if prepared is not None and self._maker is not None:
+                self._maker.release(prepared.used)
+        return calls
+
+    def _block_size(self, spec: JobSpec, chunksize: int, buffersize: int | None, is_ready: bool) -> int:
+        """Return how many calls of a `map` may share a job."""
+        wishes = self.options.wishes
+        if spec.source is not None or any(spec.options.get(name) is not None for name in OF_SINGLE_JOBS):
+            return 1
+        if not is_ready and wishes is not None and (wishes.env or wishes.files):  # These may change between calls.
+            return 1
+        if not self.call_maker().takes_blocks() or self._counts_jobs:
+            return 1
+        return chunksize if buffersize is None else min(chunksize, buffersize // max(1, self.count_workers()))
+
+    def _submit_block(
+        self, blocks: Blocks, alone: Callable[..., JobFuture], calls: Iterator[Any], is_ready: bool, begun: Begun
+    ) -> JobFuture | None:
+        first = [*islice(calls, 1)]
+        if first:
+            self.call_maker()  # This raises an exception after `shutdown`.
+        if contains(first, Handle):  # Such a call waits for its own parents.
+            return alone(tuple(first[0]), {})
+        return blocks.submit(chain(first, calls), is_ready, begun)
+
+    def _submit(
+        self, spec: JobSpec, function: Any, prepared: Prepared | None, begun: Begun | None, args: Any, kwargs: Any
+    ) -> JobFuture:
+        if spec.source is not None and self._broker is None:
+            spec, (body,) = spec.for_calls([(args, kwargs)])
+            check_broker(self._connection, spec.inputs)
+            with self._lock:
+                reader = self._reader(spec)
+                spec = reader.access.with_code(spec)
+                return reader.submit(spec.pack(values.pack(body)), False, begun, spec.unpack)
+        if spec.source is not None:
+            function, prepare = TaskAccess(spec).local_call(function)
+            args, kwargs = prepare(args, kwargs)
+        inputs = None
+        if not _NEVER_HANDLES.issuperset(map(type, (*args, *kwargs.values()))) and contains((args, kwargs), Handle):
+            args, kwargs, inputs = linked(self._connection, args, kwargs, self.options.is_pickled)
+        with self._lock:
+            job, when_done = (maker := self.call_maker()).make(spec, function, prepared, args, kwargs, inputs)
+            future = self.readers[spec.queue].submit(job, self.options.pickled_results, begun)
+            call_of(future).code = (maker.latest_roots.values(),)
+        if inputs is not None:  # A temporary executor keeps a result as long as its future exists.
+            future.add_done_callback(partial(_let_go, inputs.handles))
+        if when_done is not None:
+            future.add_done_callback(when_done)
+        return future
+
+    def _submit_reusing(
+        self, spec: JobSpec, function: Any, prepared: Prepared | None, begun: Begun, calls: Iterable[Arguments],
+        is_lazy: bool = False, reports: bool = False, reached: namesakes.Reached | None = None,
+    ) -> Begun:  # fmt: skip
+        """Add the futures of these calls to `begun`, and return it. With `reports`, print the counts at once."""
+        # These modules are imported here because few programs need them.
+        from ..client.reuse.reports import Tally
+        from .reuse.calls import Target, submit_planned
+        from .reuse.reuser import name_of, plan_jobs
+        from .reuse.samples import Samples
+
+        task, reader = spec.source, self._reader(spec if spec.source and self._broker is None else self._specs.plain)
+        stored = reader.access.stored_results()
+        stored.has_earlier = self._broker is None or self._broker.has_earlier_results
+        self._samples = self._samples or Samples()
+        name = name_of(function if task is None else task.function)
+        tally = Tally(name) if reports else self._tallies.setdefault(name, Tally(name))
+        if task is not None and self._broker is None:
+            target = Target(reader, stored, reader.access.with_code(spec))
+            planned = plan_jobs(target, calls, tally)
+        else:
+            self.call_maker(reuses=True)
+            assert self._reuser is not None
+            target = Target(reader, stored, spec, self.options.pickled_results)
+            if task is not None:
+                function, prepare = TaskAccess(spec).local_call(function)
+                calls = starmap(prepare, calls)
+            planned = self._reuser.plan(target, function, prepared, calls, is_lazy, tally)
+        had_reused = tally.reused
+        with namesakes.using({} if reached is None else reached):  # `planned` is lazy, and computes fingerprints here.
+            submit_planned(
+                target, planned, tally, begun, None if task and TaskAccess(spec).has_reuse() else self._samples
+            )
+        if tally.reused and not had_reused and (task is None or self._broker is not None):
+            self.call_maker().check_reused(spec, function)
+        if reports:
+            tally.report()
+        return begun
+
+    def call_maker(self, reuses: bool = False) -> CallMaker:
+        if (maker := self._maker) is not None and not (reuses or self.is_closed):
+            return maker
+        with self._lock:
+            reader, reuse = self._reader(self._specs.plain), self._specs.plain.reuse
+            if self._maker is None:
+                self._maker = CallMaker(self._connection, reader.queue, self.options, reader.will_progress)
+                reader.why_never = self._maker.why_never
+            if self._reuser is None and (reuses or reuse):
+                from .reuse.reuser import Reuser
+
+                self._maker.state.reuses, reader.spent.takes_all = True, False
+                study = self._broker if self.options.is_study else None
+                self._reuser = Reuser(self._maker, reuse and reuse.version, *self._files, study)
+            return self._maker
+
+    def _reader(self, spec: JobSpec) -> FutureReader:
+        """Return the FutureReader for the queue of some new jobs, creating the reader on first use."""
+        queue, broker = spec.queue, self._broker
+        with self._lock:
+            if self._fork_error is not None or self.is_closed:
+                raise self._fork_error or RuntimeError(self.refusal)
+            if queue not in self.readers:
+                # Describe the queue, so that a missing queue raises an error or is created now.
+                info = self._connection.run(with_queue(self._connection, spec, partial(describe, queue)))
+                self._counts_jobs |= any(info.options.get(name) for name in ("rate", "result_queue"))
+                prints = broker is None or not broker.prints
+                self.readers[queue] = FutureReader(QueueAccess(self.client, queue), prints, broker is not None)
+                self.readers[queue].spent.takes_all = broker is not None and not self.options.is_study
+                if self.options.is_study and broker is not None:
+                    self.readers[queue].interrupt_study = broker.interrupt
+            return self.readers[queue]
+
+    def shutdown(self, wait: bool = True, cancels: bool = False) -> None:
+        """Stop accepting calls, and release everything once all calls have finished."""
+        self.refuse_calls()
+        if cancels:
+            for reader in self.readers.values():
+                reader.withdraw_all()
+        if wait:
+            self._finish()
+        else:
+            threading.Thread(target=self._finish, name="end of an executor").start()
+
+    def refuse_calls(self) -> None:
+        with self._lock:
+            self.is_closed = True
+
+    def _finish(self) -> None:
+        for reader in self.readers.values():
+            reader.join()
+            reader.loader.detach()
+        while self._tallies:
+            self._tallies.pop(next(iter(self._tallies))).report("run")
+        maker, self._maker = self._maker, None
+        if maker is not None and self._broker is None:
+            maker.close(any(reader.has_failures for reader in self.readers.values()))
+        if self._owns_client:
+            self.client.close()
+        if self._broker is not None:
+            close_broker(self._broker)
+
+    def forked(self) -> None:
+        self._lock, self._maker, self._tallies = threading.RLock(), None, {}
+        self._fork_error = Closed(
+            "this executor was made in the parent process", "create a new executor after the fork"
+        )
+        for reader in self.readers.values():
+            reader.forked(self._fork_error)
+
+
+def _mark_streamed(future: JobFuture) -> None:
+    call_of(future).is_streamed = True
+
+
+def _let_go(handles: list[Handle], future: object) -> None:
+    handles.clear()
+
+
+_submitters: weakref.WeakSet[Submitter] = weakref.WeakSet()
+
+
+def _after_fork_in_child() -> None:
+    for submitter in list(_submitters):
+        submitter.forked()
+
+
+after_fork_in_child(_after_fork_in_child)
