@@ -82,6 +82,7 @@ EXAMPLES: dict[type[Any], st.SearchStrategy[Any]] = {
     cmd.TrimTopic: st.builds(cmd.TrimTopic, text, numbers),
     cmd.ForgetOutcomes: st.builds(cmd.ForgetOutcomes, text, numbers),
     cmd.Sweep: st.builds(cmd.Sweep, numbers),
+    cmd.Measure: st.builds(cmd.Measure, numbers, st.tuples(numbers), st.tuples(st.tuples(numbers, numbers))),
     cmd.ResolveDependencies: st.builds(cmd.ResolveDependencies),
     cmd.ExpireMessages: st.builds(cmd.ExpireMessages, numbers),
     cmd.RetryDead: st.builds(cmd.RetryDead, text, numbers, st.booleans()),
