@@ -38,7 +38,7 @@ demo: $(PACKAGE) ## Compute forecasts on MPI ranks, and check them with numpy.
 
 # Two processes take one half each. With pytest-xdist, both would compile and collect all tests, which costs as much as
 # running a third of them. On a machine with many cores, `make test JOBS=8` uses it all the same.
-HALF := tests/alloc tests/broker tests/client tests/peers tests/raft tests/sim
+HALF := tests/alloc tests/broker tests/client tests/common tests/peers tests/protocol tests/sim
 test: $(TESTS) ## Run the quick tests, in less than two minutes.
 ifeq ($(origin JOBS),command line)
 	$(PYTEST) --tier quick
@@ -153,7 +153,7 @@ drill-http: $(EXTRAS) ## Send EXAMPLES random requests to each operation of the 
 	PENSTOCK_EXAMPLES=$(EXAMPLES) $(BIN)/pytest -q -s $(ENDLESS) tests/web/test_fuzzing.py
 
 drill-properties: $(READY) ## Run the property tests with new random examples instead of the fixed ones.
-	RANDOM_EXAMPLES=1 $(PYTEST) $(ENDLESS) tests/broker tests/peers tests/raft tests/client
+	RANDOM_EXAMPLES=1 $(PYTEST) $(ENDLESS) tests/broker tests/client tests/common tests/peers tests/protocol
 
 drill-soak: $(READY) ## Kill real brokers, pools and examples PENSTOCK_ROUNDS times, at moments chosen by PENSTOCK_SEED.
 	PENSTOCK_ROUNDS=$${PENSTOCK_ROUNDS:-50} $(BIN)/pytest -q -s $(ENDLESS) -m slow tests/faults tests/cli/test_bench_jobs.py tests/released examples
@@ -240,7 +240,7 @@ $(VENV)/.docs: pyproject.toml $(GROUPS)
 	@$(INSTALL) --no-compile -e . --group docs
 	@touch $@
 
-# Tests of other projects run here, too, and only their source distributions have them: see tests/others and tests/adapters.
+# Tests of other projects run here, too, and only their source distributions have them: see tests/executor/standard_suites and tests/adapters.
 $(SOURCES)/.ready: $(EXTRAS)
 	@rm -rf $(SOURCES) && mkdir $(SOURCES)
 	@$(PIP) download --no-deps --no-binary kombu,loky,mpi4py --dest $(SOURCES) kombu==5.7.0 loky==3.7.0 mpi4py==4.1.2

@@ -830,7 +830,7 @@ ELSEWHERE = {
     "Secure", "SetUser", "RemoveUser", "SetRole", "RemoveRole", "AddKey", "RemoveKey", "AllowPasswords",
     "AddRecord", "SaveValue", "Restore", "RestoreAnswers", "RestorePool", "Replace", "DeclareTasks", "Rerun",
     "NotePool", "LosePool", "SetWatch", "Reclaim", "KeepArray", "ForgetArrays",
-    "PutValue", "ReleaseValues", "FreeValue",  # The simulation and tests/values cover these.
+    "PutValue", "ReleaseValues", "FreeValue",  # The simulation and tests/executor/values cover these.
 }  # fmt: skip
 FEW, RUNS, STEPS = 40, 150, 50
 SEARCH_RUNS = 5_000

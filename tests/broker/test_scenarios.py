@@ -1,4 +1,4 @@
-"""The texts in tests/scenarios, on a disk in memory and on a real one. SCENARIOS_REWRITE=1 writes them again."""
+"""The texts in scenarios/, on a disk in memory and on a real one. SCENARIOS_REWRITE=1 writes them again."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from penstock.broker.node.turn_context import Limits
 from penstock.broker.storage.store import Store
 from penstock.testing.memory_disk import MemoryDisk
 
-FOLDER = Path(__file__).parents[1] / "scenarios"
+FOLDER = Path(__file__).parent / "scenarios"
 MAP_BYTES = 64 << 20
 
 

@@ -16,10 +16,10 @@ from pathlib import Path
 
 import pytest
 from kit.function_pool import function_pool
+from kit.newer_python import compare_newer_scripts
 from kit.project import PYPROJECT, ROOT
 from kit.waiting import wait_until
 from release.tour import clean, play, run
-from same_answer.newer_python import compare_newer_scripts
 
 from penstock.cli.local.ports import ReservedPorts
 

@@ -28,7 +28,7 @@ def imports() -> Iterator[Promise]:
 
 
 def _works(module: str, name: str) -> bool:
-    if module.startswith("penstock.adapters.django"):  # it needs a Django project; tests/applications imports it
+    if module.startswith("penstock.adapters.django"):  # It needs a Django project, as its own tests have.
         return False
     try:
         return hasattr(importlib.import_module(module), name)

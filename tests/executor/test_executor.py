@@ -25,7 +25,7 @@ from penstock.protocol.headers import FUNCTION
 from penstock.testing import Broker
 from penstock.testing.fixtures import broker as broker
 
-from .programs.patience import set_retry_for
+from ..client.programs.patience import allow_late_answers, set_retry_for
 
 LIMIT_S = 20
 ALLOWED = ["builtins", "time", "_operator", "io"]
@@ -63,6 +63,13 @@ class Pool:
         while not self._stop.wait(0.005):
             self._broker.run_tasks(FUNCTIONS_QUEUE, allow=self._allow)
             self._broker.run_tasks("squares", square)
+
+
+@pytest.fixture(autouse=True)
+def late_answers():
+    with pytest.MonkeyPatch.context() as patches:
+        allow_late_answers(patches)
+        yield
 
 
 @pytest.fixture(autouse=True)

@@ -6,7 +6,8 @@ from pathlib import Path
 import pytest
 
 from penstock.peers.raft import core
-from raft.stage import Stage, blocks
+
+from .stage import Stage, blocks
 
 SCENARIOS = sorted((Path(__file__).parent / "scenarios").glob("*.txt"))
 

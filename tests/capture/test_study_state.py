@@ -3,7 +3,7 @@
 import secrets
 
 import pytest
-from same_answer.runner import files_containing
+from kit.same_answer import files_containing
 
 pytestmark = pytest.mark.slow
 

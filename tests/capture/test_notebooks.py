@@ -5,7 +5,7 @@ import tempfile
 import textwrap
 
 import pytest
-from same_answer.runner import LIMIT_S, Output
+from kit.same_answer import LIMIT_S, Output
 
 pytestmark = pytest.mark.slow
 

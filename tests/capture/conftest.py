@@ -1,10 +1,10 @@
-"""Fixtures for scripts whose answers are compared with a control. runner.py explains how the scripts are written."""
+"""Fixtures for scripts whose answers are compared with a control. kit/same_answer.py explains these scripts."""
 
 from pathlib import Path
 
 import pytest
 from kit.desk import desk, shared_daemon  # noqa: F401
-from same_answer.runner import Comparison, Study
+from kit.same_answer import Comparison, Study
 
 
 @pytest.fixture

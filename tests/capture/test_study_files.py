@@ -4,7 +4,7 @@ import os
 import shutil
 
 import pytest
-from same_answer.runner import write_files
+from kit.same_answer import write_files
 
 pytestmark = pytest.mark.slow
 

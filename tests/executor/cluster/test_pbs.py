@@ -24,7 +24,7 @@ with penstock.Executor.cluster("study", **settings) as executor:
 
 @pytest.fixture
 def path(desk):
-    stand_in = Path(__file__).parents[1] / "alloc" / "pbs.py"
+    stand_in = Path(__file__).parents[2] / "alloc" / "pbs.py"
     for name in ("qsub", "qselect", "qstat", "qdel"):
         line = f'exec "{sys.executable}" "{stand_in}" "{desk.directory}" {name} "$@"'
         desk.write(f"bin/{name}", f"#!/bin/sh\n{line}\n").chmod(0o700)

@@ -4,7 +4,7 @@ The scripts that need a newer Python are in tests/release/test_versions.py.
 """
 
 import pytest
-from same_answer.newer_python import STOPPED, STOPPING
+from kit.newer_python import STOPPED, STOPPING
 
 pytestmark = pytest.mark.slow
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from pathlib import Path
 
-from same_answer.runner import Comparison, run_python
+from kit.same_answer import Comparison, run_python
 
 TYPE_STATEMENTS = """
     from dataclasses import dataclass

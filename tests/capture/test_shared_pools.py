@@ -4,7 +4,7 @@ import secrets
 import sys
 
 import pytest
-from same_answer.runner import files_containing
+from kit.same_answer import files_containing
 from upgrade.old_release import FOURTH, OldRelease
 
 pytestmark = pytest.mark.slow
