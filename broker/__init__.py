@@ -3,4 +3,6 @@
 The packages form layers, and each package imports only from the layers below it. From top to bottom they are:
 `offline`, `daemon` (the process and its main loop), `replication`, `storage` (the disk), `node` (one turn of the loop),
 `requests`, `commands`, `state` and `queues`.
+
+Start reading at `node/node.py`.
 """

@@ -1,6 +1,7 @@
-"""The client library. Every name in `_MODULES` is exported by `penstock`, so add new public names here.
+"""The library for messages, jobs and tables. Start reading at `client.py`.
 
-A name is imported when it is first used, so that a process does not pay for the parts that it never needs.
+Every name in `_MODULES` is exported by `penstock`, so add new public names here. A name is imported when it is first
+used, so that a process does not pay for the parts that it never needs.
 """
 
 import typing as _typing

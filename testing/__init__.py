@@ -8,6 +8,7 @@ with Broker() as broker:
 ```
 
 `simulate` runs an application under injected faults. `penstock.testing.fixtures` has pytest fixtures.
+Start reading at `broker.py`.
 """
 
 from .broker import Broker

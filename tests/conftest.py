@@ -45,6 +45,7 @@ MAY_SKIP = {
     "test_a_client_that_knows_no_tuples_reads_lists_if_its_pool_is_told": NO_HISTORY,
     "test_this_client_works_with_a_daemon_of_an_earlier_release": NO_HISTORY,
     "test_programs_work_if_one_side_is_of_an_earlier_release": NO_HISTORY,
+    "test_waiting_calls_run_and_are_reused_across_the_move_of_modules": NO_HISTORY,
     "test_with_users_calls_cannot_use_the_key_of_the_node_or_change_the_bundles_of_others": (
         "not every machine allows user namespaces"
     ),

@@ -141,9 +141,7 @@ def test_links_lead_to_files_that_exist(name: str) -> None:
 @pytest.mark.parametrize("name", NAMES)
 def test_source_files_and_functions_that_a_document_names_exist(name: str) -> None:
     text = (ROOT / name).read_text()
-    for path in re.findall(
-        r"`((?:alloc|benchmarks|broker|cli|client|compute|docs|examples|peers|testing|tests|web)/[^`]*)`", text
-    ):
+    for path in re.findall(rf"`((?:{'|'.join(DIRECTORIES)}|benchmarks|docs|examples|tests)/[^`]*)`", text):
         assert (ROOT / path).exists(), path
     for symbol, path in re.findall(r"`([\w.]+)`\s+\(`([\w/]+\.py)`\)", text):  # `Node.turn` (`broker/node/node.py`)
         for part in symbol.split("."):
