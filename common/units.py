@@ -2,7 +2,7 @@
 
 All inputs use these parsers: the command line, files, forms, environment variables, HTTP and Python. Spaces and letter
 case are ignored, except that `M` is refused in a duration because it could mean minutes or months. Anything ambiguous
-is refused. `texts/moments.py` parses times, and docs/reference/values.md lists all accepted formats.
+is refused. `text/moments.py` parses times, and docs/reference/values.md lists all accepted formats.
 """
 
 from __future__ import annotations

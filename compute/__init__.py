@@ -2,6 +2,8 @@
 
 | directory | runs in | contents |
 |---|---|---|
+| `forecast/` | the demo | the tasks of the demo |
+| `debugging/` | applications | runs a stored job in the user's own process |
 | `pool/` | the supervisor | the supervisor's main loop, and the management of its child processes |
 | `dispatch/` | the supervisor | decides which jobs to lease and where to run them, and reports their outcomes |
 | `rank/` | worker processes and MPI processes | calls the tasks |
@@ -10,9 +12,9 @@
 | `calls/` | all pool processes | the built-in tasks that run an executor's calls and commands |
 | `tasks/` | all pool processes, and applications | `@task`, `current_job()` and argument validation |
 | `process/` | all pool processes | operating system helpers, such as exiting with the parent process |
-| `forecast/` | - | the tasks of the demo |
 
-Each directory imports only from the directories below it in the table. `dispatch/` and
-`rank/` do not import from each other. Start reading at `pool/supervisor.py`, then `rank/rank.py`. docs/jobs/pools.md
-describes pools for users.
+Each directory imports only from the directories below it in the table. `dispatch/` and `rank/` do not import from each
+other. docs/jobs/pools.md describes pools for users.
+
+Start reading at `pool/supervisor.py`, then `rank/rank.py`.
 """

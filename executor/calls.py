@@ -3,7 +3,7 @@
 | call | task | body |
 |---|---|---|
 | by name | `FUNCTION` | the format that all releases understand |
-| pickled, and a pool has announced the task | `CALL` | the pickles from the module `pickling` |
+| pickled, and a pool has announced the task | `CALL` | the pickles from `capture/objects/pickling.py` |
 | pickled, and no such pool is known | `PICKLED` | the old format, followed by the body of `CALL` |
 
 Older pools ignore what follows the pickle. A call that they cannot run is always sent as `CALL`.

@@ -204,11 +204,9 @@ class Submitter:
                 function, prepare = TaskAccess(spec).local_call(function)
                 calls = starmap(prepare, calls)
             planned = self._reuser.plan(target, function, prepared, calls, is_lazy, tally)
-        had_reused = tally.reused
+        had_reused, samples = tally.reused, None if task and TaskAccess(spec).has_reuse() else self._samples
         with namesakes.using({} if reached is None else reached):  # `planned` is lazy, and computes fingerprints here.
-            submit_planned(
-                target, planned, tally, begun, None if task and TaskAccess(spec).has_reuse() else self._samples
-            )
+            submit_planned(target, planned, tally, begun, samples)
         if tally.reused and not had_reused and (task is None or self._broker is not None):
             self.call_maker().check_reused(spec, function)
         if reports:

@@ -18,7 +18,8 @@ Ranges = tuple[tuple[int, int], ...]  # Ranges of offsets, each as (first, count
 # is usually just the task name, or None for a message without a task. A single value applies to all messages, and a
 # tuple has one value per message. () means that the kinds are unknown, as in entries written by earlier versions.
 JobKinds: TypeAlias = str | tuple[str | None, ...] | None
-Runs: TypeAlias = tuple[RunFields, ...]  # The run records of jobs (`runs.py`), sorted by offset. From protocol 4 on.
+# The run records of jobs (`protocol/runs.py`), sorted by offset. From protocol 4 on.
+Runs: TypeAlias = tuple[RunFields, ...]
 
 
 class Noop(NamedTuple):
@@ -377,7 +378,7 @@ class LosePool(NamedTuple):
 
 
 class SetWatch(NamedTuple):
-    """Add a request for notices (`notices.py`) unless it exists, or remove it. The payload holds its value."""
+    """Add a request for notices (`protocol/notices.py`) unless it exists, or remove it. The payload holds its value."""
 
     key: str
     is_on: bool

@@ -12,6 +12,7 @@ worker names them in a warning.
 | `libraries` | lists what the script has done to libraries, including those settings |
 | `imports` | runs a function as soon as a module has been imported |
 | `seeds` | notices calls that rely on how the program has seeded its random numbers |
+| `ranks` | finds the globals that differ between MPI ranks |
 | `packing` | pickles one value, without the parts that a worker has itself |
 | `sending` | keeps the description of the state up to date, and stores it where workers find it |
 | `receiving`, `merging` | compare the description with a worker's values, and update these in place |

@@ -6,8 +6,9 @@ All of this code runs in the supervisor process. It starts no processes and open
 |---|---|
 | `job_dispatcher.py` | makes the decisions, using the other modules |
 | `intake.py` | selects the leased jobs that the pool can run |
-| `chunks.py`, `concurrent_load.py`, `placement.py` | choose which ranks get which jobs next |
+| `chunks.py`, `concurrent_load.py` | choose which ranks get which jobs next |
 | `wide_jobs.py`, `mpi_rules.py` | do the same for jobs that need several ranks |
+| `placement.py` | computes how many ranks a job occupies |
 | `waiting_jobs.py`, `rank_load.py`, `job_times.py` | track the waiting and running jobs, and how long jobs take |
 | `strategy.py`, `plain_jobs.py`, `concurrent_jobs.py` | run jobs in worker processes |
 | `mpi_calls.py`, `mpi_batches.py`, `collective_jobs.py` | run jobs on MPI ranks |

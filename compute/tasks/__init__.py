@@ -1,7 +1,7 @@
 """The API for the authors of tasks: `@task`, `current_job()`, and the logging handler for jobs.
 
-These modules run in submitting applications, in the supervisor, and in worker processes, so they do no I/O of their
-own. `current_job()` reports through a `Reporter` that the surrounding process provides.
+These modules run in submitting applications, in the supervisor, and in worker processes. `current_job()` reports
+through a `Reporter` that the surrounding process provides.
 
 Start reading at `task.py`.
 """
