@@ -19,10 +19,12 @@ from ..connection.steps import Steps
 from ..connection.streams import BaseReader, Reader, Stream
 from ..session.request import Request
 from ..types.job_ids import parse_array_id
+from ..types.older_pickles import load_older_pickles
 
 DROPPED = "events.dropped"
 
 
+@load_older_pickles
 @dataclass(frozen=True, slots=True)
 class Event:
     """Something that happened in the broker.

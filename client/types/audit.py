@@ -6,7 +6,10 @@ import json
 from dataclasses import dataclass
 from typing import Any
 
+from .older_pickles import load_older_pickles
 
+
+@load_older_pickles
 @dataclass(frozen=True, slots=True)
 class AuditRecord:
     """A record of the audit log, which describes a change or a refused request.

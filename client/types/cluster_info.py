@@ -6,7 +6,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
+from .older_pickles import load_older_pickles
 
+
+@load_older_pickles
 @dataclass(frozen=True, slots=True)
 class MemberInfo:
     """One node of a replicated broker.
@@ -86,6 +89,7 @@ class Majority(NamedTuple):
     spare: int
 
 
+@load_older_pickles
 @dataclass(frozen=True, slots=True)
 class ClusterInfo:
     """The state of a replicated broker, as one node reports it.

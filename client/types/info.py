@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 
 from ...protocol import wire
 from ...protocol.job_status import status_in
+from .older_pickles import load_older_pickles
 
 ACKED = "a consumer has acked it"  # the `reason` of a job that is done but has no result
 
@@ -24,6 +25,7 @@ class Staleness(NamedTuple):
     lag_ms: int
 
 
+@load_older_pickles
 @dataclass(frozen=True, slots=True)
 class JobInfo:
     """The status of a job, as the broker last reported it.
@@ -181,6 +183,7 @@ class Reason(NamedTuple):
     text: str
 
 
+@load_older_pickles
 @dataclass(frozen=True, slots=True)
 class ScheduleInfo:
     """The description of a schedule. Times are in milliseconds since 1970.

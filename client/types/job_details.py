@@ -15,11 +15,13 @@ from ...protocol.reuse import INPUTS, SAVED_TYPES
 from ...protocol.runs import SHARED, Run
 from .headers import trace_id
 from .job_ids import array_id
+from .older_pickles import load_older_pickles
 
 INDEX_VARIABLE = "PENSTOCK_JOB_INDEX"
 MASK = "***"
 
 
+@load_older_pickles
 @dataclass(frozen=True, slots=True)
 class JobStep:
     """One event in the history of a job.
@@ -104,6 +106,7 @@ def pool_of(owner: str) -> tuple[str, str | None]:
     return (name.removeprefix("pool "), host_of(owner)) if found else (owner, None)
 
 
+@load_older_pickles
 @dataclass(frozen=True, slots=True)
 class JobDetails:
     """Everything that the broker knows about a job. `Job.describe` returns it.

@@ -13,6 +13,7 @@ from ...protocol.message_options import PROPERTIES
 from .job_details import JobRun, masked, value_of
 from .job_ids import array_id, parse_id, spans_of
 from .moments import past_ms
+from .older_pickles import load_older_pickles
 
 
 class JobTraits(TypedDict, total=False):
@@ -65,6 +66,7 @@ def filter_args(
     return {name: value for name, value in wanted.items() if value is not None}
 
 
+@load_older_pickles
 @dataclass(frozen=True, slots=True)
 class JobRow:
     """One job in the results of `Client.search_jobs`.

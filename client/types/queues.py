@@ -13,6 +13,7 @@ from typing import Any, Generic, Literal, TypedDict, TypeVar
 from ...common.units import Duration
 from ...protocol.queue_options import OPTIONS, REJECT, TABLE
 from .histogram import Histogram
+from .older_pickles import load_older_pickles
 
 T = TypeVar("T")
 Size = int | str
@@ -204,6 +205,7 @@ class _Kept(Generic[T]):
         return value
 
 
+@load_older_pickles
 @dataclass(frozen=True, slots=True)
 class Info:
     """The fields that `QueueInfo` and `TopicInfo` share. The docstrings of those two classes describe each field."""
@@ -356,6 +358,7 @@ class TopicInfo(Info):
         return max((group.lag for group in self.groups), default=0)
 
 
+@load_older_pickles
 @dataclass(frozen=True, slots=True)
 class TableInfo:
     """The description of a table.

@@ -7,8 +7,10 @@ from dataclasses import dataclass
 from typing import Any
 
 from ...protocol.users.audit import fingerprint
+from .older_pickles import load_older_pickles
 
 
+@load_older_pickles
 @dataclass(frozen=True, slots=True)
 class UserInfo:
     """The description of a user.
@@ -31,6 +33,7 @@ class UserInfo:
         return cls(body["name"], body["roles"], body["disabled"], body.get("stopped_schedules", ()))
 
 
+@load_older_pickles
 @dataclass(frozen=True, slots=True)
 class RoleInfo:
     """The description of a role.
@@ -53,6 +56,7 @@ class RoleInfo:
         return cls(body["name"], body["grants"], body.get("built_in", False), body.get("stopped_schedules", ()))
 
 
+@load_older_pickles
 @dataclass(frozen=True, slots=True)
 class TokenInfo:
     """The description of a token, without its secret.

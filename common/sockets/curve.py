@@ -1,7 +1,8 @@
 """Handles CurveZMQ keys and their files, and checks that a connecting node has a known public key.
 
 libzmq asks a ZAP handler in the same process (RFC 27) whether a public key may connect. `ZapAuthenticator` answers, and
-knows which node each key belongs to. message_filter.py then ignores messages that claim to come from a different node.
+knows which node each key belongs to. peers/transport/message_filter.py then ignores messages that claim to come from a
+different node.
 """
 
 from __future__ import annotations
