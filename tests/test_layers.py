@@ -51,7 +51,7 @@ def modules_in_strings(path):
     for node in nodes:
         if isinstance(node, ast.Constant) and isinstance(node.value, str) and id(node) not in docstrings:
             yield from re.findall(r"(?:^|-m |import |from )penstock\.([\w.]*\w)", node.value)
-            if found := re.fullmatch(r"(\.+)([\w.]*\w)", node.value):
+            if found := re.fullmatch(r"(\.+)([\w.]*\w)\.?", node.value):
                 if found[1] == "." and not (path.parent / found[2].partition(".")[0]).exists():
                     yield found[2]  # An f-string may put the name of the package in front.
                 elif len(found[1]) <= package.count(".") + 1:
@@ -71,6 +71,7 @@ def test_module_names_in_strings_follow_the_table():
         ("client/jobs/job.py", "compute.debugging.running"),  # `Job.run_here` needs it.
         ("client/__init__.py", "executor.executor"),  # Earlier releases exported the executor from the client.
         ("client/__init__.py", "executor.futures.futures"),
+        ("compute/loading/import_watch.py", "executor"),  # This only recognizes the frames of a stack.
     }
 
 

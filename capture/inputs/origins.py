@@ -12,10 +12,8 @@ from typing import Any, Final
 from ..code.modules import is_own
 
 _PACKAGE: Final = __name__.partition(".")[0]
-# These modules of Penstock call the user's function, which may itself belong to a library.
-_CALLERS: Final = frozenset(
-    f"{_PACKAGE}.compute.{name}" for name in ("tasks.functions", "tasks.local_tasks", "tasks.programs", "rank.calling")
-)
+# The modules of Penstock that have this global call the user's function, which may itself belong to a library.
+_CALLER: Final = "CALLS_USER_CODE"
 # What these modules and functions do with files is no input: logs, source lines, temporary files and cleaning up.
 _QUIET: Final = frozenset(
     {"logging", "traceback", "warnings", "inspect", "tempfile", "ctypes.util", "importlib.metadata"}
@@ -61,10 +59,10 @@ def origin_of(frame: FrameType | None) -> Origin:
                 return Origin.NOBODY
             is_kept = is_importing = True
         elif module.startswith(f"{_PACKAGE}."):
-            if not has_user and module not in _CALLERS:
-                return Origin.NOBODY
-            if module in _CALLERS:
+            if _CALLER in namespace:
                 break
+            if not has_user:
+                return Origin.NOBODY
         elif is_users(namespace):
             has_user, is_importing = True, False
         elif not has_user and (module in _QUIET or function in _QUIET_FUNCTIONS):

@@ -46,6 +46,8 @@ from .import_faults import missing_module_hint, other_module
 from .programs import InitializerFailed, programs
 from .recorded_calls import recorded_call
 
+CALLS_USER_CODE = True  # `capture/inputs/origins.py` counts what the called code reads as an input.
+
 _IMMUTABLE: Final = NUMBERS | {str, bytes}
 
 

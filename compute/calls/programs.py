@@ -28,6 +28,8 @@ if TYPE_CHECKING:
     from ...capture.objects.unpickling import Fetch, Namespace
     from .program_state import ProgramStates
 
+CALLS_USER_CODE = True  # `capture/inputs/origins.py` counts what the called code reads as an input.
+
 NAMESPACES_MAX: Final = 16  # A worker process keeps the global variables of this many submitting programs.
 MET_MAX: Final = 1_000
 SHOWN_MAX: Final = 5

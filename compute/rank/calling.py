@@ -55,6 +55,8 @@ from ..tasks.typed_results import pack_converted
 if TYPE_CHECKING:
     from ..calls.call_record import RecordedCall
 
+CALLS_USER_CODE = True  # `capture/inputs/origins.py` counts what the called code reads as an input.
+
 # How many jobs of a task get a warning in each minute and process. Writing a log costs more than a tiny job.
 NOTES_MAX: Final = 100
 _BY_TASK: Final = "submit the task itself, or add --tasks MODULE to the command"

@@ -16,6 +16,8 @@ from .hooks import Hooks
 from .parameters import signature_of
 from .result_error import check_batch
 
+CALLS_USER_CODE = True  # `capture/inputs/origins.py` counts what the called code reads as an input.
+
 _hooks = Hooks()  # has the event loop that all coroutines of this worker process share
 
 

@@ -430,3 +430,15 @@ def test_a_directory_of_the_user_is_an_input_even_if_it_is_called_penstock_study
     for mesh in ("coarse", "fine"):
         write_files(desk.directory, {"penstock-study/data/mesh": mesh})
         assert desk.python(script).stdout.strip() == mesh
+
+
+def test_a_file_that_a_submitted_function_of_a_library_reads_is_an_input(desk):
+    script = """
+        import penstock, subprocess
+
+        with penstock.Executor.local("study", max_workers=1) as executor:
+            print(executor.submit(subprocess.getoutput, "cat data.txt").result())
+    """
+    for text in ("first", "second"):
+        desk.write("data.txt", text)
+        assert desk.python(script).stdout == f"{text}\n"

@@ -236,7 +236,7 @@ def test_pools_exit_when_all_processes_of_their_script_are_killed_and_the_next_r
         wait_until(lambda: len(jobs(guest)) == 3, "three allocations")
         wait_until(lambda: guest.ok("head", "penstock look study pool list").count("\n") == 1, "two pools")
         guest.ok("head", f"scontrol hold {jobs(guest, 'pending')[0]}")
-        guest.ok("head", "kill -9 $(pgrep -f '[p]rivate_pool') $(pgrep -f '^python run.py')")
+        guest.ok("head", "kill -9 $(pgrep -f '[e]xecutor.local.process') $(pgrep -f '^python run.py')")
         wait_until(lambda: jobs(guest) == ["3"], "the running pools to exit within a minute", 60)
     assert "shown as running were interrupted" in guest.run("head", "penstock look study job list").stderr
     python(guest, "import penstock; penstock.Executor.local('study').shutdown()")

@@ -176,7 +176,7 @@ from django.conf import settings
 from django.core.management import call_command
 from django.db import transaction
 from penstock.testing import Broker
-from test_values_on_every_path import Trip, described, samples
+from client.values.test_values_on_every_path import Trip, described, samples
 
 settings.configure(
     INSTALLED_APPS=["penstock.adapters.django"],
@@ -207,4 +207,4 @@ with Broker() as broker:
 
 @pytest.mark.slow
 def test_the_outbox_keeps_values_and_the_client_takes_a_task_of_django():
-    subprocess.run([sys.executable, "-c", OUTBOX], cwd=Path(__file__).parent, check=True, timeout=120)
+    subprocess.run([sys.executable, "-c", OUTBOX], cwd=Path(__file__).parents[2], check=True, timeout=120)
