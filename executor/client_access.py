@@ -84,7 +84,7 @@ def first_error_of(outcome: JobOutcome) -> FirstError | None:
     return outcome._first[0] if outcome._first else None
 
 
-def set_unpacker(outcome: JobOutcome, unpack: Unpacker | None) -> None:
+def set_unpacker(outcome: JobOutcome, unpack: Unpacker) -> None:
     outcome._unpack = unpack
 
 

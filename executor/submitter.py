@@ -169,7 +169,8 @@ class Submitter:
         with self._lock:
             job, when_done = (maker := self.call_maker()).make(spec, function, prepared, args, kwargs, inputs)
             future = self.readers[spec.queue].submit(job, self.options.pickled_results, begun)
-            call_of(future).code = (maker.latest_roots.values(),)
+            if maker.latest_roots:
+                call_of(future).code = (maker.latest_roots.values(),)
         if inputs is not None:  # A temporary executor keeps a result as long as its future exists.
             future.add_done_callback(partial(_let_go, inputs.handles))
         if when_done is not None:

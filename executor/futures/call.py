@@ -158,7 +158,8 @@ class Call(Sample):
         if is_cancelled or (first is not None and first.reason == REASON_OF_CANCEL):
             self.end_cancelled()
             return
-        set_unpacker(outcome, self.unpack)
+        if self.unpack is not None:
+            set_unpacker(outcome, self.unpack)
         if not self.is_of_map and (self.is_input or len(outcome.data or b"") < COPIED_BYTES):
             self._original = outcome
         loader, is_pickled = self.reader.loader, self.is_pickled
