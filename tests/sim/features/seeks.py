@@ -71,7 +71,8 @@ class Teacher(Asker):
 
 def judge(ledger: Ledger) -> Iterator[str]:
     floors = {asked.index: asked.body["floor"] for asked in ledger.done("group_seek", queue=SCROLL)}
-    seeks = [entry.index for entry in ledger.entries if isinstance(entry.command, SeekGroup)]  # refused ones, too
+    # The list includes the seeks that were refused.
+    seeks = [it.index for it in ledger.entries if isinstance(it.command, SeekGroup) and it.command.topic == SCROLL]
     yield from one_at_a_time(ledger, SCROLL, GROUP, seeks)
     yield from one_at_a_time(ledger, SCROLL, OTHER)
     for asked in ledger.done("group_seek", queue=SCROLL):
