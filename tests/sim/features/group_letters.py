@@ -69,7 +69,7 @@ def judge(ledger: Ledger) -> Iterator[str]:
         letters[headers["penstock-group"], headers["penstock-offset"]].append(
             Letter(place, headers["penstock-attempt"], some)
         )
-    commands = [entry.index for entry in ledger.entries if isinstance(entry.command, RetryGroup)]
+    commands = [it.index for it in ledger.entries if isinstance(it.command, RetryGroup) and it.command.topic == NEWS]
     for group, retries in ((ANGRY, commands), (CALM, [])):
         given, settled = ledger.given(NEWS, group), ledger.settled(NEWS, group)
         for offset, some in given.items():
