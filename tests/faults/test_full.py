@@ -269,14 +269,20 @@ def test_a_replica_on_a_full_disk_lives_on_and_catches_up_when_there_is_room(sho
         daemon.data.symlink_to(disk / "data")
         daemon.start()
         client.create_queue("q")
+        cluster.settle(lag_max=0)  # A node that catches up preallocates more space, which nobody can take from it.
         with client.producer("q") as producer:
             for number in range(100):
                 producer.send(body(number)).wait()
             cluster.settle(lag_max=0)
             fill_to_the_last_byte(disk / "another-file")
             wait_until(lambda: not (disk / "data" / "reserve").exists(), "the broker has seen it")
-            fill_to_the_last_byte(disk / "another-file")  # with the space of that file, it could go on for a while
-            wait_until(lambda: "copies no more of the log" in daemon.log.read_text(), "it takes no more entries")
+
+            def has_stopped_copying():
+                # The node could go on with the space of that file, which the kernel frees after the name has gone.
+                fill_to_the_last_byte(disk / "another-file")
+                return "copies no more of the log" in daemon.log.read_text()
+
+            wait_until(has_stopped_copying, "it takes no more entries")
             wait_until(lambda: not publishes(producer), "the primary knows it")
             daemon.kill()
             wait_until(lambda: publishes(producer), "a node that is down holds nobody up")
