@@ -43,6 +43,7 @@ class Checks:
         self.canon: list[Entry] = []  # what was committed anywhere, in order
         self.changes: list[Entry] = []  # those of the members, in there
         self.known: dict[tuple[int, int], tuple[Entry, int | None]] = {}  # (index, term) -> entry, term before it
+        self.commits: dict[int, int] = {}  # the last entry that the primary of each term has committed
         self.primaries: dict[int, tuple[int, int]] = {}  # term -> node and its life
         self.votes: dict[tuple[int, int], int] = {}
         self.proven = 0  # committed up to here, and seen on the disks of a majority
@@ -73,6 +74,7 @@ class Checks:
         if tail.commit < host.commit:
             raise Broken("commit falls", f"node {host.node} went from {host.commit} back to {tail.commit}")
         if raft.is_primary:
+            self.commits[raft.term] = tail.commit
             self._quorum(host, raft)
             self._transfer(host, raft)
             if tail.commit > host.commit and host.primary_term == raft.term and tail.term_at(tail.commit) != raft.term:
@@ -144,6 +146,8 @@ class Checks:
             count = len(self.canon)
             while count and self.canon[count - 1].term >= raft.term:
                 count -= 1  # of a later term: it is not up to a primary that nobody has received of yet
+            if self.canon and self.canon[-1].term > raft.term:  # A later primary may have committed old entries too.
+                count = min(count, max((it for term, it in self.commits.items() if term < raft.term), default=0))
             if raft.log.floor <= count and raft.log.term_at(count) != (self.canon[count - 1].term if count else 0):
                 raise Broken("leader completeness", f"primary {host.node} of term {raft.term} lacks entry {count}")
         for node, peer in raft.peers.items():
