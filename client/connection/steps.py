@@ -68,6 +68,9 @@ class Deadline:
         if self._end_s is not None and request.op != "value_read":
             request.deadline_ms = math.ceil(self._end_s * 1000) + LATE_MS  # on the clock of `BaseConnection.now_ms`
 
+    def end_now(self) -> None:
+        self._end_s = monotonic()
+
     @property
     def over(self) -> bool:
         return self._end_s is not None and monotonic() >= self._end_s

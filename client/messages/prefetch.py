@@ -54,6 +54,7 @@ class Prefetcher:
         renew: bool,
     ) -> None:
         self.due_ms = NEVER_MS
+        self.is_cut = False  # if true, the current or the next wait ends as if its time were over (prefetch=0 only)
         self.has_stubs = False  # true once a body has arrived that the consumer has to download
         self.buffered = 0  # the number of messages not yet handed to the application
         self.open: dict[int, Delivery] = {}  # by lease id: deliveries with messages that are not settled
@@ -135,7 +136,10 @@ class Prefetcher:
                 with connection.lock:
                     if not self._requested:
                         self._pull(limit, wait_ms)
-                in_time = yield Wait(lambda: ready() or not self._requested, wait_ms / 1000)
+                in_time = yield Wait(lambda: ready() or not self._requested or self.is_cut, wait_ms / 1000)
+                if self.is_cut:
+                    self.is_cut = False
+                    deadline.end_now()
                 if in_time and not ready() and connection.now_ms() - asked_ms < min(wait_ms // 2, PAUSE_MS):
                     # The broker answered at once instead of waiting for messages. Pause, to avoid a busy loop.
                     yield Wait(ready, min(deadline.wait_ms(PARK_MS), PAUSE_MS) / 1000)

@@ -55,6 +55,7 @@ if TYPE_CHECKING:
 MARK_S = 0.02  # The delay before checking again on a worker process that has not yet started the job that it was sent.
 LONG_S = AHEAD_S  # Once a job has run for this many seconds, no other job is queued behind it on the same rank.
 SURPLUS = 2  # Jobs go back to the broker if they would wait in this pool for longer than SURPLUS * AHEAD_S seconds.
+GATHER_S = 0.02  # The outcomes of short jobs wait this long for each other. A crash of the pool repeats these jobs.
 
 
 class JobDispatcher:
@@ -93,6 +94,7 @@ class JobDispatcher:
         # The value of `Settlement.settled` when jobs were last returned to the queue because no rank could start them.
         self._full_at = -1
         self._lease_s = 0.0  # While brief jobs are running, no further jobs are leased before this time.
+        self._gather_s = 0.0  # While outcomes wait for each other, they are sent at this time.
         self.mpi = MpiCalls()
         self.mpi_bundle: str | None = None  # The code of the latest MPI job, or None if no job has needed MPI.
         self._mpi_strategies = (MpiBatches(jobs, self.mpi), CollectiveJobs(jobs, self.mpi))
@@ -175,6 +177,8 @@ class JobDispatcher:
         """Start all jobs that can start now, and update how many more jobs may be leased."""
         if time.monotonic() >= self._jobs.look_s:
             self._look_at_long_jobs()
+        if self._gather_s or self._in_flight.count > self._scheduler.ranks:
+            self._gather_outcomes()
         if not self._settlement.cancelled:
             self._jobs.cancel_flags.clear()
         if not self._may_start:
@@ -194,6 +198,17 @@ class JobDispatcher:
             self._source.prefer(self._jobs.shares.order(self._in_flight.by_queue))
         target, step = self._target()
         self._prefetcher.allow(self._settlement.settled + target, step)
+
+    def _gather_outcomes(self) -> None:
+        """Let outcomes wait for up to GATHER_S, while jobs are short and every rank has more of them."""
+        now_s, seconds_each = time.monotonic(), self._jobs.ahead.seconds_each or math.inf
+        is_busy = self._may_start and self._in_flight.count > self._scheduler.ranks and seconds_each < GATHER_S / 2
+        if self._gather_s and (now_s >= self._gather_s or not is_busy):
+            self._gather_s = 0.0
+            self._source.gather(False)
+        if is_busy and not self._gather_s:
+            self._gather_s = now_s + GATHER_S
+            self._source.gather(True)
 
     def handle(self, frame: Frame) -> None:
         """Handle a frame from a worker process or an MPI rank."""
@@ -231,6 +246,8 @@ class JobDispatcher:
         grace_s, look_s = self._settlement.cancelled.wait_s(now_s), self._jobs.look_s - now_s
         if self._lease_s:
             look_s = min(look_s, self._lease_s - now_s)
+        if self._gather_s:
+            look_s = min(look_s, self._gather_s - now_s)
         return look_s if grace_s is None else min(look_s, grace_s)
 
     def count_confirmed(self, timeout_s: float = 0.0) -> None:
@@ -273,6 +290,7 @@ class JobDispatcher:
     def drain(self) -> None:
         """Stop starting jobs, and return all unstarted jobs to the queue. Jobs that fail later are also returned."""
         self._settlement.stopping = True
+        self._gather_outcomes()
         self.take_prefetched()
         self._requeue_unsent()
         for strategy in self._strategies:

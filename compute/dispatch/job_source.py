@@ -55,6 +55,12 @@ class JobSource(Protocol):
     def take(self, count: int, timeout_s: float) -> Sequence[Any]:
         """Lease up to `count` jobs from one queue, waiting at most `timeout_s` for the first job."""
 
+    def interrupt(self) -> None:
+        """Make the current call of `take`, or else the next one, return soon."""
+
+    def gather(self, gathers: bool) -> None:
+        """Say whether outcomes may wait for further ones, so that they reach the broker together."""
+
     def prefer(self, queues: Sequence[str]) -> None:
         """Set the order of preference of the queues. Jobs are taken from the first queue that has any."""
 

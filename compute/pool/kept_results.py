@@ -77,6 +77,7 @@ class KeepingSender(AckSender):
         super().__init__(connection, queue, group, lease_ms, on_lost)
         self.due_ms = NEVER_MS
         self.reclaims = True
+        self.gathers = False  # While this is true, settlements are sent only together with a pull.
         # The settlements that the broker has not confirmed. A settlement that was split is replaced by its halves.
         self.unconfirmed: dict[Settlement, Delivery] = {}
         self.refusals: dict[Settlement, PenstockError] = {}  # Why the broker has put off some of them.
@@ -234,6 +235,8 @@ class KeepingSender(AckSender):
         return halves
 
     def push_if_due(self) -> None:
+        if self.gathers:
+            return
         if self._held:  # Held settlements count as requests in flight, but must not delay the others.
             self.send_open()
         else:
@@ -328,6 +331,18 @@ class PoolConsumer(Consumer):
         """Whether the broker has yet to confirm the outcome of a job."""
         with self._lock:
             return any(each.op != "release" for each in self._ack_sender.unconfirmed)
+
+    def interrupt(self) -> None:
+        """End the current `receive` call, or else the next one, as if its time were over."""
+        with self._lock:
+            self._prefetcher.is_cut = True
+            self._connection.notify()
+
+    def gather(self, gathers: bool) -> None:
+        """Let settlements wait for the next pull, or send them as usual again."""
+        with self._lock:
+            self._ack_sender.gathers = gathers
+            self._ack_sender.push_if_due()
 
     def cancel_before(self, index: int, queue: str, first: int, count: int) -> None:
         """Cancel jobs that were leased before the log entry `index`. A later lease may be from a new queue."""

@@ -18,8 +18,8 @@ from ..dispatch.leasing import FEW_JOBS, TAKE_MAX
 log = logging.getLogger("penstock")
 
 # The minimum and maximum time that one request waits for jobs. The first wait is short, because a busy pool asks for
-# many jobs at once and may become idle in the meantime. The maximum limits how long a shutdown waits for this thread.
-WAIT_S = (0.1, 0.5)
+# many jobs at once and may become idle in the meantime. A longer wait is interrupted if the pool's needs change.
+WAIT_S = (0.1, 10.0)
 RETRY_S = 1.0  # The delay before retrying after a temporary error.
 
 
@@ -35,7 +35,7 @@ class JobPrefetcher:
         self._limit = 0
         self._taken = 0
         self._step = 1
-        self._stopping = False
+        self._stopping = self._waits_long = False
         self._batches: deque[Sequence[Any]] = deque()
         self.wakeup_socket, self._wakeup_out = socket.socketpair()
         self.wakeup_socket.setblocking(False)
@@ -50,9 +50,13 @@ class JobPrefetcher:
 
     def allow(self, limit: int, step: int = 1) -> None:
         with self._changed:
+            is_outdated = self._waits_long and limit != self._limit
             self._limit, self._step = limit, step
             if limit - self._taken >= step:
                 self._changed.notify()
+        if is_outdated:
+            self._waits_long = False
+            self._source.interrupt()
 
     def take_batches(self) -> list[Sequence[Any]]:
         with suppress(BlockingIOError):
@@ -67,6 +71,7 @@ class JobPrefetcher:
         with self._changed:
             self._stopping = True
             self._changed.notify()
+        self._source.interrupt()
 
     def join(self) -> None:
         self._thread.join()
@@ -78,7 +83,7 @@ class JobPrefetcher:
     def _run(self) -> None:
         wait_s = WAIT_S[0]
         try:
-            while (room := self._room()) > 0:
+            while (room := self._room(wait_s)) > 0:
                 try:
                     batch = self._source.take(min(room, TAKE_MAX), wait_s)
                 except PenstockError as error:
@@ -93,6 +98,7 @@ class JobPrefetcher:
                 else:
                     wait_s = min(2 * wait_s, WAIT_S[1])
                 with self._changed:
+                    self._waits_long = False
                     self._batches.append(batch)
                     if len(batch) <= FEW_JOBS:
                         self._limit = 0
@@ -101,10 +107,11 @@ class JobPrefetcher:
             self.error = error
             self._wakeup_out.send(b"!")
 
-    def _room(self) -> int:
+    def _room(self, wait_s: float) -> int:
         """Wait until more jobs may be leased, and return how many. Return 0 if the thread should stop."""
         with self._changed:
             self._changed.wait_for(lambda: self._stopping or self._limit - self._taken >= self._step)
+            self._waits_long = wait_s > WAIT_S[0]
             return 0 if self._stopping else self._limit - self._taken
 
     def _wait_after(self, error: PenstockError) -> None:

@@ -15,7 +15,7 @@ from operator import itemgetter, methodcaller
 from types import MappingProxyType
 from typing import Any
 
-from ...client import Client, Consumer, Message
+from ...client import Client, Message
 from ...client.connection.background import Background
 from ...client.large.files import FILE_BYTES, STUDY_BYTES, files_of
 from ...client.large.parts import PAYLOAD_BYTES
@@ -46,6 +46,7 @@ from .progress_sender import ProgressSender
 from .queue_watch import RETRY_S, QueueWatch
 from .stand_ins import StandIns
 
+LOOK_S = 0.5  # The longest wait for jobs while the arguments of a pull may change without an event.
 _ALIKE = FOR_POOLS | {TASK, TENANT}
 _FIRST = itemgetter(0)
 _IS_STUB = methodcaller("startswith", MARK, MARK_AT)
@@ -88,7 +89,8 @@ class QueueSource:
         self._cancelled: deque[Message] = deque()
         self._any_cancelled = False
         self._wake: Callable[[], None] | None = None
-        self._watch: Background | None = None
+        self._watches: list[Background] = []
+        self._waits_long = False
         # The (queue, headers) of the most recent job, and the `JobSpec` that was parsed from them.
         self._latest: tuple[object, JobSpec] | None = None
 
@@ -130,8 +132,12 @@ class QueueSource:
             consumer._ack_sender.reclaims = self.reclaims
             self._opened = consumer
             if self._wake is not None:
-                self._watch = Background(self._client._connection, self._known.run(self._client, consumer))
+                of_queues = self._known.run(self._client, consumer)
+                of_names = self._stand_ins.watch(lambda: self._waits_long, consumer.interrupt)
+                self._watches = [Background(self._client._connection, steps) for steps in (of_queues, of_names)]
         self._without_room = self._opened.without_room(queues)
+        if missing or self._without_room or self._until_s != inf or self.outage:  # No event reports these changes.
+            timeout_s = min(timeout_s, LOOK_S)
         if not (queues := [queue for queue in queues if queue not in self._without_room and queue not in missing]):
             time.sleep(timeout_s)
             return []
@@ -140,6 +146,7 @@ class QueueSource:
             self._wanted = wanted
             self._opened.take_from(queues, tasks)
             self._opened.room = self._room._replace(time_ms=left_ms)
+        self._waits_long = timeout_s > LOOK_S
         try:
             found = self._opened.receive_many(ceil(count / len(queues)), timeout=timeout_s)
         except (NotFound, InvalidArgument) as error:  # A topic or table may have taken the name of a deleted queue.
@@ -147,17 +154,27 @@ class QueueSource:
             if isinstance(error, InvalidArgument) and not any(queue in missing for queue in queues):
                 raise
             return []
+        finally:
+            self._waits_long = False
         # Move the queue that delivered these jobs to the end of the preference order, until the dispatcher sets a new
         # order.
         if found and len(queues) > 1:
             self._queues = sorted(self._queues, key=found[0].queue.__eq__)
         return self._stand_ins.checked(found)
 
+    def interrupt(self) -> None:
+        if self._opened is not None:
+            self._opened.interrupt()
+
+    def gather(self, gathers: bool) -> None:
+        self._consumer.gather(gathers)
+
     def prefer(self, queues: Sequence[str]) -> None:
         self._queues = list(queues)
 
     def take_only(self, room: Room, until_s: float) -> None:
         self._room, self._until_s = room, until_s
+        self.interrupt()
 
     def spec_of(self, message: Message) -> JobSpec:
         delivery = message._delivery
@@ -269,8 +286,8 @@ class QueueSource:
         return (self._reports.waiting or self.has_undelivered) and not (self.outage or self._without_room)
 
     def close(self) -> None:
-        if self._watch is not None:
-            self._watch.cancel()
+        for watch in self._watches:
+            watch.cancel()
         if self._opened is not None and (count := self._opened.leave()):
             why = self.outage or ("the broker has no room" if self._without_room else "the broker does not answer")
             raise Timeout(
@@ -289,7 +306,7 @@ class QueueSource:
             self._wake()
 
     @property
-    def _consumer(self) -> Consumer:
+    def _consumer(self) -> PoolConsumer:
         assert self._opened is not None, "no job was leased yet"
         return self._opened
 

@@ -74,6 +74,7 @@ class QueueWatch:
         if event.type == DELETED:
             consumer.cancel_before(index, event.queue, 0, sys.maxsize)
             self._miss(event.queue)
+            consumer.interrupt()
         elif event.count:
             consumer.cancel_before(index, event.queue, event.first, event.count)
 

@@ -5,7 +5,7 @@ name, and a function could be renamed while its jobs were queued. That still wor
 know exactly one task for the queue, and no connected pool has the task that the job names. A pool cannot tell a renamed
 function from a wrong function, so it always logs a warning.
 
-The broker delivers only jobs of the tasks that a pull names. So the pool asks the broker once a second which other
+The broker delivers only jobs of the tasks that a pull names. So the pool asks the broker regularly which other
 tasks have waiting jobs. In the same way it finds jobs that carry the full name of one of its tasks (`tasks/known.py`).
 These jobs are rare, and listing every full name would slow down all pulls.
 """
@@ -14,13 +14,15 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Container, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from typing import Final
 
 from ...client import Client, Message
 from ...client.connection import operations
+from ...client.connection.steps import Steps, Wait
+from ...client.session.session import State
 from ...client.types.info import PoolOffer
-from ...common.errors import InvalidArgument, NotFound, ProtocolError
+from ...common.errors import InvalidArgument, NotFound, PenstockError, ProtocolError
 from ...protocol.headers import ONLY_TASK, TASK, client_header, pool_option
 from ...protocol.job_status import JobStatus
 from ...protocol.log_lines import NOTE
@@ -30,6 +32,7 @@ from ..tasks.known import full_name
 log = logging.getLogger("penstock")
 
 LOOK_S: Final = 1.0
+IDLE_LOOK_S: Final = 2.0
 
 
 def stand_in_warning(wanted: str, own: str) -> str:
@@ -62,6 +65,18 @@ class StandIns:
         self._warned: set[tuple[str, str]] = set()
         self._has_taken = False
         self._look_s = 0.0
+
+    def watch(self, is_waiting: Callable[[], bool], interrupt: Callable[[], None]) -> Steps[None]:
+        """Interrupt the pool's long pull if its queues have jobs that the pull does not get. Runs in any thread."""
+        while self._queues:
+            yield Wait(lambda: False, IDLE_LOOK_S)
+            try:
+                if is_waiting() and any(kind.ready for kind in (yield from operations.demand(self._queues))):
+                    interrupt()
+            except PenstockError:  # `add_to` or the next pull meets the same error, and handles it.
+                if self._client._connection.session.state is State.CLOSED:
+                    return
+                interrupt()
 
     def add_to(
         self, tasks: Mapping[str, Sequence[str | None] | None], missing: Container[str]

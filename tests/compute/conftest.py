@@ -83,7 +83,7 @@ class MemorySource:
             Leased(number, task, pack(args), *limit) for number, (task, args, *limit) in enumerate(jobs)
         )
         self._changed = threading.Condition()
-        self._confirmed = 0
+        self._confirmed, self._is_cut = 0, False
         self.jobs = len(jobs)
         self.outcomes: dict[int, tuple[str, Any]] = {}
         self.released: list[int] = []
@@ -94,7 +94,8 @@ class MemorySource:
 
     def take(self, count: int, timeout_s: float) -> list[Leased]:
         with self._changed:
-            self._changed.wait_for(lambda: self._ready, timeout=timeout_s)
+            self._changed.wait_for(lambda: self._ready or self._is_cut, timeout=timeout_s)
+            self._is_cut = False
             leased = [self._ready.popleft() for _ in range(min(count, len(self._ready)))]
         self._leased |= {each.number: each for each in leased}  # first: a test may cancel what it sees in `taken`
         self.taken += [each.number for each in leased]
@@ -102,6 +103,14 @@ class MemorySource:
 
     def spec_of(self, message: Leased) -> JobSpec:
         return JobSpec(self._queue, message.task, message.time_limit_s)
+
+    def interrupt(self):
+        with self._changed:
+            self._is_cut = True
+            self._changed.notify_all()
+
+    def gather(self, gathers):
+        """This source records outcomes at once."""
 
     def prefer(self, queues: Sequence[str]) -> None:
         """It has only one."""

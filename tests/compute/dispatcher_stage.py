@@ -35,6 +35,7 @@ class FakeSource:
     """Records how jobs ended, by number."""
 
     def __init__(self) -> None:
+        self.gathers = False
         self.done: list[int] = []
         self.failed: list[int] = []
         self.rejected: list[int] = []
@@ -50,6 +51,9 @@ class FakeSource:
 
     def metadata_of(self, messages: Sequence[Any]) -> BatchMetadata:
         return BatchMetadata("work", [(message.number, 1, 1, 1, 0, 0) for message in messages])
+
+    def gather(self, gathers):
+        self.gathers = gathers
 
     def take_only(self, room: Room, until_s: float) -> None:
         self.limits = room, until_s

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+from concurrent.futures import ThreadPoolExecutor
+
 import pytest
+from dispatcher_stage import Stage
 from kit.waiting import wait_until
 
 from penstock.common.errors import TooLarge
+from penstock.compute.dispatch.job_dispatcher import GATHER_S
 from penstock.compute.pool.queue_source import QueueSource
 from penstock.protocol.values import pack
 from penstock.testing import Broker
@@ -76,3 +80,47 @@ def test_a_pool_can_stop_taking_jobs_of_some_tasks() -> None:
         (reason, *_) = client.job("one/0").explain()
         assert (reason.code, "take only 'short'" in reason.text) == ("no_taker", True)
         source.close()
+
+
+def test_an_interruption_ends_one_long_wait_and_loses_no_job():
+    with Broker() as broker, ThreadPoolExecutor(1) as threads:
+        client = broker.connect()
+        client.create_queue("work")
+        source = QueueSource(client, {"work": None}, "30s")
+        waiting = threads.submit(source.take, 1, 120)
+        wait_until(lambda: source._opened and source._opened._prefetcher.pulling, "the pull is sent")
+        source.interrupt()
+        assert waiting.result(60) == []
+        client.submit("work", {})
+        source.interrupt()
+        assert [message.attempt for message in source.take(1, 60)] == [1]
+        source.close()
+
+
+def test_gathered_results_reach_the_broker_when_the_gathering_ends():
+    with Broker() as broker:
+        client = broker.connect()
+        client.create_queue("work")
+        jobs = client.submit_many("work", [{}] * 3)
+        source = QueueSource(client, {"work": None}, "30s")
+        messages = source.take(3, 60)
+        source.gather(True)
+        for message in messages:
+            source.complete([message], [pack(message.offset)])
+        assert (jobs[0].status(), source.has_undelivered) == ("leased", True)
+        source.gather(False)
+        assert jobs.results(timeout=60) == [0, 1, 2]
+        wait_until(lambda: not source.has_undelivered, "the results are confirmed")
+        source.close()
+
+
+@pytest.mark.parametrize("end", [Stage.finish, lambda stage: stage.dispatcher.drain()], ids=["finished", "stopped"])
+def test_results_are_gathered_only_while_more_short_jobs_follow(tmp_path, end):
+    stage = Stage(tmp_path)
+    assert not stage.source.gathers  # The run time of the jobs is still unknown.
+    stage.dispatcher._jobs.ahead.ended(0.001)
+    stage.turn()
+    assert stage.source.gathers
+    assert stage.dispatcher.wait_s() <= GATHER_S
+    end(stage)
+    assert not stage.source.gathers

@@ -16,6 +16,9 @@ class FakeSource:
         self.batches = list(batches)
         self.asked: list[tuple[int, float]] = []
 
+    def interrupt(self):
+        """`take` never waits."""
+
     def take(self, count: int, timeout_s: float) -> Sequence[Any]:
         self.asked.append((count, timeout_s))
         return self.batches.pop(0) if self.batches else []
