@@ -18,7 +18,7 @@ def _shell() -> Any:
 
 def times_of(names: Iterable[str]) -> dict[str, float]:
     """Return the file times that autoreload has for these modules. A module whose reload has failed is left out."""
-    if (shell := _shell()) is None:
+    if "IPython" not in sys.modules or (shell := _shell()) is None:
         return {}
     reloader = getattr(shell.magics_manager.registry.get("AutoreloadMagics"), "_reloader", None)
     times, failed = getattr(reloader, "modules_mtimes", {}), getattr(reloader, "failed", {}).values()

@@ -19,6 +19,7 @@ from enum import Enum
 from importlib import import_module
 from importlib.machinery import ModuleSpec
 from itertools import islice
+from operator import is_
 from types import CellType, CodeType, FunctionType, ModuleType
 from typing import Any
 
@@ -129,6 +130,8 @@ def set_function(function: FunctionType, state: tuple[Any, Any, Mapping[str, Any
     if script is not None:
         function.__globals__["__file__"] = script
     present = {name: keep(name, fingerprints[name], value) for name, value in used.items()}
+    if all(map(is_, present.values(), used.values())):
+        return
     # An initializer that assigns to a global leaves the other references to the old value as they are.
     own_copies = (it for it in present.keys() - _current.get().initialized if type(present[it]) is type(used[it]))
     kept = replacements_for((used[name], present[name]) for name in own_copies)

@@ -213,8 +213,8 @@ def _read(
 
 
 def _environment(job: CurrentJob, submitters: Mapping[str, str], more: Mapping[str, str]) -> dict[str, str]:
-    inherited = {name: value for name, value in os.environ.items() if _is_inherited(name)}
-    inherited |= {name: value for name, value in submitters.items() if not OF_THE_POOL.match(name)}
+    # Unlike `os.environ`, its inner dictionary can be read without decoding each variable.
+    inherited = _inherited((*getattr(os.environ, "_data", os.environ).items(),), (*submitters.items(),))
     own = {
         **({NUMBA_VARIABLE: str(job.needs.cores)} if job.needs.cores else {}),
         **(ON_THIS_HOST if "SLURM_STEPID" in inherited else {}),
@@ -226,9 +226,11 @@ def _environment(job: CurrentJob, submitters: Mapping[str, str], more: Mapping[s
     return {**inherited, **own, **more}
 
 
-@lru_cache(maxsize=4096)
-def _is_inherited(name: str) -> bool:
-    return not NOT_INHERITED.match(name)
+@lru_cache(maxsize=1)
+def _inherited(own: tuple[tuple[bytes, bytes], ...], submitters: tuple[tuple[str, str], ...]) -> Mapping[str, str]:
+    decoded = ((os.fsdecode(name), os.fsdecode(value)) for name, value in own)
+    inherited = {name: value for name, value in decoded if not NOT_INHERITED.match(name)}
+    return inherited | {name: value for name, value in submitters if not OF_THE_POOL.match(name)}
 
 
 def _find(program: str, cwd: str, environment: Mapping[str, str]) -> str:

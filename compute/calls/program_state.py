@@ -94,8 +94,8 @@ class ProgramStates:
         """Return the context in which the executor's initializer runs."""
         return nullcontext() if self._receiver is None else self._receiver.initializing()
 
-    def check(self, running: Running, header: str, fetch: Fetch, may_see_libraries: bool) -> None:
-        """Warn about the values that differ from the program's, and keep the job's result from being reused."""
+    def check(self, running: Running, header: str, fetch: Fetch, may_see_libraries: bool) -> bool:
+        """Return whether all values equal the program's. If not, warn, and keep the job's result from being reused."""
         if self._receiver is not None:
             names = self._receiver.failures
             for name, why in [*names.items()]:
@@ -111,6 +111,7 @@ class ProgramStates:
         if names and self._described[header].get("reuses"):
             self._note(running, "results are not kept for reuse while the workers have other values")
             running.first_job()._saved.forbid_reuse()
+        return not names
 
     def _compare(self, running: Running, header: str, fetch: Fetch, may_see_libraries: bool) -> list[str]:
         if header not in self._comparisons:

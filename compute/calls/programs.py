@@ -58,6 +58,7 @@ class Programs:
     """
 
     def __init__(self) -> None:
+        self._agreed: object = None  # the circumstances of the latest comparison, if it has found no difference
         self.is_pool = False
         self.entered: Entered | None = None
         self.initializer: Any = None  # the latest initializer that has run in this process
@@ -102,7 +103,11 @@ class Programs:
             return
         running = running_call()
         if running is not None and self.is_pool and type(header := running.headers.get(STATE)) is str:
-            self._states.check(running, header, partial(self._fetch, running), self.entered is not None)
+            # Only an import can add values to a comparison.
+            mark = header, len(sys.modules), self.entered
+            if mark != self._agreed or self._failures:
+                agrees = self._states.check(running, header, partial(self._fetch, running), self.entered is not None)
+                self._agreed = mark if agrees else None
 
     def watch_draws(self, running: Running | None, function: Any) -> Callable[[], list[tuple[str, int]]]:
         """Call `ProgramStates.watch_draws` if this worker gets the values of its program."""

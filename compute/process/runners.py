@@ -10,6 +10,7 @@ import subprocess
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
+from functools import lru_cache
 from typing import Final
 
 from ...common.system import system
@@ -18,6 +19,8 @@ from .job_meter import meter
 if os.name != "nt":  # `penstock.testing` imports this module on Windows too.
     from . import program_runner
     from .program_runner import ORDER, REPORT
+
+_encode = lru_cache(maxsize=1024)(os.fsencode)  # Most variables are the same for all commands.
 
 
 class Runner:
@@ -51,7 +54,7 @@ class Runner:
         """Start a command, and return the descriptors of its stdout and stderr, which the caller must close."""
         if umask is None:
             os.umask(umask := os.umask(0o077))
-        encoded = {os.fsencode(name): os.fsencode(value) for name, value in environment.items()}
+        encoded = dict(zip(map(_encode, environment), map(_encode, environment.values()), strict=True))
         data = marshal.dumps((
             os.fsencode(program), [*map(os.fsencode, words)], encoded, os.fsencode(cwd), umask, system.affinity()
         ))  # fmt: skip

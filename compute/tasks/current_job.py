@@ -433,6 +433,9 @@ class Running:
         task: str = "",
     ) -> None:
         self._call = origin, metadata, reporter, first, limit_s, comm, task
+        self.origin, self.metadata, self.comm = origin, metadata, comm
+        # These are all headers of the first job, including Penstock's own. A rank's share of a batch may be empty.
+        self.headers: Mapping[str, Any] = (metadata[0].headers if metadata else None) or {}
         # The values that each job has saved for its next attempt. The list is created on first use.
         self._saved: list[SavedValues] | None = None
         self._around: ExitStack | None = None
@@ -440,9 +443,8 @@ class Running:
         self._unfinished: dict[bool, str] | None = None
 
     def __enter__(self) -> None:
-        origin, metadata = self._call[:2]
-        headers = metadata[0].headers if metadata else None  # a rank's share of an MPI batch may be empty
-        cores = needs_of(headers).cores if headers and NEEDS in headers else 0
+        origin, metadata, headers = self.origin, self.metadata, self.headers
+        cores = needs_of(headers).cores if NEEDS in headers else 0
         if cores or (origin.tracing is not None and metadata):
             with ExitStack() as stack:
                 if cores:
@@ -469,20 +471,6 @@ class Running:
             raise Killed
         if self._around is not None:
             self._around.__exit__(error_type, error, trace)
-
-    @property
-    def origin(self) -> JobOrigin:
-        return self._call[0]
-
-    @property
-    def comm(self) -> Any:
-        return self._call[5]
-
-    @property
-    def headers(self) -> Mapping[str, Any]:
-        """All headers of the first job in this task call, including Penstock's own headers."""
-        metadata = self._call[1]
-        return (metadata[0].headers if metadata else None) or {}
 
     def log(self, lines: Sequence[str]) -> None:
         """Add lines to the log of the job, or to the logs of the first LOGGED_MAX jobs of a batch."""
@@ -543,10 +531,6 @@ class Running:
 
     def first_job(self) -> CurrentJob:
         return self.jobs(1)[0]
-
-    @property
-    def metadata(self) -> Sequence[JobMetadata]:
-        return self._call[1]
 
     @property
     def first_metadata(self) -> JobMetadata | None:
