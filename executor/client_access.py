@@ -42,6 +42,12 @@ class QueueAccess:
             self._shape = Shape(job.args)
         return self.producer._gather_at_once(job.body, job.header, self._shape)
 
+    def expect_more(self, expects: bool) -> None:
+        """Hold jobs back until their batch is full, or send them as usual again."""
+        self.producer._expects_more = expects
+        if not expects:
+            self.producer.send_open()
+
     def with_code(self, spec: JobSpec) -> JobSpec:
         """Upload the code of a task with `bundle=True`, and return the spec with headers that refer to the code."""
         return self.connection.run(self._client._with_code(spec)) if "bundle" in spec.features else spec

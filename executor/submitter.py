@@ -7,6 +7,7 @@ import threading
 import weakref
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import nullcontext
 from functools import partial
 from itertools import chain, islice, starmap
 from typing import TYPE_CHECKING, Any
@@ -19,6 +20,10 @@ from ..client.factory import connect
 from ..client.jobs.inputs import Handle, check_broker, contains, with_references
 from ..client.jobs.spec import Arguments, JobSpec
 from ..client.jobs.submit import with_queue
+
+# The reading thread would otherwise import these on first use, perhaps while the program exits after Ctrl-C. Defining a
+# named tuple then makes CPython forget the interrupt, and exit with 1 instead of by the signal.
+from ..client.types import job_search, queues  # noqa: F401
 from ..common.errors import Closed
 from ..protocol import values
 from .blocks import OF_SINGLE_JOBS, Blocks
@@ -120,7 +125,9 @@ class Submitter:
                     buffersize = buffersize and buffersize // size
                 if buffersize is not None and spec.reuse is None:
                     calls = map(_mark_streamed, calls)
-                deque(islice(calls, buffersize), maxlen=0)
+                is_at_once = is_ready and prepared is not None and spec.reuse is None
+                with self.readers[spec.queue].together() if is_at_once else nullcontext():
+                    deque(islice(calls, buffersize), maxlen=0)
                 # The results in a private broker are read only by this program, as soon as they exist.
                 if buffersize is None and len(begun) > 1 and self._broker is None:
                     self.readers[spec.queue].keep(begun)

@@ -68,6 +68,7 @@ class BaseProducer(Generic[R]):
         self._linger_ms = duration_ms(linger, "linger")
         session = connection.session
         batch_size = min(size_bytes(batch_bytes, "batch_bytes"), session.max_message // 2)
+        self._expects_more = False  # If true, the caller is adding several messages, and then calls `send_open`.
         self._batcher = Batcher(self._linger_ms, min(batch_max, session.max_batch), batch_size)
         self._dead: PenstockError | None = None
         self._refused = Refusals()
@@ -240,6 +241,8 @@ class BaseProducer(Generic[R]):
     def _added(self, index: int) -> None:
         """Send the open batch if it is due, after a message was added to it at `index`. The lock must be held."""
         batcher, batch = self._batcher, self._batcher.open
+        if self._expects_more and batch is not None and not batch.full:
+            return
         if batch is not None and (batch.full or not (batcher.in_flight or self._linger_ms)):
             self._send(batch)
             if batcher.is_crowded:

@@ -12,8 +12,8 @@ import sys
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Container, Iterable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from functools import cache
 from typing import Any
 
@@ -51,6 +51,7 @@ NOT_LEASED = UNFINISHED - IN_HAND
 LOOKS = {PATIENCE_S * 1000 // WAIT_MS * 10**times for times in range(5)}
 LOOK_EACH = 5  # check the pools' Python versions each time that this many requests for outcomes return nothing
 PRINT_S = 1.0
+TOGETHER_S = 0.02
 FILTER_REVISION = PROTOCOLS[TASKS_PROTOCOL].revision  # Such a broker can send outcomes without their results.
 
 
@@ -87,6 +88,7 @@ class FutureReader:
         self._printer = LogPrinter(self.queue, prints)
         self._is_patient = is_patient
         self._printed_s = 0.0
+        self._together_s = 0.0  # Inside `together`, jobs are held back until this time.
         self._run = self.connection.run
         self._changed = threading.Condition()
         self._sent: list[Call] = []  # the submitted calls whose offsets are not known yet
@@ -141,8 +143,29 @@ class FutureReader:
 
         return self._run(with_stubs(self.connection, self.queue, [job.body], send))
 
+    @contextmanager
+    def together(self) -> Iterator[None]:
+        """Send the jobs that the block submits in one request, unless submitting them takes long."""
+        try:
+            with self._changed:
+                self._together_s = time.monotonic() + TOGETHER_S
+                self.access.expect_more(True)
+            yield
+        finally:
+            self._send_now()
+
+    def _send_now(self) -> None:
+        with self._changed:
+            if self._together_s:
+                self._together_s = 0.0
+                try:
+                    self.access.expect_more(False)
+                finally:
+                    self._start()
+
     def will_progress(self) -> bool:
         """Return whether futures are pending, and can finish while the calling thread waits."""
+        self._send_now()
         return self._reading and threading.current_thread() is not self._thread
 
     def adopt(
@@ -169,11 +192,14 @@ class FutureReader:
         if begun is not None:
             call.is_of_map = True
             begun.append(future)
-        self._start()
+        if not self._together_s:
+            self._start()
+        elif begun is None or time.monotonic() >= self._together_s:  # Another thread's single call must not wait.
+            self._send_now()
         return future
 
     def _start(self) -> None:
-        if not self._reading:
+        if not self._reading and (self._sent or self._arrays):
             self._reading = True
             self._printed_s = time.monotonic()
             self._thread = threading.Thread(target=self._read, name=f"futures of {self.queue}")
@@ -264,6 +290,7 @@ class FutureReader:
     def join(self) -> None:
         """Wait until all futures are done."""
         with self._changed:
+            self._send_now()
             self._changed.wait_for(lambda: not self._reading)
 
     def forked(self, error: Exception) -> None:
@@ -271,7 +298,7 @@ class FutureReader:
 
         The locks are replaced, because a thread of the parent may have held them.
         """
-        self._changed, self._reading = threading.Condition(), False
+        self._changed, self._reading, self._together_s = threading.Condition(), False, 0.0
         for call in self._pending():
             call.forked(error)
         self._waiting, self._sent = {}, []
