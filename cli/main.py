@@ -7,7 +7,7 @@ prints with `common/output.py`. Its return value is the exit code; None means 0.
 Every error that a user can cause is a `PenstockError`. Commands do not catch these errors: `run` prints them on stderr
 and looks up the exit code in `common/exit_codes.py`. A traceback therefore always means a bug in Penstock.
 
-To add a command, write it in a module of `commands/` and list that module in `COMMANDS`.
+To add a command, write it in a module of `commands/` and list it in `SECTIONS`.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from typing import Final, NoReturn, TextIO
 import click
 
 from ..common.errors import PenstockError
+from ..common.own_main import run_main
 from ..protocol.version import VERSION
 from .common import output
 from .common.exit_codes import INTERRUPTED, OK, SIGNALLED, USAGE, PipeClosed, Refused, exit_code, print_error
@@ -37,66 +38,68 @@ NOT_ON_WINDOWS: Final = ("fcntl", "pwd", "resource", "termios")  # Standard modu
 IMPORTED_OBJECTS: Final = 35_000  # About as many objects as the imports of a broker, a pool or a client create.
 # click 8.1 has no such exception and prints the help itself.
 NO_ARGUMENTS: Final = getattr(click.exceptions, "NoArgsIsHelpError", ())
-# For each section of `penstock --help`, maps a command's name to the module that defines the command.
-COMMANDS: Final = {
+# For each section of `penstock --help`, maps a command's name to its module and to the first sentence of its help.
+# The sentences are repeated here, so that the help imports no command. A test compares them.
+SECTIONS: Final = {
     "Run jobs": {
-        "up": "commands.daemon",
-        "job": "jobs.job",
-        "schedule": "commands.schedules",
-        "pool": "commands.pools",
-        "study": "local.study",
-        "alloc": "commands.alloc",
+        "up": ("commands.daemon", "Run a broker and a pool of workers with one command."),
+        "job": ("jobs.job", "Submit and manage jobs."),
+        "schedule": ("commands.schedules", "Run jobs at set times or intervals."),
+        "pool": ("commands.pools", "Start and manage pools of workers."),
+        "study": ("local.study", "Inspect and prune the results that a study keeps."),
+        "alloc": ("commands.alloc", "Request nodes from Slurm or PBS when jobs are waiting."),
     },
     "Run a broker": {
-        "serve": "commands.daemon",
-        "init": "local.init",
-        "status": "commands.daemon",
-        "top": "live.top",
-        "health": "commands.daemon",
-        "web": "commands.web",
-        "metrics": "metrics.metrics",
-        "check": "commands.data_folder",
-        "backup": "commands.data_folder",
-        "compact": "commands.data_folder",
-        "look": "commands.data_folder",
-        "export": "commands.transfer",
-        "import": "commands.transfer",
+        "serve": ("commands.daemon", "Run a broker."),
+        "init": ("local.init", "Create the configuration and keys for a new broker."),
+        "status": ("commands.status", "Show a broker's role, pools, storage and counters."),
+        "top": ("live.top", "Watch queues, pools, nodes and clients live."),
+        "health": ("commands.status", "Check the health of a broker."),
+        "web": ("commands.web", "Serve the web console and the HTTP API."),
+        "metrics": ("metrics.metrics", "Print or serve a broker's metrics for Prometheus."),
+        "check": ("commands.data_folder", "Check a stopped broker's data directory for damage."),
+        "backup": ("commands.data_folder", "Back up the data of a node on this machine."),
+        "compact": ("commands.data_folder", "Shrink the data file of a stopped node."),
+        "look": ("commands.data_folder", "Inspect a backup or a study without changing it."),
+        "export": ("commands.transfer", "Export a backup or a node's data as JSON lines."),
+        "import": ("commands.transfer", "Import the output of `penstock export` from stdin."),
     },
     "Send and receive messages": {
-        "queue": "commands.queues",
-        "topic": "commands.topics",
-        "group": "commands.groups",
-        "push": "commands.messages",
-        "pull": "commands.messages",
-        "events": "commands.events",
+        "queue": ("commands.queues", "Manage queues."),
+        "topic": ("commands.topics", "Manage topics."),
+        "group": ("commands.groups", "Manage the consumer groups of a topic."),
+        "push": ("commands.messages", "Publish messages to a queue or topic."),
+        "pull": ("commands.messages", "Receive messages and print them, one body per line."),
+        "events": ("commands.events", "Print events as they happen."),
     },
     "Store data": {
-        "table": "commands.tables",
+        "table": ("commands.tables", "Manage key-value tables and their rows."),
     },
     "Log in and manage users": {
-        "login": "commands.login",
-        "logout": "commands.login",
-        "whoami": "commands.login",
-        "context": "commands.login",
-        "address": "commands.login",
-        "user": "commands.users",
-        "role": "commands.users",
-        "token": "commands.users",
-        "client": "commands.clients",
-        "audit": "commands.audit",
+        "login": ("commands.login", "Log in to a broker that has users."),
+        "logout": ("commands.login", "Revoke a login's key and remove it from this machine."),
+        "whoami": ("commands.login", "Show your user name and permissions."),
+        "context": ("commands.login", "Switch between several logins."),
+        "address": ("commands.login", "Print the address that users need to log in."),
+        "user": ("commands.users", "Add and manage users."),
+        "role": ("commands.users", "Manage roles, which define what users can do."),
+        "token": ("commands.users", "Manage tokens, which pools and programs use to connect."),
+        "client": ("commands.clients", "List connected clients, or disconnect one."),
+        "audit": ("commands.audit", "Read and verify the audit log."),
     },
     "Manage a replicated broker": {
-        "cluster": "commands.cluster",
-        "node": "commands.cluster",
+        "cluster": ("commands.cluster", "Manage the nodes of a replicated broker."),
+        "node": ("commands.cluster", "List the broker's nodes, or crash one as a test."),
     },
     "Other commands": {
-        "relay": "local.relay",
-        "simulate": "commands.simulate",
-        "demo": "demo.demo",
-        "bench": "bench.bench",
-        "completion": "commands.shell_completion",
+        "relay": ("local.relay", "Connect stdin and stdout to a broker (used over SSH)."),
+        "simulate": ("commands.simulate", "Test your tasks and consumers under simulated faults."),
+        "demo": ("demo.demo", "Run a demonstration on this machine."),
+        "bench": ("bench.bench", "Measure throughput and latency."),
+        "completion": ("commands.shell_completion", "Print a completion script for bash, zsh or fish."),
     },
 }
+COMMANDS: Final = {title: {name: it[0] for name, it in commands.items()} for title, commands in SECTIONS.items()}
 
 
 class TopLevel(Root):
@@ -111,8 +114,11 @@ class TopLevel(Root):
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         width = max(len(name) for name in self.commands)
-        for title, modules in COMMANDS.items():
-            texts = {name: self.commands[name].get_short_help_str(formatter.width - width - 4) for name in modules}
+        for title, commands in SECTIONS.items():
+            texts = {
+                name: click.Command(name, help=text).get_short_help_str(formatter.width - width - 4)
+                for name, (_, text) in commands.items()
+            }
             with formatter.section(title):
                 formatter.write_dl([(name.ljust(width), text) for name, text in texts.items()])
 
@@ -193,6 +199,10 @@ def run(arguments: Sequence[str] | None = None) -> int:
 
 def main(arguments: Sequence[str] | None = None) -> NoReturn:
     """Run one command and exit with its exit code."""
+    sys.exit(run_main(lambda: _main(arguments)))
+
+
+def _main(arguments: Sequence[str] | None) -> int:
     # SIGTERM raises SystemExit, so that private brokers are stopped and temporary directories removed on the way out.
     # Commands that run until a signal comes install handlers of their own.
     ended: list[int] = []
@@ -216,7 +226,7 @@ def main(arguments: Sequence[str] | None = None) -> NoReturn:
         if ended and not isinstance(error, SystemExit):
             sys.exit(TERMINATED)
         raise
-    sys.exit(TERMINATED if ended else code)
+    return TERMINATED if ended else code
 
 
 def _skip_first_collections() -> None:

@@ -1,7 +1,8 @@
 """An implementation of `concurrent.futures.Executor` that runs calls in pools.
 
 Each call becomes a job, so it survives a restart of the broker and runs again if its pool dies. This module checks
-the arguments, and `Submitter` does the work.
+the arguments, and `Submitter` does the work. Its modules are imported on first use, so that a private broker can start
+in the meantime.
 """
 
 from __future__ import annotations
@@ -11,39 +12,34 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent import futures
 from contextlib import suppress
 from functools import partial
+from importlib import import_module
 from operator import index, length_hint
 from types import TracebackType
-from typing import Any, Self, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack
 
-from ..capture.code.surroundings import matching_files, named_variables
-from ..client.client import Client
-from ..client.code.program import Wishes, delay_of
 from ..client.connection.steps import Deadline
 from ..client.jobs.functions import FUNCTIONS_QUEUE
 from ..client.jobs.inputs import Handle, contains
 from ..client.jobs.spec import Reuse, spec_for, with_lists
 from ..client.jobs.support import EXECUTOR, LOCAL
 from ..client.reuse.options import NO_REUSE, check_version, keeping, reuse_ms_of
-
-# The reading thread would otherwise import these on first use, perhaps while the program exits after Ctrl-C. Defining a
-# named tuple then makes CPython forget the interrupt, and exit with 1 instead of by the signal.
-from ..client.types import job_search, queues  # noqa: F401
 from ..client.types.checks import several
 from ..client.types.message_options import JobOptions
 from ..common.errors import InvalidArgument, PenstockError, shown
 from ..common.moved import keep_stored_names
 from ..common.units import Duration
 from ..protocol.headers import FUNCTION, PICKLED
-from .calls import CallOptions
 from .cluster_settings import NOT_OF_CLUSTER, START_ONCE, allocator_fields, copies_of_script, warn_of_unused_nodes
-from .futures.futures import Begun, JobFuture
 from .local.broker import LocalBroker
 from .local.lifetime import take_over
-from .map_results import as_they_come, in_order
-from .specs import Specs, forced
-from .stages import Stage
 from .study import study_in
-from .submitter import Submitter
+
+if TYPE_CHECKING:
+    from ..client.client import Client
+    from ..client.code.program import Wishes
+    from .futures.futures import JobFuture
+    from .stages import Stage
+    from .submitter import Submitter
 
 T = TypeVar("T")
 
@@ -142,6 +138,11 @@ class Executor(futures.Executor):
         version: str | None = None,
         **options: Unpack[JobOptions],
     ) -> None:
+        from ..client.code.program import delay_of
+        from .calls import CallOptions
+        from .specs import Specs
+        from .submitter import Submitter
+
         _refuse_process_options(endpoint, options := with_lists(options))
         own: dict[str, Any] = {name: value for name, value in options.items() if name not in NOT_HERE}
         if initializer is not None and not callable(initializer):
@@ -306,11 +307,16 @@ class Executor(futures.Executor):
             take_over(study)
         executor = cls.__new__(cls)
         Executor._use_broker(
-            executor, LocalBroker(ranks, per_child and index(per_child), study, cluster), options, is_forced
+            executor,
+            LocalBroker(ranks, per_child and index(per_child), study, cluster, meanwhile=_import_parts),
+            options,
+            is_forced,
         )
         return executor
 
     def _use_broker(self, broker: LocalBroker, options: Mapping[str, Any], is_forced: bool) -> None:
+        from .specs import forced
+
         self._broker = broker
         try:
             Executor.__init__(self, broker.endpoint, **{"pickled_results": True, "bundle": True, **options})
@@ -363,6 +369,8 @@ class Executor(futures.Executor):
         Raises:
             InvalidArgument: An option is invalid or not supported.
         """
+        from .stages import Stage
+
         options = with_lists(options)
         spec_for(LOCAL if self._broker else EXECUTOR, self._specs.plain.queue, FUNCTION, options).pack(b"")
         check_version(version, reuse_ms_of(reuse) is not None or self._specs.plain.reuse is not None)
@@ -430,6 +438,10 @@ class Executor(futures.Executor):
 
         The other arguments are the same as for `map`.
         """
+        from .futures.futures import Begun
+        from .map_results import as_they_come, in_order
+        from .specs import forced
+
         if index(chunksize) < 1:
             raise ValueError("chunksize must be 1 or more")
         if buffersize is not None and not isinstance(buffersize, int):
@@ -514,6 +526,12 @@ def submitter_of(executor: Executor) -> Submitter:
     return executor._submitter  # noqa: SLF001
 
 
+def _import_parts() -> None:
+    """Import the modules that the first call of a private executor needs."""
+    for name in (".submitter", "..capture.objects.pickling"):
+        import_module(name, __package__)
+
+
 def _refuse_process_options(endpoint: object, options: Mapping[str, object]) -> None:
     """Raise InvalidArgument for the arguments of `ProcessPoolExecutor` that a shared pool cannot follow."""
     if isinstance(endpoint, int):
@@ -525,6 +543,8 @@ def _refuse_process_options(endpoint: object, options: Mapping[str, object]) -> 
 
 def _patterns(files: Iterable[Any]) -> list[str]:
     """Validate the option `files`, and return its patterns as strings."""
+    from ..capture.code.surroundings import matching_files
+
     patterns = several(files, "files", 'paths or patterns, such as ["data/*.csv"]')
     if wrong := [each for each in patterns if not isinstance(each, str | os.PathLike)]:
         raise InvalidArgument(f"files has {shown(wrong[0])}", 'give paths or patterns, such as ["data/*.csv"]')
@@ -538,6 +558,9 @@ def _wishes(
     broker: LocalBroker | None,
 ) -> Wishes | None:  # fmt: skip
     """Validate the bundle options of an executor, and return what its bundle should contain."""
+    from ..capture.code.surroundings import named_variables
+    from ..client.code.program import Wishes
+
     names = [*named_variables(several(env, "env", 'names of variables, such as ["DATA_SET"]'))]
     if not isinstance(state, bool):
         raise InvalidArgument(f"state is {shown(state)}", "give True or False")

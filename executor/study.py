@@ -14,6 +14,7 @@ from ..common.errors import AlreadyExists, InvalidArgument, NotFound
 from ..common.system import system
 from .cluster_settings import START_ONCE, copies_of_script
 
+OPENED: Final = "opened"  # The file that shows that a study is ready for new calls.
 DATA: Final = "data"  # the broker's data directory inside OWN
 LOGS: Final = "logs"  # the directory for what the batch jobs of `Executor.cluster` print
 RUN: Final = "run"  # the directory whose only subdirectory has the keys and settings of `Executor.cluster`

@@ -15,6 +15,7 @@ from functools import cache, lru_cache
 from types import CodeType
 from typing import Final
 
+from ...common import own_main
 from ...common.errors import InvalidArgument, shown
 from ...common.system import system
 from .modules import attributes_of, codes_in
@@ -66,7 +67,7 @@ def changed_since_start(variables: Mapping[str, str]) -> dict[str, str]:
 @cache
 def _initial_environment() -> dict[str, str]:
     """Return the environment with which this process started, or the current environment if that is unavailable."""
-    found = system.initial_environment()
+    found = own_main.environment or system.initial_environment()
     return found if "PATH" in found else dict(os.environ)  # PATH is missing if `setproctitle` has overwritten it
 
 

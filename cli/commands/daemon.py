@@ -1,4 +1,4 @@
-"""The commands that run a broker and inspect it: serve, up, status and health.
+"""The commands that run a broker: serve and up.
 
 `serve` runs the broker in this process. With `up`, or when `serve` also has to run pools, the broker and the pools run
 as supervised child processes.
@@ -12,9 +12,7 @@ import logging
 import os
 import shlex
 import shutil
-import sys
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import replace
 from importlib.util import find_spec
 from pathlib import Path
@@ -25,13 +23,13 @@ from click.core import ParameterSource
 
 from ...broker import config_file
 from ...broker.config import Config, Pool, key_path
-from ...common.errors import InvalidArgument, NotFound, PenstockError, PermissionDenied
+from ...common.errors import InvalidArgument, NotFound
 from ...common.stderr_log import log_to_stderr
 from ...common.system import system
 from ...protocol.headers import COMMAND, pool_option
 from ...protocol.users.addresses import ADDRESS_FILE, LOGIN_FILE
 from ..common import output
-from ..common.exit_codes import FAILED, OK, Refused
+from ..common.exit_codes import FAILED, Refused
 from ..common.options import DEFAULT_ENDPOINT, DEMO_TASKS, TASKS_HELP, Command, Options
 from ..local.first_process import leave_process_one
 from ..local.node_folder import node_token
@@ -50,8 +48,6 @@ from ..local.processes import (
 )
 
 if TYPE_CHECKING:
-    from ...client import Client
-    from ...client.types.cluster_info import ClusterInfo
     from ...compute.pool.config import PoolConfig, PoolPlan
     from ..local.confinement import Confinement
 
@@ -180,14 +176,18 @@ def up(
       penstock up
       penstock up --tasks my_tasks --ranks auto
     """
+    from ..local.forked_commands import fork_commands
+
+    leave_process_one()
+    end_with_parent(parent_pid)
+    fork_commands()
+
     from ...client.jobs.commands import COMMANDS_QUEUE
     from ...client.jobs.functions import FUNCTIONS_QUEUE
     from ...client.login.coming_daemon import starts_after
     from ...compute.pool.config import PoolConfig
     from ..local.supervisor import refuse_second
 
-    leave_process_one()
-    end_with_parent(parent_pid)
     source, settings = configured(config, data, listen, advertise)
     # Check the setup first. Otherwise the supervisor would keep restarting a pool that cannot run.
     refuse_second(Path(settings.node.data), [tasks])
@@ -244,120 +244,6 @@ def _flags(values: Mapping[str, Any]) -> list[str]:
     """Return the command-line options that `up` passes on unchanged to `pool start`."""
     given = {f"--{name.replace('_', '-')}": value for name, value in values.items() if value not in (None, False)}
     return [name if value is True else f"{name}={value}" for name, value in given.items()]
-
-
-@click.command(cls=Command)
-@click.option("--all", "is_all", is_flag=True, help="On a terminal, also show the storage details and all counters.")
-@click.pass_obj
-def status(options: Options, is_all: bool) -> None:
-    """Show a broker's role, pools, storage and counters.
-
-    A terminal shows a summary, unless you pass --all. A pipe and --json always get all values except the pools.
-
-    With several --endpoint options, shows the first node that answers, even if it is not the primary. `primary` is the
-    primary's address, if known.
-    """
-    from ...client.types.histogram import Histogram  # Imported late to keep startup fast.
-
-    with options.connect(read_only=True) as client:
-        found, cluster = client.status(), client.cluster()
-        if sys.stdout.isatty() and not options.json:
-            output.one(_overview(client, found), False)
-            if not is_all:
-                output.note("`penstock queue list` shows the jobs, and `penstock status --all` shows all counters.")
-                warn_of_risk(cluster)
-                return
-            output.print_line("")
-    if not options.json:
-        for name in ("commit_seconds", "wait_seconds", "run_seconds"):
-            if name in found:  # Nodes of earlier releases do not report these histograms.
-                found[name] = Histogram.from_body(found[name]).summary()
-    output.one(found, options.json)
-    warn_of_risk(cluster)
-
-
-def _overview(client: Client, found: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the summary that `penstock status` shows on a terminal. `found` is the broker's status."""
-    names = ("version", "node", "role", "primary", "uptime_ms", "data", "queues", "topics", "schedules")
-    overview = {name: found[name] for name in names if name in found}
-    overview["pools"] = _pools_text(client) if found["role"] == "primary" else "only the primary knows them"
-    overview |= {name: found["storage"][name] for name in ("used_bytes", "file_bytes") if name in found["storage"]}
-    overview["room_bytes"] = found["storage"].get("room_bytes")
-    problems = ("failed_entry", "skipped_entries", "stopped_schedules")
-    return overview | {name: found[name] for name in problems if found.get(name)}
-
-
-def _pools_text(client: Client) -> str:
-    try:
-        pools = client.pools()
-    except (PermissionDenied, InvalidArgument) as error:  # An old broker does not know the request.
-        return f"unknown: {error.message}"
-    if not pools:
-        return "none; start one with `penstock pool start --tasks MODULE`"
-    busy, ranks = sum(pool.busy for pool in pools), sum(pool.ranks for pool in pools)
-    queues = sorted({queue for pool in pools for queue in pool.queues})
-    return f"{len(pools)}, with {busy} of {ranks} ranks busy, for {', '.join(queues)}"
-
-
-def warn_of_risk(cluster: ClusterInfo) -> None:
-    """Print a warning if losing one more node would stop the cluster."""
-    from ...client.alerts import risk_of  # Imported late to keep startup fast.
-
-    if risk := risk_of(cluster):
-        output.note(f"The cluster is at risk: {risk}")
-
-
-@click.command(cls=Command)
-@click.option(
-    "--ready", is_flag=True, help="Also check that the broker can serve clients: it has a primary and free storage."
-)
-@click.option("--all", "is_all", is_flag=True, help="Also check all nodes, queues, pools and schedules.")
-@click.pass_obj
-def health(options: Options, ready: bool, is_all: bool) -> int:
-    """Check the health of a broker.
-
-    By default, checks only that the broker answers. The exit code is 0 if all is well. Otherwise the command prints the
-    problems and exits with 1.
-
-    With --ready, the broker must also be able to serve clients, and must answer within one second or within --timeout.
-    Do not restart a broker because it is not ready: a restart does not bring back a lost majority.
-
-    With --all, also reports nodes that are down or low on space, schedules that paused themselves, dead jobs, paused
-    queues, queues whose messages have waited over a minute, and notices that cannot be delivered. Each problem comes
-    with a command to investigate or fix it.
-
-    If the broker has users, --ready and --all need a login or a token with the `monitor` role.
-    """
-    from ...client.login.keys import resolve  # Imported late to keep startup fast.
-    from ..common.health import answers, attention, problems, report
-
-    # Fail early on an invalid option, so that it is not reported as an unhealthy broker.
-    resolve(options.endpoint or None, options.user, None, None, 0)
-    found = attention(options) if is_all else problems(options) if ready else answers(options)
-    if is_all:
-        found += _undelivered(options, is_patient=True)
-    elif not ready and not found:
-        with suppress(PenstockError):  # The broker answers, and a restart would not help, so these are only warnings.
-            for line in _undelivered(options, is_patient=False):
-                output.warn(line, options.json)
-    if options.json:
-        output.print_json(report(found))
-    else:
-        output.print_line("\n".join(found) or "ok")
-        if not found and not is_all and sys.stdout.isatty():
-            output.note("This is about one broker; --all also looks at queues, pools, schedules and the other nodes.")
-    return FAILED if found else OK
-
-
-def _undelivered(options: Options, is_patient: bool) -> list[str]:
-    """Return the problems with notices. Only the primary's destinations count, so a replica's answer is not enough."""
-    from ..notify.listing import pending, problems  # Imported late to keep startup fast.
-
-    with options.connect(read_only=True) as client:
-        if not pending(client) or (cluster := client.cluster()).primary in (None, cluster.node):
-            return problems(client)
-    with (options if is_patient else replace(options, timeout=1.0)).connect() as client:
-        return problems(client)
 
 
 def configured(

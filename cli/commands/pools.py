@@ -16,6 +16,7 @@ import click
 from ...client.jobs.commands import COMMANDS_QUEUE
 from ...client.jobs.functions import FUNCTIONS_QUEUE
 from ...common.errors import InvalidArgument, NotFound, PenstockError
+from ...common.own_main import lasting_imports
 from ...protocol.users.addresses import ADDRESS_PREFIX, Address
 from ..common import output
 from ..common.exit_codes import FAILED, NO_PRIMARY, OK, SIGNALLED
@@ -193,13 +194,16 @@ def start(
       penstock pool start --tasks my_package.tasks --ranks 4
       penstock pool start --allow my_package.models --allow-commands
     """
-    from ...compute.loading.task_module import search_here
-    from ...compute.pool.config import PoolConfig
-    from ...compute.pool.pool import run_pool
+    from ...compute.pool.forked_workers import fork_workers
     from ..local.first_process import leave_process_one
 
     leave_process_one()
     end_with_parent(parent_pid)
+    fork_workers(0 if detach or settings["hosts"] else settings["ranks"], bool(settings["allow"] and not tasks))
+    with lasting_imports():
+        from ...compute.loading.task_module import search_here
+        from ...compute.pool.config import PoolConfig
+        from ...compute.pool.pool import run_pool
     if parent_pid is not None:
         search_here(first=True)
     if log is not None and not detach:

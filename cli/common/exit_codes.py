@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import signal
-import socket
 import threading
 from collections.abc import Callable
 from types import FrameType
@@ -64,6 +63,8 @@ def stop_by_signal(stop: Callable[[], None]) -> list[int]:
     A signal handler alone is not enough. If the signal arrives just before a system call, Python runs the handler only
     after that call, which may block forever. The interpreter writes to the wakeup descriptor immediately.
     """
+    import socket  # Imported late to keep startup fast.
+
     received: list[int] = []
     reader, writer = socket.socketpair()  # Windows does not accept a pipe as the wakeup descriptor.
     writer.setblocking(False)

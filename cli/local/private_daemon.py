@@ -9,13 +9,16 @@ import time
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from ...common.errors import Timeout, Unauthenticated
 from ...compute.process.process_table import how_it_ended
 from ..common.exit_codes import Refused
 from .node_folder import ENDPOINT_FILE
 from .processes import PENSTOCK, Started, spawn, stop
+
+if TYPE_CHECKING:
+    from ...compute.process.forked import Child
 
 START_S: Final = 30.0  # Seconds to allow for startup, during which the broker reads its log.
 POLL_S: Final = 0.005
@@ -113,9 +116,7 @@ class PrivateDaemon(Started):
             shutil.rmtree(self.folder, ignore_errors=True)
 
 
-def wait_listening(
-    file: Path, process: subprocess.Popen[bytes], log: Path | None = None, patience_s: float = START_S
-) -> str:
+def wait_listening(file: Path, process: Child, log: Path | None = None, patience_s: float = START_S) -> str:
     """Wait until the broker `process` has written its endpoint to `file`, which must be new. Returns the endpoint."""
     deadline = time.monotonic() + patience_s
     while time.monotonic() < deadline:

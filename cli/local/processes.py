@@ -16,13 +16,16 @@ import sys
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from types import MappingProxyType, TracebackType
-from typing import IO, Any, Final, Self
+from typing import IO, TYPE_CHECKING, Any, Final, Self
 
 import click
 
 from ...common.stderr_log import LEVELS
 from ...common.system import system
 from ..common.options import memory
+
+if TYPE_CHECKING:
+    from ...compute.process.forked import Child
 
 # -P: otherwise a file in the current directory, such as random.py, would replace a module of Python.
 PENSTOCK: Final = (sys.executable, "-P", "-m", "penstock.cli")
@@ -145,7 +148,7 @@ def end_with_parent(parent_pid: int | None) -> None:
         system.die_with_parent(parent_pid)
 
 
-def stop(child: subprocess.Popen[bytes], patience_s: float = STOP_S) -> int:
+def stop(child: Child, patience_s: float = STOP_S) -> int:
     """Stop a child with SIGTERM, and with SIGKILL after `patience_s`. Returns its exit code."""
     if child.poll() is None:
         child.send_signal(signal.SIGTERM)

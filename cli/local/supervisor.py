@@ -1,7 +1,7 @@
 """Runs a broker and its pools as child processes, for `penstock up` and for `penstock serve` with configured pools.
 
-`supervise` starts the broker and waits until it is listening. Then it starts one pool for each task module and checks
-all processes four times a second:
+`supervise` starts the broker and waits until it is listening. Then it starts one pool for each task module and sleeps
+until a signal arrives or a restart is due:
 
 - A pool that has exited is restarted after a pause that grows with each failure (`BACKOFF_S`). A clean stop is not a
   failure, because users run `penstock pool stop` to reload changed tasks.
@@ -18,11 +18,11 @@ import logging
 import math
 import os
 import signal
-import subprocess
+import socket
 import threading
 import time
 from collections.abc import Callable, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from types import FrameType
@@ -33,13 +33,15 @@ from ...broker.storage.late_files import LateFiles
 from ...client.login.starting_pools import announce_pool
 from ...compute.pool.launcher import MPI_IS_OPTIONAL
 from ...compute.pool.registry import pool_status, retire_pool
+from ...compute.process.forked import Child
 from ...compute.process.process_table import how_it_ended
 from ..common.exit_codes import SIGNALLED, Refused
 from ..common.options import DEFAULT_ENDPOINT
 from .confinement import Confinement
+from .forked_commands import start_command
 from .node_folder import ENDPOINT_FILE, has_daemon, node_token
 from .private_daemon import wait_listening
-from .processes import PENSTOCK, STOP_S, spawn, stop
+from .processes import PENSTOCK, STOP_S, stop
 
 log = logging.getLogger("penstock")
 
@@ -49,8 +51,9 @@ STEADY_S: Final = 60.0  # After a pool has run for this many seconds, its earlie
 # A pool that exits cleanly within this many seconds still gets a growing pause before each restart. It would probably
 # exit again, for example because its Slurm job is about to end.
 BRIEF_S: Final = 5.0
-POLL_S: Final = 0.25
-STOP_POLL_S: Final = 0.05
+POLL_S: Final = 0.25  # The interval between checks of the secrets that a confined pool must not read.
+START_POLL_S: Final = 0.05
+STOP_POLL_S: Final = 0.01
 TOKEN_FILE: Final = "pools.token"  # The file in the data directory that holds the pools' token.
 LAUNCHERS: Final = {
     "auto": "",  # The pool chooses a launcher itself.
@@ -66,7 +69,7 @@ LAUNCHERS: Final = {
 class _PoolProcess:
     tasks: str  # The name of the task module.
     arguments: list[str]
-    process: subprocess.Popen[bytes] | None = None
+    process: Child | None = None
     started_s: float = 0.0
     due_s: float = 0.0  # The monotonic time at which to start the pool again, if it is not running.
     failures: int = 0
@@ -77,7 +80,7 @@ class _PoolProcess:
         if self.process is None:
             if now_s >= self.due_s:
                 program, variables = (PENSTOCK, {}) if self.confined is None else self.confined.command
-                self.process = spawn(self.arguments, None, program, {MPI_IS_OPTIONAL: "1", **variables})
+                self.process = start_command(self.arguments, program, **{MPI_IS_OPTIONAL: "1", **variables})
                 self.started_s = now_s
         elif self.process.poll() is not None:
             lived_s, is_stopped = now_s - self.started_s, self.process.returncode == 0
@@ -135,8 +138,9 @@ def supervise(
     file.unlink(missing_ok=True)
     starting, is_starting = ExitStack(), True
     starting.enter_context(announce_pool(listen))
-    daemon = spawn(serve)
+    daemon = start_command(serve)
     pool_processes: list[_PoolProcess] = []
+    signals, signals_writer = socket.socketpair()
     try:
         # Wait without a timeout, because the broker can take minutes to read a long log at startup.
         endpoint = wait_listening(file, daemon, patience_s=math.inf)
@@ -149,6 +153,9 @@ def supervise(
         # Under `nohup`, SIGHUP is ignored and must stay ignored.
         elif signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:
             signal.signal(signal.SIGHUP, stop_soon)
+        signals_writer.setblocking(False)
+        signal.set_wakeup_fd(signals_writer.fileno(), warn_on_full_buffer=False)
+        signal.signal(signal.SIGCHLD, lambda number, frame: None)
         endpoints = [endpoint, *(other for other in others if other != endpoint)]
         pool_processes = _pool_processes(pools, endpoints, pool_name, flags, confined)
         has_key, files = False, LateFiles(data)
@@ -166,10 +173,16 @@ def supervise(
             if ready is not None and queues is not None:
                 ready(endpoint, queues)
                 ready = None
-            time.sleep(POLL_S)
+            is_calm = confined is None and ready is None and all(each.process for each in pool_processes)
+            signals.settimeout(START_POLL_S if is_starting else None if is_calm else POLL_S)
+            with suppress(TimeoutError):
+                signals.recv(4096)
         if not stopping:
             log.error("the broker (process %d) %s; its pools are stopped", daemon.pid, how_it_ended(daemon.returncode))
     finally:
+        signal.set_wakeup_fd(-1)
+        signals.close()
+        signals_writer.close()
         starting.close()
         # Listen for a second signal only now. The first one may arrive twice, from the terminal and from the shell.
         if pool_processes:
@@ -201,7 +214,7 @@ def _hide_replaced_secrets(confined: Confinement | None, pool_processes: Sequenc
             names,
         )
         for each in pool_processes:
-            if each.process is not None and not retire_pool(each.process.pid):
+            if each.process is not None and not retire_pool(each.process.pid, _state_dir()):
                 each.process.terminate()
 
 
@@ -220,19 +233,24 @@ def _give_token(data: Path, key_file: Path, files: LateFiles) -> bool:
     return True
 
 
+def _state_dir() -> Path | None:
+    """Return the directory of state files that `pool start` takes from its environment."""
+    return Path(given) if (given := os.environ.get("PENSTOCK_STATE_DIR")) else None
+
+
 def _queues_of_all(pool_processes: Sequence[_PoolProcess]) -> list[str] | None:
     """Return the queues that the pools serve, or None until every pool is ready.
 
     There may be fewer queues than planned if MPI does not work.
     """
-    ready = {state.pid: state.queues for state in pool_status() if state.phase == "ready"}
+    ready = {state.pid: state.queues for state in pool_status(_state_dir()) if state.phase == "ready"}
     pids = [each.process.pid for each in pool_processes if each.process is not None]
     if len(pids) < len(pool_processes) or not ready.keys() >= {*pids}:
         return None
     return [queue for pid in pids for queue in ready[pid]]
 
 
-def _stop_all(processes: Sequence[subprocess.Popen[bytes]], now: threading.Event) -> None:
+def _stop_all(processes: Sequence[Child], now: threading.Event) -> None:
     """Stop the pools. They give running jobs time to finish, unless `now` is set."""
     for process in processes:
         if process.poll() is None:

@@ -6,7 +6,7 @@ import logging
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from ...common.errors import InvalidArgument, PermissionDenied
 from ...protocol.headers import BUNDLED, CALL, PICKLED, TARGET, TYPED, pool_option, without_suffix
@@ -15,9 +15,11 @@ from ...protocol.values import is_marked, unpack
 from ..connection.operations import search_jobs
 from ..connection.steps import Steps
 from ..session.request import Request
-from ..types.job_search import JobRow
 from .outcomes import JobOutcome
 from .spec import decoders
+
+if TYPE_CHECKING:
+    from ..types.job_search import JobRow
 
 log = logging.getLogger("penstock")
 

@@ -158,6 +158,10 @@ def die_with_parent(parent: int | None = None) -> None:
         signal.pthread_sigmask(signal.SIG_SETMASK, before)
 
 
+def signal_parent_exit(number: int) -> bool:
+    return False
+
+
 def before_exec() -> Callable[[], None] | None:
     return None
 
@@ -228,6 +232,14 @@ def command_line(pid: int) -> list[str]:
     with suppress(psutil.Error):
         return list(psutil.Process(pid).cmdline())
     return []
+
+
+def can_fork() -> bool:
+    return False  # The system's libraries start threads, and may crash in a forked process.
+
+
+def set_command_line(words: Iterable[str]) -> None:
+    require_linux("changing the command line")
 
 
 def initial_environment() -> dict[str, str]:

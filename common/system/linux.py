@@ -37,6 +37,8 @@ _BOOT: Final = Path("/proc/sys/kernel/random/boot_id")
 _GONE: Final = (FileNotFoundError, ProcessLookupError, PermissionError)
 _KEEP_SIZE: Final = 1  # FALLOC_FL_KEEP_SIZE
 _PR_SET_PDEATHSIG: Final = 1
+_PR_SET_NAME: Final = 15
+_TITLE_BYTES: Final = 16
 _TCP_INFO_SIZE: Final = 136
 _COUNTERS_AT: Final = 120  # The offset of tcpi_bytes_acked in `struct tcp_info`. tcpi_bytes_received follows it.
 
@@ -164,6 +166,11 @@ def die_with_parent(parent: int | None = None) -> None:
         os._exit(1)
 
 
+def signal_parent_exit(number: int) -> bool:
+    """Have this signal sent when the parent, or one of its threads, exits. Return false if that is not possible."""
+    return not _libc().prctl(_PR_SET_PDEATHSIG, number, 0, 0, 0)
+
+
 def before_exec() -> Callable[[], None] | None:
     """Return a `preexec_fn` that makes a child die with its parent, or None without HAS_PRCTL."""
     _libc()["prctl"]  # Nothing may be loaded between fork and exec.
@@ -234,6 +241,29 @@ def command_line(pid: int) -> list[str]:
     with suppress(OSError):
         return os.fsdecode(Path(f"/proc/{pid}/cmdline").read_bytes()).removesuffix("\0").split("\0")
     return []
+
+
+def can_fork() -> bool:
+    """Return whether a forked copy of this process can safely run on, and can use `set_command_line`."""
+    try:
+        return len(os.listdir("/proc/self/task")) == 1 and _arguments_area()[1] >= _TITLE_BYTES
+    except (OSError, ValueError):  # Some sandboxes show only a part of /proc.
+        return False
+
+
+def _arguments_area() -> tuple[int, int]:
+    """Return the address and the size of the memory from which the kernel reads this process's command line."""
+    start, end = map(int, Path("/proc/self/stat").read_bytes().rpartition(b")")[2].split()[45:47])
+    return start, end - start
+
+
+def set_command_line(words: Iterable[str]) -> None:
+    """Make `ps` show a Python process with these words, of at most 15 characters in all. This needs `can_fork`."""
+    import ctypes
+
+    start, size = _arguments_area()
+    ctypes.memmove(start, "\0".join(words).encode().ljust(size, b"\0"), size)
+    _libc().prctl(_PR_SET_NAME, os.fsencode(os.path.basename(sys.executable)), 0, 0, 0)
 
 
 def initial_environment() -> dict[str, str]:

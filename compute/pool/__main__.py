@@ -2,7 +2,8 @@
 
 import sys
 
+from ...common.own_main import run_main
 from .pool import main
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(run_main(main))

@@ -1,83 +1,64 @@
-"""Forks a pool's first worker processes before it has threads or sockets, so that Penstock is imported only once.
+"""Forks a pool's first worker processes before it has threads, sockets or tasks, so that Penstock is imported once.
 
-That matters on a cluster, where many workers would import from a network disk at once. It suits only pools without a
-tasks module: no code of the user has run yet, so the workers share no random state.
+Each worker imports the tasks itself, so the workers share no random state. Later workers are new interpreters.
 """
 
 from __future__ import annotations
 
+import ctypes
 import importlib
 import io
-import json
 import os
 import socket
 import sys
 import tempfile
-import traceback
-from collections.abc import Mapping
-from typing import NoReturn
+from collections.abc import Sequence
+from importlib.util import module_from_spec
 
-from ...common.system import system
+from ...common.own_main import lasting_imports
+from ...common.sockets.open_files import raise_file_limit
+from ..process.forked import can_fork, fork_ahead
+from ..process.resources import cores_of
 
-# These are the modules that the first call of a study would import.
-_IMPORTED = (
-    "..rank.worker_process", "..tasks.large_results", "..calls.call_record", "...capture.code.bundle",
-    "...capture.objects.pickling",
+TITLE = "worker"
+SPARE_RANKS = 16  # The number of ranks has not been checked yet, so only this many beyond the cores are forked.
+_UNBUFFERED = 2  # This is _IONBF of the C library.
+_WORKER = "..rank.worker_process"
+# These are the modules that the first call of an executor would import.
+_OF_CALLS = (
+    "..tasks.large_results", "..calls.call_record", "..calls.program_state", "...capture.code.bundle",
+    "...capture.objects.pickling", "...client.client", "...client.connection.connection",
 )  # fmt: skip
 
 
-class ForkedWorker:
-    """A process that waits for its environment. It has what pools need of `subprocess.Popen`."""
-
-    def __init__(self, pid: int, stream: socket.socket) -> None:
-        self.pid, self.stream = pid, stream
-
-    def begin(self, env: Mapping[str, str], output: tuple[int, int], is_for_bundle: bool) -> None:
-        data = json.dumps([env, is_for_bundle]).encode()
-        socket.send_fds(self.stream, [len(data).to_bytes(4)], output)
-        self.stream.sendall(data)
-
-    def wait(self) -> int:
-        return os.waitstatus_to_exitcode(os.waitpid(self.pid, 0)[1])
+def fork_workers(count: int, is_for_calls: bool = False, closes: Sequence[int] = ()) -> None:
+    """Fork processes for `start_worker`. They close the descriptors in `closes`."""
+    if count and can_fork():
+        raise_file_limit()
+        with lasting_imports():
+            for name in (_WORKER, *_OF_CALLS * is_for_calls):
+                importlib.import_module(name, __package__)
+        for _ in range(min(count, cores_of() + SPARE_RANKS)):
+            fork_ahead(TITLE, lambda: _work, closes)
 
 
-waiting: list[ForkedWorker] = []
+def _work(stream: socket.socket, arguments: list[str]) -> None:
+    """Do what Python does at the start of a worker, and then run the worker."""
+    from ..rank import worker_process
 
-
-def fork_workers(count: int) -> None:
-    """Add processes to `waiting`. Call this in the main thread, before any other thread starts."""
-    for name in _IMPORTED:
-        importlib.import_module(name, __package__)
-    # NumPy reads the number of its threads when it is imported, and each worker has its own number.
-    for _ in range(0 if "numpy" in sys.modules else count):
-        (ours, theirs), parent = socket.socketpair(), os.getpid()
-        if not (pid := os.fork()):
-            for stream in (ours, *(each.stream for each in waiting)):
-                stream.close()
-            waiting.clear()
-            _work(theirs, parent)
-        theirs.close()
-        waiting.append(ForkedWorker(pid, ours))
-
-
-def _work(stream: socket.socket, parent: int) -> NoReturn:
-    try:
-        system.die_with_parent(parent)
-        os.setsid()
-        size, output, _, _ = socket.recv_fds(stream, 4, 2)
-        env, is_for_bundle = json.loads(stream.recv(int.from_bytes(size), socket.MSG_WAITALL))
-        for descriptor, target, name in zip(output, (1, 2), ("stdout", "stderr"), strict=True):
-            os.dup2(descriptor, target)
-            os.close(descriptor)
-            old = getattr(sys, name)  # It still believes that it writes to the earlier kind of file.
-            new = io.TextIOWrapper(io.FileIO(target, "w", closefd=False), old.encoding, old.errors, write_through=True)
-            vars(sys).update({name: new, f"__{name}__": new})
-        tempfile.tempdir = None  # The pool has chosen its own directory.
-        os.environ.clear()
-        os.environ.update(env)
-        sys.argv[1:] = []
-        importlib.import_module(_IMPORTED[0], __package__).main(stream.detach(), parent, is_for_bundle)
-    except BaseException:
-        traceback.print_exc()
-    finally:
-        os._exit(1)
+    libc = ctypes.CDLL(None)
+    libc.setvbuf(ctypes.c_void_p.in_dll(libc, "stdout"), None, _UNBUFFERED, ctypes.c_size_t(0))
+    for descriptor, name in enumerate(("stdin", "stdout", "stderr")):
+        old = getattr(sys, name)  # It still believes that it has the earlier kind of file.
+        raw = io.FileIO(descriptor, mode := "w" if descriptor else "r", closefd=False)
+        raw.name = f"<{name}>"
+        new = io.TextIOWrapper(
+            raw if descriptor else io.BufferedReader(raw), old.encoding, old.errors, "\n", False, True
+        )
+        vars(new).update(mode=mode, _replaced=old)  # The old stream could close the descriptor when it is dropped.
+        vars(sys).update({name: new, f"__{name}__": new})
+    tempfile.tempdir = None  # The pool may have chosen its own directory.
+    assert worker_process.__spec__ is not None
+    sys.modules["__main__"] = main = module_from_spec(worker_process.__spec__)
+    main.__name__, sys.argv[:] = "__main__", [worker_process.__file__]
+    worker_process.main(stream.detach(), os.getppid(), bool(arguments))

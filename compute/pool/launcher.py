@@ -19,10 +19,11 @@ from ...common.errors import InvalidArgument, NotFound
 from ...common.installation import install_hint
 from ...common.system import system
 from ..process import program_runner
+from ..process.forked import Child, start_forked
 from ..process.resources import cores_of
 from ..process.startup import share_cores, without_threads_of_pbs
 from ..protocol.pool_settings import OWN_SAFE_PATH
-from .forked_workers import ForkedWorker, waiting
+from .forked_workers import TITLE
 
 DEFAULT = "{bin}/mpiexec -n {ranks}"
 # By default, Open MPI pins each rank to one core and refuses to start more ranks than there are cores. MPICH does
@@ -110,7 +111,7 @@ def no_common_world(command: Sequence[str], ranks: int, library: str) -> NoMpi:
 class StartedWorker(NamedTuple):
     """A worker process, and the supervisor's end of the socket to it."""
 
-    process: subprocess.Popen[bytes] | ForkedWorker
+    process: Child
     stream: socket.socket
 
 
@@ -120,13 +121,12 @@ def start_worker(env: dict[str, str], output: tuple[int, int], is_for_bundle: bo
     Like `start_mpi`, this starts a new session, so that only the supervisor receives Ctrl-C. Call both functions from
     the thread that runs the pool, because the kernel kills the processes when the calling thread exits.
     """
-    if waiting:
-        (forked := waiting.pop()).begin(env, output, is_for_bundle)
+    arguments = ["bundle"] * is_for_bundle
+    if (forked := start_forked(TITLE, arguments, env, output)) is not None:
         return StartedWorker(forked, forked.stream)
     ours, theirs = socket.socketpair()
     with theirs:
-        command = [sys.executable, "-m", WORKER_PROGRAM, str(theirs.fileno()), str(os.getpid())]
-        command += ["bundle"] * is_for_bundle
+        command = [sys.executable, "-m", WORKER_PROGRAM, str(theirs.fileno()), str(os.getpid()), *arguments]
         process = subprocess.Popen(
             command,
             env=env,

@@ -43,6 +43,7 @@ from ..process.startup import ignore, keep_freed_memory
 from ..protocol.pool_settings import pool_command
 from ..tasks.ending import NEVER, Ending
 from .config import PoolConfig, PoolPlan, ending_of, plan_of, plan_of_tasks
+from .forked_workers import fork_workers
 from .launcher import MPI_IS_OPTIONAL, NoMpi
 from .queue_source import QueueSource
 from .queue_watch import QueueWatch
@@ -322,11 +323,13 @@ def main() -> int:
     """Run the pool that the command line from `pool_command` describes, and return an exit code."""
     fields, parent = json.loads(sys.argv[1])
     atexit.register(gc.freeze)  # The process exits faster if Python skips garbage-collecting all modules.
-    search_here(first=True)
     if parent is not None:
         system.die_with_parent(parent)
     try:
-        return run_pool(PoolConfig.from_fields(fields))
+        config = PoolConfig.from_fields(fields)
+        fork_workers(0 if config.hosts else config.ranks)
+        search_here(first=True)
+        return run_pool(config)
     except PenstockError as error:
         log.error("%s: %s", error.code, error)
         return 2

@@ -337,10 +337,10 @@ def stop_pool(name_or_pid: str | int, state_dir: Path | None = None, timeout_s: 
     return replace(pool, phase="ended", processes={}, running=[])
 
 
-def retire_pool(pid: int) -> bool:
+def retire_pool(pid: int, state_dir: Path | None = None) -> bool:
     """Make a pool exit once its running jobs have finished. Return False if it has not started yet, or has exited."""
     with suppress(NotFound, OSError):
-        path, pool = _find_pool(pid, None)
+        path, pool = _find_pool(pid, state_dir)
         if pool.phase != "starting":
             _ask_for_ranks(path, pid, 0)
             return True

@@ -20,7 +20,6 @@ import os
 import shutil
 import signal
 import socket
-import subprocess
 import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
@@ -32,13 +31,13 @@ from ...common.system import system
 from ..dispatch.placement import OWN_CODE, ProcessKind
 from ..dispatch.processes import Death
 from ..process.child_end import ChildEnd
+from ..process.forked import Child
 from ..process.stacks import give_notice, take_stacks
 from ..protocol.frame_stream import FrameStream
 from ..protocol.frames import Frame, Kind
 from ..protocol.job_errors import how_it_ended, pack_error, with_stacks, worker_died
 from ..protocol.running_slots import CONCURRENT, RENEWED, Running, RunningSlots
 from ..tasks.ending import CLEANUP_S
-from .forked_workers import ForkedWorker
 from .launcher import StartedWorker
 from .parking import UNUSED_S, Parking
 
@@ -59,7 +58,7 @@ class _Kill:
 
 @dataclass(slots=True, eq=False)
 class _Worker:
-    process: subprocess.Popen[bytes] | ForkedWorker
+    process: Child
     stream: FrameStream
     ended: ChildEnd
     gpus: tuple[str, ...]

@@ -19,6 +19,7 @@ from ...alloc.manager import ManagerFailed, Node, run_program
 from ...client import Client
 from ...client.jobs.functions import FUNCTIONS_QUEUE
 from ...common.errors import PenstockError
+from ...common.own_main import run_main
 from ...compute.process.lone_mpi import HOLDS_NO_CPUS, OF_A_RANK, is_in_step
 from ...protocol.job_needs import Room
 from ..client_access import connection_of
@@ -214,7 +215,7 @@ def main(run: Run, tag: str) -> int:
 
 if __name__ == "__main__":
     try:
-        os._exit(main(Run.load(Path(sys.argv[1])), sys.argv[2]))
+        os._exit(run_main(lambda: main(Run.load(Path(sys.argv[1])), sys.argv[2])))
     except PenstockError as failure:
         sys.stderr.write(f"penstock: {failure}\n")
         os._exit(1)

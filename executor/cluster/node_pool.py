@@ -15,6 +15,7 @@ from typing import Final, NoReturn
 
 from ...client.jobs.functions import EVERYTHING
 from ...common.errors import PenstockError
+from ...common.own_main import run_main
 from ...common.system import system
 from ...compute.pool.config import PoolConfig, resources_of
 from ...compute.pool.forked_workers import fork_workers
@@ -61,7 +62,7 @@ def run_node_pool(run: Run, tag: str, id: str, cpus: int, hosts: str = "") -> No
         is_private=bool(run.job),
         cores=cpus,
     )
-    fork_workers(0 if hosts else config.ranks)
+    fork_workers(0 if hosts else config.ranks, is_for_calls=True)
     if system.HAS_PRCTL:
         program_runner.adopt_orphans()
     try:
@@ -120,4 +121,6 @@ def _exit(directory: str, status: int) -> NoReturn:
 
 
 if __name__ == "__main__":
-    run_node_pool(Run.load(Path(sys.argv[1])), sys.argv[2], sys.argv[3], int(sys.argv[4]), sys.argv[5])
+    run_main(
+        lambda: run_node_pool(Run.load(Path(sys.argv[1])), sys.argv[2], sys.argv[3], int(sys.argv[4]), sys.argv[5])
+    )

@@ -25,12 +25,10 @@ from ...common.units import size_text
 from ...common.warnings import warn, warn_once
 from ...protocol.headers import AS_TASK
 from ...protocol.job_needs import NEED_OPTIONS, Room, pack_needs, ranks_for
-from ..cluster.node_setup import digest_of_setup, warn_of_early_reads
 from ..cluster_settings import Nodes, is_in_a_call, needs_in
-from ..study import DATA, has_earlier_results, lock
+from ..study import DATA, OPENED, has_earlier_results, lock
 
 PROGRAM = "penstock.executor.local.process"
-OPENED = "opened"  # The file that shows that a study is ready for new calls.
 LOOK_S = 0.01
 RANKS_MAX = 64  # An MPI call may have this many ranks even on a machine with fewer cores.
 ErrorOf = Callable[[Any], PenstockError | None]
@@ -45,6 +43,7 @@ class LocalBroker:
     `study` is a directory that keeps the broker's data. `secrets` is a temporary directory that all workers see, for
     what must not be kept. With 0 `ranks`, there is no pool. `cluster` has the settings of `Executor.cluster`.
     With `commands`, the pool runs the commands in the queue of that name instead of calls.
+    `meanwhile` is called while the processes start.
     `nodes` describes the nodes that the pools run on. It is None if there is one pool on this machine.
     """
 
@@ -55,6 +54,7 @@ class LocalBroker:
         study: Path | None = None,
         cluster: Mapping[str, Any] | None = None,
         commands: str = "",
+        meanwhile: Callable[[], object] = object,
     ) -> None:
         if os.name == "nt":
             raise InvalidArgument(
@@ -93,6 +93,7 @@ class LocalBroker:
                     os.close(descriptor)
             atexit.register(self.close)
             try:
+                meanwhile()
                 reply = json.loads(pipe.readline() or b"{}")
                 if "error" in reply:
                     raise InvalidArgument(reply["error"], reply["hint"])
@@ -120,6 +121,8 @@ class LocalBroker:
         self.prints, nodes = False, self._learn(described)
         self._asked = nodes if nodes.is_in_job else nodes._replace(most=cluster.get("nodes", 1))
         if cluster["setup"]:
+            from ..cluster.node_setup import digest_of_setup, warn_of_early_reads
+
             self.setup = digest_of_setup(cluster["setup"])
             warn_of_early_reads(cluster["setup"])
 

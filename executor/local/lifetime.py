@@ -9,14 +9,15 @@ import weakref
 from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
-from ...client.connection.connection import Connection
 from ...client.connection.forks import after_fork_in_child
 from ...common.errors import AlreadyExists, Closed, PenstockError
-from ..futures.loading import process_lost
-from ..futures.reader import FutureReader
 from .broker import LocalBroker
+
+if TYPE_CHECKING:
+    from ...client.connection.connection import Connection
+    from ..futures.reader import FutureReader
 
 log = logging.getLogger("penstock")
 
@@ -82,6 +83,8 @@ def close_broker(broker: LocalBroker) -> None:
 
 def _give_up(parts: Parts) -> None:
     """Fail all calls of an executor, because its broker or its pool has exited."""
+    from ..futures.loading import process_lost  # Imported late to keep startup fast.
+
     for reader in parts.readers.values():
         cause = Closed("the private broker or its pool has exited")
         reader.lost = process_lost(cause.message)

@@ -2,7 +2,7 @@
 
 It runs a broker and a pool in a private directory until the user's program exits. The helper is not killed together
 with the program, because it must then kill its own descendants and delete the directory. The broker and the pool are
-forked from the helper, which saves importing Penstock twice more.
+forked from the helper, and the first workers from the pool, which saves importing Penstock in each of them.
 """
 
 from __future__ import annotations
@@ -19,24 +19,26 @@ import traceback
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
+from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from ...client.jobs.functions import EVERYTHING, FUNCTIONS_QUEUE
 from ...common.errors import PenstockError
+from ...common.own_main import lasting_imports, run_main
 from ...common.system import system
 from ...compute.process import program_runner
 from ...compute.process.process_table import freeze
 from ...compute.process.resources import Resources, cores_of, gpus_of, memory_of
 from ...compute.tasks.ending import CLEANUP_S
-from ..study import ALLOCATIONS, RUN
-from .broker import OPENED
+from ..study import ALLOCATIONS, OPENED, RUN
 
 if TYPE_CHECKING:
     from ..cluster.run import Keys, Run
     from ..cluster_settings import Nodes
 
 LOOK_S: Final = 0.1  # Seconds between checks of whether the user's program is still running.
+SIGNALLED_LOOK_S: Final = 60.0  # This applies instead if the kernel reports the end of the program.
 START_LOOK_S: Final = 0.005
 # The longest temporary directory path that is usable for sockets. They are two levels below it, and a socket path is
 # limited to about 100 bytes.
@@ -101,19 +103,22 @@ class _Helper:
         if study is not None:
             shutil.rmtree(study / RUN, ignore_errors=True)  # A killed run has left its keys.
             self._secrets.mkdir(0o700, parents=True, exist_ok=True)
+        for name in ("zmq", "...protocol.operations"):  # Both children need these modules.
+            import_module(name, __package__)
         fork = partial(_fork, self._directory)
         children, pool, has_answered = {broker := fork(self._serve)}, None, False
         self._broker = broker
         if self._ranks:
             children.add(pool := fork(self._run_pool))
         patience_s = POOL_STOP_S if self._cluster is None else NODES_STOP_S
+        look_s = SIGNALLED_LOOK_S if system.signal_parent_exit(signal.SIGCHLD) else LOOK_S
         while os.getppid() == asked["parent"]:
             if not has_answered and (opened.exists() if self._ranks and study else self._is_serving()):
                 room = Resources(cores_of(), memory_of(os.environ), gpus_of(os.environ)[1]).room(self._ranks or 1)
                 answer = {"endpoint": self._endpoint, "ranks": self._ranks, "directory": str(self._secrets)}
                 self.tell(answer | {"room": room, "nodes": self._cluster and self._cluster[1]})
                 has_answered = True
-            number = system.wait_for_signal(_ENDS, LOOK_S if has_answered else START_LOOK_S)
+            number = system.wait_for_signal(_ENDS, look_s if has_answered else START_LOOK_S)
             # `LocalBroker.interrupt` deletes the file first, unlike a batch system that sends the same signal.
             if number == signal.SIGUSR1 and pool is not None and study and not opened.exists():
                 _stop(pool, signal.SIGTERM, patience_s)
@@ -154,10 +159,10 @@ class _Helper:
             return False
 
     def _serve(self, output: tuple[int, int]) -> None:
-        from ...broker import config, config_file
-        from ...broker.daemon.client_socket import Guests
-        from ...broker.daemon.loop import serve
-
+        with lasting_imports():
+            from ...broker import config, config_file
+            from ...broker.daemon.client_socket import Guests
+            from ...broker.daemon.loop import serve
         os.close(self._asked["answer"])
         # A batch system sends SIGTERM to all processes, but the calls still need the broker to save their state.
         signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
@@ -175,10 +180,14 @@ class _Helper:
         serve(settings, None, is_private=True, guests=guests)
 
     def _run_pool(self, output: tuple[int, int]) -> None:
-        from ...compute.pool.config import PoolConfig
-        from ...compute.pool.pool import run_pool
+        from ...compute.pool.forked_workers import fork_workers
 
         asked = self._asked
+        if self._cluster is None:
+            fork_workers(self._ranks, not asked["commands"], (asked["answer"], *asked["locks"], *output))
+        with lasting_imports():
+            from ...compute.pool.config import PoolConfig
+            from ...compute.pool.pool import run_pool
         tempfile.tempdir = str(self._sockets)
         # This cannot loop forever: the parent kills this process if the broker fails.
         while not self._is_serving():
@@ -263,7 +272,7 @@ def _fork(directory: Path, run: Callable[[tuple[int, int]], object]) -> int:
         log = os.open(directory / "log", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
         os.dup2(log, 1)
         os.dup2(log, 2)
-        run(output)
+        run_main(partial(run, output))
     except BaseException:
         traceback.print_exc()
     finally:

@@ -16,8 +16,9 @@ import pytest
 
 from penstock.broker import config_file
 from penstock.broker.storage.data_folder import FolderLock
-from penstock.cli.commands import alloc, daemon, pools
+from penstock.cli.commands import alloc, daemon, pools, status
 from penstock.cli.files import records
+from penstock.cli.main import SECTIONS, cli
 from penstock.client.connection.steps import Steps
 from penstock.client.jobs.submit import with_starting_pool
 from penstock.client.login import starting_pools
@@ -65,7 +66,7 @@ def test_ranks_auto_uses_all_cores(command: click.Command, monkeypatch: pytest.M
 
 def test_the_overview_names_the_pools() -> None:
     client: Any = SimpleNamespace(pools=lambda: [SimpleNamespace(busy=1, ranks=4, queues=("squares",))])
-    overview = daemon._overview(client, {"role": "primary", "storage": {}, "counters": {"commits": 1}})
+    overview = status._overview(client, {"role": "primary", "storage": {}, "counters": {"commits": 1}})
     assert overview["pools"] == "1, with 1 of 4 ranks busy, for squares"
     assert "counters" not in overview
 
@@ -154,3 +155,8 @@ def test_cr_line_endings_get_a_warning(caplog: pytest.LogCaptureFixture) -> None
     assert not caplog.text
     assert [*byte_lines(io.BytesIO(b"a\rb\r"))] == [b"a\rb"]
     assert "CR line endings" in caplog.text
+
+
+def test_the_table_of_commands_has_the_first_sentence_of_each_help():
+    listed = {name: text for commands in SECTIONS.values() for name, (_, text) in commands.items()}
+    assert listed == {name: command.get_short_help_str(200) for name, command in cli.commands.items()}

@@ -1,0 +1,48 @@
+"""Forks the broker and the first pool of `penstock up`, which then import their own modules side by side."""
+
+from __future__ import annotations
+
+import os
+import socket
+import sys
+from collections.abc import Sequence
+from functools import partial
+from importlib import import_module
+
+from ...common.own_main import lasting_imports
+from ...compute.process.forked import Child, Main, can_fork, dismiss, fork_ahead, start_forked
+from .processes import PENSTOCK, spawn
+
+
+def fork_commands() -> None:
+    """Fork processes for `start_command`. Call this before the configuration, the keys and the tasks are loaded."""
+    if not can_fork():
+        return
+    _load("zmq", "...protocol.operations")  # Processes share the modules that are imported before their fork.
+    fork_ahead("serve", partial(_load, "...broker.daemon.loop"))
+    _load("...compute.pool.config", "...compute.pool.registry", ".supervisor")
+    fork_ahead("pool", partial(_load, "..commands.pools", "...compute.rank.worker_process", "...compute.pool.pool"))
+
+
+def _load(*modules: str) -> Main:
+    with lasting_imports():
+        for name in modules:
+            import_module(name, __package__)
+    return _run
+
+
+def _run(stream: socket.socket, arguments: list[str]) -> None:
+    stream.close()
+    sys.argv[1:], sys.orig_argv[:] = arguments, [*PENSTOCK, *arguments]  # A pool reloads itself with `orig_argv`.
+    import_module("..main", __package__).main()
+
+
+def start_command(arguments: Sequence[str], program: Sequence[str] = PENSTOCK, **variables: str) -> Child:
+    """Start `penstock ARGUMENTS` as `spawn` does, but in a forked process if one is waiting for this command."""
+    if program != PENSTOCK:  # A confined pool must start through its own program.
+        dismiss(arguments[0])
+    process = start_forked(arguments[0], [*arguments, "--parent-pid", str(os.getpid())], os.environ | variables)
+    if process is None:
+        return spawn(arguments, None, program, variables)
+    process.stream.close()
+    return process

@@ -1,0 +1,70 @@
+"""Runs the main function of one of Penstock's own programs, so that its forked copies can become other programs.
+
+A copy unwinds its stack before it starts over. Its tasks therefore see none of the frames and contexts of the original.
+`compute/process/forked.py` makes the copies.
+"""
+
+from __future__ import annotations
+
+import gc
+import io
+import os
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import TypeVar
+
+T = TypeVar("T")
+
+may_fork = False  # This is true in a program that has started as plainly as the programs that it starts itself.
+environment: dict[str, str] = {}  # In a copy, this is the environment with which it has started over.
+
+
+class StartOver(BaseException):
+    """Makes `run_main` call another main function, which is the only argument."""
+
+
+def run_main(main: Callable[[], T]) -> T:
+    """Call `main`. In a copy, undo its changes of the interpreter's settings, and call the new main function."""
+    global may_fork
+    may_fork = _is_plain(sys.orig_argv[1 : len(sys.orig_argv) - len(sys.argv) + 1])
+    path, depth = sys.path[not sys.flags.safe_path :], sys.getrecursionlimit()
+    threshold, callbacks = gc.get_threshold(), [*gc.callbacks]
+    errors = {it: it.errors for it in (sys.stdout, sys.stderr) if isinstance(it, io.TextIOWrapper)}
+    while True:
+        try:
+            return main()
+        except StartOver as request:
+            main, may_fork = request.args[0], False
+        sys.path[:], gc.callbacks[:] = path, callbacks
+        sys.setrecursionlimit(depth)
+        gc.set_threshold(*threshold)
+        for stream, handling in errors.items():
+            stream.reconfigure(errors=handling)
+
+
+def _is_plain(words: list[str]) -> bool:
+    """Return whether these arguments of Python start Penstock, without a wrapper or an option such as -O."""
+    match [word for word in words if word not in ("-P", "-u")]:
+        case ["-m", module]:
+            return module.partition(".")[0] == "penstock"
+        case [script]:
+            return os.path.basename(script) == "penstock"
+    return False
+
+
+@contextmanager
+def lasting_imports() -> Iterator[None]:
+    """Keep the garbage collector away from the modules that the block imports, and from all older objects.
+
+    Collections would slow the imports down, and would later copy the pages that forked processes share.
+    """
+    if not may_fork or not gc.isenabled():  # The user's program keeps its own settings.
+        yield
+        return
+    gc.disable()
+    try:
+        yield
+    finally:
+        gc.freeze()
+        gc.enable()

@@ -1,0 +1,168 @@
+"""Forks processes in advance, which then stand in for new interpreters and need not import Penstock again.
+
+Fork before keys, configuration or the user's modules are loaded. Wherever a copy could differ from a new interpreter,
+there is no copy, and the caller starts a new interpreter.
+"""
+
+from __future__ import annotations
+
+import atexit
+import gc
+import marshal
+import os
+import resource
+import signal
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import NoReturn, TypeAlias
+
+from ...common import own_main
+from ...common.system import system
+
+POLL_S = 0.005
+
+
+class ForkedProcess:
+    """A child with the methods of `subprocess.Popen` that Penstock uses. `stream` is a socket to it."""
+
+    returncode: int
+
+    def __init__(self, title: str, pid: int, stream: socket.socket) -> None:
+        self.title, self.pid, self.stream, self.inherited = title, pid, stream, _inherited()
+        self._has_exited = False
+
+    def poll(self, flags: int = os.WNOHANG) -> int | None:
+        if not self._has_exited:
+            try:
+                pid, status = os.waitpid(self.pid, flags)
+            except ChildProcessError:  # SIGCHLD is ignored. `Popen` also reports 0 then.
+                pid, status = self.pid, 0
+            if not pid:
+                return None
+            self.returncode, self._has_exited = os.waitstatus_to_exitcode(status), True
+        return self.returncode
+
+    def wait(self, timeout: float | None = None) -> int:
+        began_s = time.monotonic()
+        while (code := self.poll(0 if timeout is None else os.WNOHANG)) is None:
+            if timeout is not None and time.monotonic() - began_s > timeout:
+                raise subprocess.TimeoutExpired(self.title, timeout)
+            time.sleep(POLL_S)
+        return code
+
+    def send_signal(self, number: int) -> None:
+        if self.poll() is None:
+            os.kill(self.pid, number)
+
+    def terminate(self) -> None:
+        self.send_signal(signal.SIGTERM)
+
+    def kill(self) -> None:
+        self.send_signal(signal.SIGKILL)
+
+
+Child: TypeAlias = subprocess.Popen[bytes] | ForkedProcess
+Main: TypeAlias = Callable[[socket.socket, list[str]], object]
+
+_waiting: list[ForkedProcess] = []
+
+
+def can_fork() -> bool:
+    """Return whether this process is clean. A `sitecustomize` module may have started threads, or imported NumPy."""
+    # NumPy reads its number of threads and draws its seed when it is imported, and each worker needs its own.
+    return own_main.may_fork and "numpy" not in sys.modules and system.can_fork()
+
+
+def fork_ahead(title: str, load: Callable[[], Main], closes: Iterable[int] = ()) -> None:
+    """Fork a process that waits for `start_forked`, and appears in `ps` as "penstock TITLE".
+
+    The process calls `load` at once, and later calls the result with its socket and its arguments. It closes the
+    descriptors that this process has inherited, and those in `closes`.
+    """
+    if not can_fork():
+        return
+    sys.stdout.flush()
+    gc.freeze()
+    try:
+        (ours, theirs), parent = socket.socketpair(), os.getpid()
+        pid = os.fork()
+    except OSError:  # A limit has been reached. The usual start reports it.
+        return
+    if pid:
+        theirs.close()
+        _waiting.append(ForkedProcess(title, pid, ours))
+        return
+    os.setsid()
+    signal.signal(signal.SIGTERM, signal.SIG_DFL)
+    system.die_with_parent(parent)
+    system.set_command_line(["penstock", *title.split()])
+    ours.close()
+    while _waiting:
+        _waiting.pop().stream.close()
+    for descriptor in system.descriptors():
+        with suppress(OSError):  # The descriptor that was used to list them is already closed.
+            if descriptor > 2 and (descriptor in closes or os.get_inheritable(descriptor)):
+                os.close(descriptor)
+    _move(os.open(os.devnull, os.O_RDONLY), 0)
+    with own_main.lasting_imports():
+        main = load()
+    raise own_main.StartOver(partial(_wait_and_run, theirs, main))
+
+
+def start_forked(
+    title: str, arguments: Sequence[str], env: Mapping[str, str], output: Sequence[int] = (1, 2)
+) -> ForkedProcess | None:
+    """Let a waiting process run, with `output` as its stdout and stderr. Return None if there is no suitable one."""
+    process = next((each for each in _waiting if each.title == title), None)
+    if process is not None and process.inherited == _inherited():
+        data = marshal.dumps(([*arguments], {**env}))
+        with suppress(OSError):  # The process has died, and a new interpreter takes its place.
+            socket.send_fds(process.stream, [len(data).to_bytes(4)], output)
+            process.stream.sendall(data)
+            _waiting.remove(process)
+            return process
+    dismiss(title)
+    return None
+
+
+@atexit.register
+def dismiss(title: str | None = None) -> None:
+    """Stop the waiting processes with this title, or all of them."""
+    for process in [each for each in _waiting if title in (None, each.title)]:
+        _waiting.remove(process)
+        process.kill()
+        process.wait()
+        process.stream.close()
+
+
+def _inherited() -> object:
+    """Return what a new process would inherit. A tasks module may change it, for example to set LD_LIBRARY_PATH."""
+    os.umask(umask := os.umask(0o077))
+    variables = {name: value for name, value in os.environ.items() if not name.startswith("PENSTOCK_")}
+    limits = [resource.getrlimit(number) for name, number in vars(resource).items() if name.startswith("RLIMIT_")]
+    directory = None
+    with suppress(FileNotFoundError):
+        directory = os.getcwd()
+    return variables, limits, umask, directory, os.geteuid(), os.nice(0), system.affinity()
+
+
+def _move(descriptor: int, target: int) -> None:
+    os.dup2(descriptor, target)
+    os.close(descriptor)
+
+
+def _wait_and_run(stream: socket.socket, main: Main) -> NoReturn:
+    size, output, _, _ = socket.recv_fds(stream, 4, 2)
+    if size:  # Otherwise the parent has gone.
+        arguments, own_main.environment = marshal.loads(stream.recv(int.from_bytes(size), socket.MSG_WAITALL))
+        for target, descriptor in enumerate(output, 1):
+            _move(descriptor, target)
+        os.environ.clear()
+        os.environ.update(own_main.environment)
+        main(stream, arguments)
+    os._exit(0)
