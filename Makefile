@@ -104,6 +104,8 @@ bench-ratio: $(READY) ## Compare the speed with that of another revision: AGAINS
 
 bench-peers: $(READY) ## Compare Penstock with the job systems and brokers that are installed.
 	@$(INSTALL) --group peers
+	@PYTHONPATH=benchmarks $(BIN)/python -P -m fixed_costs --rounds $(ROUNDS)
+	@echo
 	@PYTHONPATH=benchmarks $(BIN)/python -P -m job_systems --rounds $(ROUNDS)
 	@echo
 	@PYTHONPATH=benchmarks $(BIN)/python -P -m large_values --rounds $(ROUNDS)

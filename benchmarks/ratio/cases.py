@@ -46,6 +46,8 @@ CASES: dict[str, Case] = {
     "task_jobs": Case(("task_jobs", "50000"), program="submitted.py"),
     "executor_calls": Case(("executor_calls", "10000"), program="submitted.py"),
     "pickled_calls": Case(("pickled_calls", "5000"), program="submitted.py"),
+    "local_calls": Case(("local_calls", "5000"), program="submitted.py"),
+    "commands": Case(("commands", "1000"), program="submitted.py"),
     "enqueue": Case((), program="enqueue.py"),
     "celery_delay": Case((), program="celery_delay.py"),
     "http_publish": Case(("publish",), program="over_http.py"),
@@ -55,7 +57,10 @@ CASES: dict[str, Case] = {
     "import": Case(("import",), "cpu_ms", lower=True, program="startup.py"),
     "first_result": Case(("first_result",), "cpu_ms", lower=True, program="startup.py"),
 }
-DEFAULT = ("publish", "publish_batches", "consume", "pipeline", "latency", "senders")
+DEFAULT = (
+    "publish", "publish_batches", "consume", "pipeline", "latency", "senders", "task_jobs", "executor_calls",
+    "local_calls", "commands", "first_result",
+)  # fmt: skip
 
 
 def chosen(text: str) -> list[str]:

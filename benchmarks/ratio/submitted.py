@@ -1,4 +1,4 @@
-"""Measures tiny executor calls, and tiny jobs of a task without `name=`, from submission to result.
+"""Measures tiny executor calls, short commands, and tiny jobs of a task without `name=`, from submission to result.
 
 This is a separate script, because `penstock bench` lacks these cases in earlier revisions.
 """
@@ -6,6 +6,7 @@ This is a separate script, because `penstock bench` lacks these cases in earlier
 import json
 import sys
 import tempfile
+from functools import partial
 from pathlib import Path
 from time import monotonic
 
@@ -34,11 +35,18 @@ def run(case: str, endpoint: str, count: int) -> float:
     """Run the case and return the number of jobs per second."""
     import tiny
 
-    with connect(endpoint) as client, Executor(client, pickled=case == "pickled_calls") as executor:
+    make = partial(Executor, pickled=case == "pickled_calls")
+    with (
+        connect(endpoint) as client,
+        Executor.local(max_workers=2) if case == "local_calls" else make(client) as executor,
+    ):
         for size in (500, count):  # The first round is a warm-up, which starts the worker processes.
             began_s = monotonic()
             if case == "task_jobs":
                 results = tiny.job.submit_many(client, [{"n": n} for n in range(size)]).results()
+            elif case == "commands":
+                jobs = client.submit_commands([["echo", str(n + 1)] for n in range(size)])
+                results = [int(each["stdout"]) for each in jobs.results()]
             else:
                 function = pickled_add if case == "pickled_calls" else tiny.add
                 results = [future.result() for future in [executor.submit(function, n) for n in range(size)]]
@@ -50,7 +58,16 @@ with tempfile.TemporaryDirectory() as directory, PrivateDaemon() as daemon:
     Path(directory, "tiny.py").write_text(MODULE)
     sys.path.append(directory)
     path = {"PYTHONPATH": directory}
-    config = PoolConfig(daemon.endpoint, (), "tiny", allow=("*",), mpi=False, state_dir=Path(directory), env=path)
+    config = PoolConfig(
+        daemon.endpoint,
+        (),
+        "tiny",
+        allow=("*",),
+        allow_commands=sys.argv[1] == "commands",
+        mpi=False,
+        state_dir=Path(directory),
+        env=path,
+    )
     pool = spawn_pool(config, log=Path(directory, "log"))
     try:
         pool.wait_ready()
