@@ -50,7 +50,8 @@ def register() -> None:
     if not _is_registered:
         _is_registered = True
         process: Any = sys.modules.get("multiprocessing.process")
-        if process is not None and process.parent_process() is not None:
+        # Another thread may still be importing that module. A child process would have it whole.
+        if getattr(process, "parent_process", lambda: None)() is not None:
             # child processes of `multiprocessing` do not run `atexit` handlers
             from multiprocessing.util import Finalize
 

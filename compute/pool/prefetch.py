@@ -106,6 +106,10 @@ class JobPrefetcher:
         except PenstockError as error:
             self.error = error
             self._wakeup_out.send(b"!")
+        except Exception as error:  # Otherwise the pool would look healthy, and never take another job.
+            log.exception("leasing jobs has failed")
+            self.error = PenstockError(f"leasing jobs has failed: {error!r}", "this is a bug in Penstock")
+            self._wakeup_out.send(b"!")
 
     def _room(self, wait_s: float) -> int:
         """Wait until more jobs may be leased, and return how many. Return 0 if the thread should stop."""

@@ -57,3 +57,14 @@ def test_after_a_lease_of_a_single_job_it_waits_to_be_told_as_well() -> None:
     prefetcher.join()
     prefetcher.close()
     assert [count for count, _ in source.asked] == [100, 4]
+
+
+def test_an_unexpected_error_is_reported_to_the_pool():
+    source = FakeSource()
+    source.take = lambda count, timeout_s: 1 / 0
+    prefetcher = JobPrefetcher(source)
+    prefetcher.allow(1)
+    assert select.select([prefetcher.wakeup_socket], [], [], 30)[0]
+    prefetcher.join()
+    prefetcher.close()
+    assert "ZeroDivisionError" in str(prefetcher.error)
