@@ -18,7 +18,7 @@ import sys
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from functools import partial
+from functools import cache, partial
 from typing import NoReturn, TypeAlias
 
 from ...common import own_main
@@ -84,7 +84,7 @@ def fork_ahead(title: str, load: Callable[[], Main], closes: Iterable[int] = ())
     The process calls `load` at once, and later calls the result with its socket and its arguments. It closes the
     descriptors that this process has inherited, and those in `closes`.
     """
-    if not can_fork():
+    if not can_fork() or not _project_modules().isdisjoint(sys.modules):  # A copy would hide a project's secrets.py.
         return
     sys.stdout.flush()
     gc.freeze()
@@ -138,6 +138,16 @@ def dismiss(title: str | None = None) -> None:
         process.kill()
         process.wait()
         process.stream.close()
+
+
+@cache
+def _project_modules() -> set[str]:
+    """Return the names of the files and packages in the working directory that are named like a library's module."""
+    try:
+        names = {name.removesuffix(".py") for name in os.listdir()} & {*sys.stdlib_module_names, "click", "zmq"}
+    except OSError:  # Python cannot import from this directory either.
+        return set()
+    return {name for name in names if os.path.isfile(f"{name}.py") or os.path.isfile(f"{name}/__init__.py")}
 
 
 def _inherited() -> object:

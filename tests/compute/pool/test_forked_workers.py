@@ -1,6 +1,7 @@
 """A forked worker behaves like a new interpreter, which is the control here."""
 
 import json
+import os
 import subprocess
 import sys
 from pathlib import Path
@@ -105,3 +106,10 @@ def test_a_pool_with_options_of_python_or_inside_a_program_does_not_fork(desk, w
     desk.pool("--tasks=probe", program=(sys.executable, *words))
     found = look(desk.client, desk)
     assert (found["command"], found["debug"]) == ([sys.executable, "-m"], True)
+
+
+def test_a_module_of_the_project_is_not_hidden_by_one_that_only_the_pool_has_imported(desk):
+    desk.write("gettext.py", "KEY = 5")
+    desk.write("probe.py", "import gettext, penstock\n@penstock.task(queue=QUEUE)\ndef look(): return gettext.KEY")
+    desk.pool("--tasks=probe", f"--parent-pid={os.getpid()}")  # As under `up`, the directory is searched first.
+    assert look(desk.client, desk) == 5
