@@ -3,6 +3,7 @@
 import ast
 import json
 import re
+import sys
 from importlib.util import resolve_name
 
 import pytest
@@ -101,7 +102,8 @@ def test_a_program_that_only_sends_messages_loads_only_the_client(desk):  # noqa
 @pytest.mark.parametrize("options", [(), ("--allow=*",)])
 def test_a_worker_of_plain_tasks_loads_only_what_it_uses(desk, options):  # noqa: F811
     desk.write("plain.py", f"import sys, penstock\n@penstock.task(queue=QUEUE)\ndef loaded(): return {LOADED}")
-    desk.pool("--tasks=plain", *options)
+    # A pool that runs inside a program starts its workers as new interpreters. A forked worker may inherit more.
+    desk.pool("--tasks=plain", *options, program=(sys.executable, "-Pc", "from penstock.cli.main import main; main()"))
     for _ in range(2):  # The second job also sees what finishing the first job has loaded.
         loaded = desk.client.submit(desk.queue, {}, task="loaded").result(60)
     assert {name.partition(".")[0] for name in loaded} == {"compute", "client", "capture", *BASE}

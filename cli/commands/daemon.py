@@ -214,12 +214,8 @@ def up(
         where = "" if has_users or endpoint == DEFAULT_ENDPOINT else f" --endpoint {shlex.quote(endpoint)}"
         submit = _first_job(plan, named[0], where)
         use = _how_to_log_in(settings, named, submit) if has_users else _how_to_use(endpoint, named, submit, where)
-        for line in [
-            *use,
-            *([] if shown else lacking),
-            *(_unused_cores(ranks) if is_default else []),
-            "Ctrl-C stops both.",
-        ]:
+        notes = ([] if shown else lacking) + (_unused_cores(ranks) if is_default else [])
+        for line in [*use, *notes, "Ctrl-C stops both."]:
             output.note(line)
         if options.json:
             output.print_json({"endpoint": endpoint, "queues": queues, "data": settings.node.data})

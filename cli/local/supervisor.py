@@ -99,6 +99,40 @@ class _PoolProcess:
             self.process, self.due_s = None, now_s + pause_s
 
 
+class _Signals:
+    """Lets the supervisor sleep until a signal arrives, or until a child exits."""
+
+    def __init__(self) -> None:
+        self.is_stopping = False
+        self._reader, self._writer = socket.socketpair()
+        self._writer.setblocking(False)
+
+    def listen(self, daemon: Child, is_interactive: bool) -> None:
+        signal.set_wakeup_fd(self._writer.fileno(), warn_on_full_buffer=False)
+        signal.signal(signal.SIGCHLD, lambda number, frame: None)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGCHLD})  # The parent process may have blocked it.
+        for number in (signal.SIGTERM, signal.SIGINT):
+            signal.signal(number, self._stop_soon)
+        if not is_interactive:
+            signal.signal(signal.SIGHUP, lambda number, frame: daemon.send_signal(number))
+        # Under `nohup`, SIGHUP is ignored and must stay ignored.
+        elif signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:
+            signal.signal(signal.SIGHUP, self._stop_soon)
+
+    def wait(self, timeout_s: float | None) -> None:
+        self._reader.settimeout(timeout_s)
+        with suppress(TimeoutError):
+            self._reader.recv(4096)
+
+    def close(self) -> None:
+        signal.set_wakeup_fd(-1)
+        self._reader.close()
+        self._writer.close()
+
+    def _stop_soon(self, number: int, frame: FrameType | None) -> None:
+        self.is_stopping = True
+
+
 def supervise(
     serve: Sequence[str],
     data: Path,
@@ -126,13 +160,7 @@ def supervise(
     a pool derives from its queues, and `flags` are extra options for the pools. Clients of the endpoints
     `listen` wait for missing queues until the pools are ready, or until a pool has exited.
     """
-    stopping = False
     again = threading.Event()  # Set by a second Ctrl-C or SIGTERM.
-
-    def stop_soon(number: int, frame: FrameType | None) -> None:
-        nonlocal stopping
-        stopping = True
-
     refuse_second(data, [tasks for pool in pools for tasks in pool.tasks])
     file = data / ENDPOINT_FILE
     file.unlink(missing_ok=True)
@@ -140,26 +168,17 @@ def supervise(
     starting.enter_context(announce_pool(listen))
     daemon = start_command(serve)
     pool_processes: list[_PoolProcess] = []
-    signals, signals_writer = socket.socketpair()
+    signals = _Signals()
     try:
         # Wait without a timeout, because the broker can take minutes to read a long log at startup.
         endpoint = wait_listening(file, daemon, patience_s=math.inf)
         # Handle signals only from here on. While the broker is starting, a signal kills this process and the broker at
         # once.
-        for number in (signal.SIGTERM, signal.SIGINT):
-            signal.signal(number, stop_soon)
-        if ready is None:
-            signal.signal(signal.SIGHUP, lambda number, frame: daemon.send_signal(number))
-        # Under `nohup`, SIGHUP is ignored and must stay ignored.
-        elif signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:
-            signal.signal(signal.SIGHUP, stop_soon)
-        signals_writer.setblocking(False)
-        signal.set_wakeup_fd(signals_writer.fileno(), warn_on_full_buffer=False)
-        signal.signal(signal.SIGCHLD, lambda number, frame: None)
+        signals.listen(daemon, is_interactive=ready is not None)
         endpoints = [endpoint, *(other for other in others if other != endpoint)]
         pool_processes = _pool_processes(pools, endpoints, pool_name, flags, confined)
         has_key, files = False, LateFiles(data)
-        while not stopping and daemon.poll() is None:
+        while not signals.is_stopping and daemon.poll() is None:
             if key_file is not None and not has_key:
                 files.look()
                 has_key = _give_token(data, key_file, files) if confined is None else confined.make_token()
@@ -174,15 +193,11 @@ def supervise(
                 ready(endpoint, queues)
                 ready = None
             is_calm = confined is None and ready is None and all(each.process for each in pool_processes)
-            signals.settimeout(START_POLL_S if is_starting else None if is_calm else POLL_S)
-            with suppress(TimeoutError):
-                signals.recv(4096)
-        if not stopping:
+            signals.wait(START_POLL_S if is_starting else None if is_calm else POLL_S)
+        if not signals.is_stopping:
             log.error("the broker (process %d) %s; its pools are stopped", daemon.pid, how_it_ended(daemon.returncode))
     finally:
-        signal.set_wakeup_fd(-1)
         signals.close()
-        signals_writer.close()
         starting.close()
         # Listen for a second signal only now. The first one may arrive twice, from the terminal and from the shell.
         if pool_processes:
