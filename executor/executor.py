@@ -26,6 +26,7 @@ from ..client.reuse.options import NO_REUSE, check_version, keeping, reuse_ms_of
 from ..client.types.checks import several
 from ..client.types.message_options import JobOptions
 from ..common.errors import InvalidArgument, PenstockError, shown
+from ..common.lazy_names import lazy_names
 from ..common.moved import keep_stored_names
 from ..common.units import Duration
 from ..protocol.headers import FUNCTION, PICKLED
@@ -40,6 +41,10 @@ if TYPE_CHECKING:
     from .futures.futures import JobFuture
     from .stages import Stage
     from .submitter import Submitter
+else:  # Programs may import these classes from this module.
+    __getattr__, __dir__ = lazy_names(
+        globals(), {"...client.client": "Client", "..futures.futures": "JobFuture", "..stages": "Stage"}
+    )
 
 T = TypeVar("T")
 

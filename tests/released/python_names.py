@@ -62,6 +62,7 @@ def python_names() -> Iterator[Promise]:
 @functools.cache  # all modules are there when it is called first
 def _classes() -> dict[str, type]:
     """The classes of the package that have a name for themselves."""
+    importlib.import_module("penstock.executor.stages")  # The executor imports this module only on first use.
     found: dict[str, set[type]] = {}
     for module_name, module in [*sys.modules.items()]:
         if module_name.startswith(WITH_CLASSES):
