@@ -47,8 +47,17 @@ def test_the_tests_of_other_executors_pass(project: str, folder: str, words: lis
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("project", ["loky", "stdlib"])
-def test_the_tests_of_process_executors_pass_with_a_local_executor(project: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("project", "part"),
+    # As one case, the tests of the standard library can exceed the time limit of a test on a busy machine.
+    [
+        ("loky", ""),
+        ("stdlib", "TestExecutor"),
+        ("stdlib", "TestDeadlock"),
+        ("stdlib", "not (TestExecutor or TestDeadlock)"),
+    ],
+)
+def test_the_tests_of_process_executors_pass_with_a_local_executor(project: str, part: str, tmp_path: Path) -> None:
     if project == "loky":
         directory = max(SOURCES.glob("loky-*/"))
     else:
@@ -62,7 +71,7 @@ def test_the_tests_of_process_executors_pass_with_a_local_executor(project: str,
     plugin = f"{project}_executor"
     command = [sys.executable, "-m", "pytest", "-q", "-c", tmp_path / "pytest.ini", "-p", plugin, HERE / f"{plugin}.py"]
     environment = {**os.environ, "LOCAL_EXECUTORS": "1", "PYTHONPATH": os.pathsep.join([str(directory), str(HERE)])}
-    run_until_passed(command, directory, environment)
+    run_until_passed([*command, "-k", part], directory, environment)
 
 
 def run_until_passed(command: Sequence[str | Path], directory: Path, environment: Mapping[str, str]) -> None:
