@@ -75,7 +75,9 @@ _waiting: list[ForkedProcess] = []
 def can_fork() -> bool:
     """Return whether this process is clean. A `sitecustomize` module may have started threads, or imported NumPy."""
     # NumPy reads its number of threads and draws its seed when it is imported, and each worker needs its own.
-    return own_main.may_fork and "numpy" not in sys.modules and system.can_fork()
+    is_clean = own_main.may_fork and "numpy" not in sys.modules
+    # A stream is None if this process has started with that descriptor closed. A new interpreter gets all three.
+    return is_clean and None not in (sys.stdin, sys.stdout, sys.stderr) and system.can_fork()
 
 
 def fork_ahead(title: str, load: Callable[[], Main], closes: Iterable[int] = ()) -> None:
@@ -100,7 +102,7 @@ def fork_ahead(title: str, load: Callable[[], Main], closes: Iterable[int] = ())
     os.setsid()
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
     system.die_with_parent(parent)
-    system.set_command_line(["penstock", *title.split()])
+    system.set_command_line(["penstock", title])
     ours.close()
     while _waiting:
         _waiting.pop().stream.close()
@@ -109,9 +111,7 @@ def fork_ahead(title: str, load: Callable[[], Main], closes: Iterable[int] = ())
             if descriptor > 2 and (descriptor in closes or os.get_inheritable(descriptor)):
                 os.close(descriptor)
     _move(os.open(os.devnull, os.O_RDONLY), 0)
-    with own_main.lasting_imports():
-        main = load()
-    raise own_main.StartOver(partial(_wait_and_run, theirs, main))
+    raise own_main.StartOver(partial(_wait_and_run, theirs, load()))
 
 
 def start_forked(

@@ -113,3 +113,11 @@ def test_a_module_of_the_project_is_not_hidden_by_one_that_only_the_pool_has_imp
     desk.write("probe.py", "import gettext, penstock\n@penstock.task(queue=QUEUE)\ndef look(): return gettext.KEY")
     desk.pool("--tasks=probe", f"--parent-pid={os.getpid()}")  # As under `up`, the directory is searched first.
     assert look(desk.client, desk) == 5
+
+
+@pytest.mark.parametrize("descriptor", [1, 2])
+def test_a_local_executor_works_in_a_program_with_a_closed_stream(desk, descriptor):
+    script = desk.write(
+        "closed.py", "import penstock\nassert penstock.Executor.local().submit(abs, -7).result(60) == 7"
+    )
+    desk.run("sh", "-c", f'"$@" {descriptor}>&-', "sh", sys.executable, script)
