@@ -16,7 +16,7 @@ from typing import TypeVar
 
 T = TypeVar("T")
 
-may_fork = False  # This is true in a program that has started as plainly as the programs that it starts itself.
+may_fork = False  # This is true if Python runs Penstock directly, without options such as -O.
 environment: dict[str, str] = {}  # In a copy, this is the environment with which it has started over.
 
 

@@ -97,7 +97,7 @@ class StateSender:
         if not roots.keys() <= self._roots.keys():
             self._roots.update({mark: it for mark, it in roots.items() if mark not in self._roots})
             self._eager = EAGER
-        elif not is_forced and self._search_s and self._looks_unchanged():  # The first search has missed no change.
+        elif not is_forced and self._search_s and self._looks_unchanged():  # `_search_s` is 0 before the first search.
             if not self._eager and time.monotonic() < self._search_s:
                 return
             before = self.digest

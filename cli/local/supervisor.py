@@ -51,7 +51,7 @@ STEADY_S: Final = 60.0  # After a pool has run for this many seconds, its earlie
 # A pool that exits cleanly within this many seconds still gets a growing pause before each restart. It would probably
 # exit again, for example because its Slurm job is about to end.
 BRIEF_S: Final = 5.0
-POLL_S: Final = 0.25  # The interval between checks of the secrets that a confined pool must not read.
+POLL_S: Final = 0.25  # The interval between checks while a pool is confined, or is waiting for its restart.
 START_POLL_S: Final = 0.05
 STOP_POLL_S: Final = 0.01
 TOKEN_FILE: Final = "pools.token"  # The file in the data directory that holds the pools' token.

@@ -253,7 +253,7 @@ def can_fork() -> bool:
 
 def _arguments_area() -> tuple[int, int]:
     """Return the address and the size of the memory from which the kernel reads this process's command line."""
-    start, end = map(int, Path("/proc/self/stat").read_bytes().rpartition(b")")[2].split()[45:47])
+    start, end = map(int, _stat("self")[45:47])
     return start, end - start
 
 
@@ -297,7 +297,7 @@ def open_paths(pid: int) -> set[str]:
     return opened
 
 
-def _stat(pid: int) -> list[bytes]:
+def _stat(pid: int | str) -> list[bytes]:
     """Return the fields of /proc/PID/stat that follow the name."""
     return Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
 

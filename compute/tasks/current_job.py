@@ -432,7 +432,7 @@ class Running:
         comm: Any = None,
         task: str = "",
     ) -> None:
-        self._call = origin, metadata, reporter, first, limit_s, comm, task
+        self._call = reporter, first, limit_s, task
         self.origin, self.metadata, self.comm = origin, metadata, comm
         # These are all headers of the first job, including Penstock's own. A rank's share of a batch may be empty.
         self.headers: Mapping[str, Any] = (metadata[0].headers if metadata else None) or {}
@@ -474,8 +474,8 @@ class Running:
 
     def log(self, lines: Sequence[str]) -> None:
         """Add lines to the log of the job, or to the logs of the first LOGGED_MAX jobs of a batch."""
-        _, metadata, reporter, first, *_ = self._call
-        for place in range(first, first + min(len(metadata), LOGGED_MAX)) if reporter is not None else ():
+        reporter, first, *_ = self._call
+        for place in range(first, first + min(len(self.metadata), LOGGED_MAX)) if reporter is not None else ():
             assert reporter is not None
             reporter.log(place, [clean(line, LINE_MAX) for line in lines])
 
@@ -492,7 +492,8 @@ class Running:
 
     def jobs(self, count: int | None = None) -> list[CurrentJob]:
         """Return the jobs of this call, or the first `count` of them."""
-        origin, metadata, reporter, first, limit_s, comm, task = self._call
+        origin, metadata, comm = self.origin, self.metadata, self.comm
+        reporter, first, limit_s, task = self._call
         if self._saved is None:
             self._saved = [
                 SavedValues(origin, each, comm, self._inputs, self.call, self.check_subprocesses) for each in metadata
@@ -534,7 +535,7 @@ class Running:
 
     @property
     def first_metadata(self) -> JobMetadata | None:
-        return next(iter(self._call[1]), None)
+        return next(iter(self.metadata), None)
 
 
 _is_unlogged: ContextVar[bool] = ContextVar("penstock-unlogged", default=False)
