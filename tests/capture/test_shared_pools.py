@@ -5,7 +5,7 @@ import sys
 
 import pytest
 from kit.same_answer import files_containing
-from upgrade.old_release import FOURTH, LAST, OldRelease
+from upgrade.old_release import FIFTH, FOURTH, OldRelease
 
 pytestmark = pytest.mark.slow
 
@@ -118,8 +118,8 @@ def test_a_script_that_changes_nothing_gets_no_warning(desk, allowed, options):
     assert (done.stdout, done.stderr) == ("[0, 1, 2]\n", "")
 
 
-def test_a_pool_of_the_last_release_reseeds_global_generators_that_have_no_seed(desk):
-    desk.pool("--allow", "*", program=OldRelease(desk.directory / "old", LAST).program)
+def test_a_pool_of_an_earlier_release_reseeds_global_generators_that_have_no_seed(desk):
+    desk.pool("--allow", "*", program=OldRelease(desk.directory / "old", FIFTH).program)
     done = desk.python("""
         import random, numpy, penstock
 

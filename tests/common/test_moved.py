@@ -8,7 +8,7 @@ import sys
 from importlib import import_module
 
 import pytest
-from kit.project import ROOT
+from released.lists import read_lists
 
 import penstock
 from penstock.capture.objects import pickling
@@ -40,7 +40,7 @@ def test_an_old_path_works_as_the_first_import(code):
 
 
 def test_released_classes_and_functions_keep_their_stored_names_and_their_source():
-    lines = [line.split() for line in (ROOT / "tests/released/0.5.0.txt").read_text().splitlines()]
+    lines = [line.split() for line in read_lists()["0.5.0"]]
     released = [getattr(import_module(words[1]), words[2]) for words in lines if words[:1] == ["import"]]
     released += [*(getattr(penstock, name) for name in penstock.__all__), penstock.Executor.local]
     assert [each for each in filter(callable, released) if is_in_new_package(each.__module__)] == []

@@ -13,7 +13,7 @@ from pathlib import Path
 import psutil
 import pytest
 from kit.waiting import wait_until
-from upgrade.old_release import FOURTH, LAST, THIRD, unpack_release
+from upgrade.old_release import FIFTH, FOURTH, LAST, THIRD, unpack_release
 
 from penstock.broker.offline.export import read_all
 from penstock.cli.local.private_daemon import PrivateDaemon
@@ -406,7 +406,7 @@ with penstock.Executor(queue=QUEUE, pickled_results=True) as executor:
 
 
 @pytest.mark.parametrize("old", ["client", "pool", "daemon"])
-@pytest.mark.parametrize("version", [THIRD, FOURTH, LAST])
+@pytest.mark.parametrize("version", [THIRD, FOURTH, FIFTH, LAST])
 def test_programs_work_if_one_side_is_of_an_earlier_release(desk, version, old):
     release = unpack_release(desk.directory / "release", version)
     desk.write(

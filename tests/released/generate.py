@@ -1,6 +1,6 @@
 """Writes down what users can name: `python -m released.generate` prints it for the package that Python finds.
 
-With a VERSION of `tests/upgrade/old_release.py`, it writes the list of this release, which is then never changed again:
+With a VERSION of `tests/upgrade/old_release.py`, it adds the list of this release to `names.txt`:
 
     cd tests && python -m released.generate 0.2.0
 """
@@ -19,6 +19,7 @@ from .comparison import Surface, surface
 from .daemon_names import operations, settings
 from .http_routes import http_routes
 from .imports import imports
+from .lists import read_lists, write_lists
 from .promises import Promise
 from .python_names import python_names
 from .scenario import scenario
@@ -53,13 +54,14 @@ def surface_of(part: str, python_path: Path | None = None) -> list[str]:
 
 
 def write_release(version: str) -> None:
-    from upgrade.old_release import OldRelease
+    from upgrade.old_release import RELEASES, OldRelease
 
     with tempfile.TemporaryDirectory() as folder:
         release = OldRelease(Path(folder), version)
         _describe(release.path)
         lines = [line for part in PARTS for line in surface_of(part, release.path)]
-    (FOLDER / f"{version}.txt").write_text("\n".join(sorted(lines)) + "\n", encoding="utf-8")
+    lists = read_lists() | {version: lines}
+    write_lists({name: lists[name] for name in RELEASES})
 
 
 def _describe(path: Path) -> None:

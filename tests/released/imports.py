@@ -7,6 +7,7 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
+from .lists import read_lists
 from .promises import Promise
 
 IMPORT = re.compile(r"\bfrom (penstock\.[\w.]+) import (\w+(?:, \w+)*)")
@@ -22,8 +23,7 @@ def imports() -> Iterator[Promise]:
         for module, names in IMPORT.findall(path.read_text(encoding="utf-8"))
         for name in names.split(", ")
     }
-    lists = Path(__file__).parent.glob("*.txt")
-    found |= {line for path in lists for line in path.read_text(encoding="utf-8").splitlines() if line[:7] == "import "}
+    found |= {line for lines in read_lists().values() for line in lines if line.startswith("import ")}
     yield from (Promise(line) for line in found if _works(*line.split()[1:]))
 
 

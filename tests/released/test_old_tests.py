@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from upgrade.old_release import FIFTH, FIRST, FOURTH, PREVIEW, SECOND, extract, unpack_release
+from upgrade.old_release import FIFTH, FIRST, FOURTH, PREVIEW, SECOND, SIXTH, extract, unpack_release
 
 pytestmark = pytest.mark.slow
 
@@ -57,6 +57,7 @@ CHOSEN = (
         "tests/client/test_schedules.py", "tests/client/test_topics.py",
     ),
     (FIFTH, "tests/cli/test_queues.py", "tests/client/test_client.py", "tests/values/test_large_calls.py"),
+    (SIXTH, "tests/client/test_client.py", "tests/testing/test_broker.py", "tests/testing/test_run_tasks.py"),
 )  # fmt: skip
 ACKED_IS_DONE = "a job that was acked is done, and not expired"
 OWN_FORECAST = "without a pool of the demo, the queue forecast may be the user's own, and its jobs are not checked"
@@ -130,21 +131,24 @@ def is_long(chosen: tuple[str, ...]) -> bool:
     return (chosen[0] == PREVIEW and "tests/cli" in chosen[1]) or chosen[1] == "examples/data_service"
 
 
+# The long tier also runs the tests that today's suite has word for word, because their fixtures can differ.
 @pytest.mark.parametrize(
-    "chosen",
-    [pytest.param(each, marks=[pytest.mark.long] if is_long(each) else []) for each in CHOSEN],
-    ids=lambda chosen: f"{chosen[0]} {chosen[1]}",
+    ("chosen", "selection"),
+    [
+        *(pytest.param(each, [], id=f"all of {each[0]} {each[1]}", marks=pytest.mark.long) for each in CHOSEN),
+        *(pytest.param(each, ["--only-changed"], id=f"{each[0]} {each[1]}") for each in CHOSEN if not is_long(each)),
+    ],
 )
-def test_programs_and_tests_of_earlier_releases_pass(chosen: tuple[str, ...], tmp_path: Path) -> None:
+def test_programs_and_tests_of_earlier_releases_pass(chosen, selection, tmp_path):
     version, *files = chosen
     unpack_release(tmp_path, version)
     extract(version, tmp_path / "code")  # a copy of its own, in which pytest writes
     left_out = [word for name in EXCLUDED.get(version, ()) for word in ("--deselect", name)]
     # Since 0.4.0, every test that starts a process is slow.
-    marks = "not long" if version in (FOURTH, FIFTH) else "not slow"
+    marks = "not long" if version in (FOURTH, FIFTH, SIXTH) else "not slow"
     options = ["-q", "-p", "earlier_tests", "-p", "no:cacheprovider", "-m", marks, "--tb", "short", *left_out]
     done = subprocess.run(
-        [sys.executable, "-m", "pytest", *options, *files],
+        [sys.executable, "-m", "pytest", *options, *selection, *files],
         cwd=tmp_path / "code",
         env={**os.environ, "PYTHONPATH": PLUGIN_PATH, "PYTEST_ADDOPTS": ""},
         capture_output=True,

@@ -15,6 +15,7 @@ from upgrade.old_release import RELEASES
 
 from .comparison import Break, Surface, breaks
 from .generate import ANSWERS, CODE, FOLDER, KINDS, read, surface_of
+from .lists import NAMES, read_lists, write_lists
 
 GIVEN_UP = FOLDER / "given_up.toml"
 WHAT_TO_DO = f"""
@@ -28,13 +29,15 @@ LISTS = {  # the SHA-256 of each, since the list of a release never changes
     "0.3.0": "fd978e6eb821173c0040969c1298b3715cb1093c4aee0b28bd98f9a6231dd91a",
     "0.4.0": "054b5ba0d26861a722e5b69dd88d41755d6e8a905243c4edb1bf5c30e5e5aac8",
     "0.5.0": "9dcd5c332f3e1f77b7f3ff8ec225b5e15b7d6d5b72a330776badeebeb0d6c68f",
+    "0.6.0": "32efa21ff0ecb00f2ee9971ce3324e9038f5ec087b10691ed9efccfd9f553873",
 }
 
 
 @cache
 def releases(part: str) -> dict[str, Surface]:
     """From the oldest to the newest."""
-    return {name: read((FOLDER / f"{name}.txt").read_text(encoding="utf-8").splitlines(), part) for name in RELEASES}
+    lists = read_lists()
+    return {name: read(lists[name], part) for name in RELEASES}
 
 
 def given_up(part: str) -> set[str]:
@@ -63,7 +66,16 @@ def test_all_answers_have_the_keys_of_the_releases() -> None:
 
 
 def test_the_list_of_a_release_never_changes() -> None:
-    assert {name: hashlib.sha256((FOLDER / f"{name}.txt").read_bytes()).hexdigest() for name in RELEASES} == LISTS
+    texts = {name: "\n".join(lines) + "\n" for name, lines in read_lists().items()}
+    assert {name: hashlib.sha256(texts[name].encode()).hexdigest() for name in RELEASES} == LISTS
+
+
+def test_each_name_is_stored_once(tmp_path) -> None:
+    lines = [line for line in NAMES.read_text(encoding="utf-8").splitlines() if line]
+    assert len(lines) == len(set(lines))
+    lists = read_lists()
+    write_lists({name: lists[name] for name in RELEASES}, tmp_path / "names.txt")
+    assert (tmp_path / "names.txt").read_bytes() == NAMES.read_bytes()
 
 
 # -- the comparison itself ---------------------------------------------------------------------------------------------

@@ -12,8 +12,8 @@ from typing import Final
 import pytest
 
 ROOT = Path(__file__).parents[2]
-# The releases, oldest first. Their disk formats are 5 to 10. Programs and data of all of them keep working.
-PREVIEW, FIRST, SECOND, THIRD, FOURTH, FIFTH = "preview", "0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"
+# The releases, oldest first. Their disk formats are 5 to 11. Programs and data of all of them keep working.
+PREVIEW, FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH = "preview", "0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"
 RELEASES: Final = {
     PREVIEW: "4962d58879a43d9cb514c9919e16b16cd24ecec4",
     FIRST: "b930a650d562170f641744357b3f918b32b55a68",
@@ -21,10 +21,12 @@ RELEASES: Final = {
     THIRD: "65c4f22ae8c72c015e4256895f0eb71ff05c59c0",
     FOURTH: "283ae9cdcdf49cd499750e702c285d6419b14fa1",
     FIFTH: "bae0d847544e11879175736840228f8d80ac436e",
+    SIXTH: "6d580c194c14c5db36c9bfaeb4a3b99b8cc9b65f",
 }
 LAST = [*RELEASES][-1]  # Use this for "the release before", and a name from above for one particular release.
-# This version is not released yet, so its code is the working tree. Its disk format is 11.
-NEXT = "0.6.0"
+# This version is not released yet, so its code is the working tree. It needs a data directory in the tests as soon as
+# it has a disk format of its own.
+NEXT = "0.7.0"
 
 
 class OldRelease:

@@ -21,7 +21,7 @@ from penstock.cli.local.private_daemon import PrivateDaemon
 
 from . import arrays, content, keep, large_values, long_life, old_client, reading
 from .keep import Kept, unpack
-from .old_release import FIFTH, NEXT, PREVIEW, RELEASES
+from .old_release import FIFTH, PREVIEW, RELEASES, SIXTH
 
 pytestmark = pytest.mark.slow
 ACKED = (
@@ -29,7 +29,7 @@ ACKED = (
     "status by itself",
     "result",
 )  # of acked jobs: releases called them expired as long as the log had them
-FOLDERS = [(version, how) for version in (*RELEASES, NEXT) for how in keep.FOLDERS]
+FOLDERS = [(version, how) for version in RELEASES for how in keep.FOLDERS]
 
 
 @pytest.fixture(params=FOLDERS, ids="-".join)
@@ -89,7 +89,7 @@ def test_everything_is_sound_and_can_be_exported(kept: Kept, tmp_path: Path) -> 
 
 @pytest.mark.long_except("0.5.0-stopped", "0.5.0-logged", "0.6.0-killed")
 @pytest.mark.parametrize(
-    "kept", [(version, how) for version in (FIFTH, NEXT) for how in keep.FOLDERS], ids="-".join, indirect=True
+    "kept", [(version, how) for version in (FIFTH, SIXTH) for how in keep.FOLDERS], ids="-".join, indirect=True
 )
 def test_an_unfinished_array_keeps_its_results_and_a_job_keeps_its_large_value(
     kept: Kept, daemon: PrivateDaemon
