@@ -17,8 +17,8 @@ from typing import Any, NamedTuple, Protocol, TypeAlias, TypeVar
 
 from ...common.errors import AlreadyExists, InvalidArgument, NotFound, PenstockError, PermissionDenied, shown
 from ...common.units import Duration
-from ...protocol import values, wire
-from ...protocol.headers import KEY, LABELS, pool_option
+from ...protocol import values
+from ...protocol.headers import LABELS, pool_option
 from ...protocol.incarnations import INCARNATIONS
 from ...protocol.job_status import UNFINISHED
 from ...protocol.operations import ONCE
@@ -31,8 +31,8 @@ from ..connection.steps import Deadline, Steps, Wait
 from ..messages.batcher import IN_FLIGHT_MAX
 from ..messages.in_order import InOrder, args_of, parts
 from ..messages.producer import BaseProducer, R
-from ..session.merging import Submission
-from ..session.request import PatientRequest, Request
+from ..session.merging import make_submission
+from ..session.request import Request
 from ..types.checks import is_frame, several
 from ..types.headers import Header, Headers, with_own, with_own_each
 from ..types.job_ids import Span, array_id
@@ -165,10 +165,7 @@ def submit_one(producer: BaseProducer[R], spec: JobSpec, body: bytes) -> Steps[t
     producer._check_size(len(body), 1)
     _, header, args = spec.pack(body)
     args = {"queue": producer.queue, "count": 1, **args}
-    if header is not None and KEY in header:  # If a merged request is refused, later jobs can overtake its jobs.
-        answer = yield PatientRequest("append", args, wire.pack_payload([body], [header]))
-    else:
-        answer = yield Submission(args, body, header)
+    answer = yield make_submission(args, body, header)
     return QueueRef.of_reply(producer.queue, answer.body), answer.body["offset"], max(0, answer.body["index"] - 1)
 
 

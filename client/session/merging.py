@@ -11,6 +11,8 @@ from typing import Any, Final
 
 from msgpack import Packer
 
+from ...protocol.headers import KEY
+from ...protocol.wire import pack_payload
 from .request import PatientRequest, Request
 
 BYTES_MAX: Final = 256 << 10
@@ -28,6 +30,13 @@ class Submission(PatientRequest):
         self.packed = packed = pack(body), pack(header)
         payload = b"\x92\x91%b%b" % packed if header is None else b"\x92\x91%b\x91%b" % packed
         Request.__init__(self, "append", args, payload)
+
+
+def make_submission(args: dict[str, Any], body: bytes, header: dict[str, Any] | None) -> Request:
+    """Return the request for one job, which is a `Submission` if the job may be merged."""
+    if header is not None and KEY in header:  # If a merged request is refused, later jobs can overtake its jobs.
+        return PatientRequest("append", args, pack_payload([body], [header]))
+    return Submission(args, body, header)
 
 
 class Merged(Request):

@@ -44,6 +44,29 @@ def test_concurrent_jobs_end_like_jobs_in_a_loop(client, daemon, queue, case):
     assert asyncio.run(run(f"{queue}-merged", True)) == asyncio.run(run(f"{queue}-single", False))
 
 
+def test_each_merged_job_keeps_its_own_id(client, daemon, queue):
+    async def run():
+        async with penstock.connect_async(daemon.endpoint) as other:
+            return await asyncio.gather(*(other.submit(queue, n, id=f"id{n}") for n in range(20)))
+
+    offsets = [job.offset for job in asyncio.run(run())]
+    assert [client.submit(queue, n, id=f"id{n}", if_exists="join").offset for n in range(20)] == offsets
+
+
+def test_jobs_with_a_key_keep_their_order_beside_a_refused_job(client, daemon, queue):
+    name = f"{queue}-keys"
+    client.create_queue(name, ordered_by="key", max_message=2000)
+
+    async def run():
+        async with penstock.connect_async(daemon.endpoint) as other:
+            calls = [other.submit(name, body, key="k") for body in (0, 1, "x" * 3000, 2)]
+            calls.append(other.submit(name, 3, key="k", id="last"))  # Its option gives it a request of its own.
+            return await asyncio.gather(*calls, return_exceptions=True)
+
+    assert isinstance(asyncio.run(run())[2], penstock.TooLarge)
+    assert [values.unpack(it.body) for it in client.peek(name)] == [0, 1, 2, 3]
+
+
 def test_many_tasks_need_few_log_entries(client, daemon, queue):
     async def run():
         async with penstock.connect_async(daemon.endpoint) as other:

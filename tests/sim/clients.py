@@ -10,13 +10,13 @@ from typing import TYPE_CHECKING, Any
 
 from faults.history import Event
 
-from penstock.client.session.merging import Merged, Submission
+from penstock.client.session.merging import Merged, Submission, make_submission
 from penstock.client.session.request import Request
 from penstock.client.session.session import Session
-from penstock.protocol.headers import KEY
 from penstock.protocol.wire import unpack_payload
 
 from .machine import address_of
+from .tally import COMMON, MERGING
 
 if TYPE_CHECKING:
     from .world import World
@@ -62,6 +62,8 @@ class Client:
         self.world = world
         self.name = name
         self.random = world.random
+        self._feature = next((each.name for each in world.features if type(self) in each.clients), COMMON)
+        self._last_submission = (0, 0)  # The epoch and the sequence number of the latest single job that was accepted.
         endpoints = [address_of(node)[0] for node in range(1, NODES_KNOWN + 1)]  # also of those that are yet to come
         retry_for_ms = self.random.choice(RETRY_FOR_MS)
         hello = {"version": 1, "client": name}
@@ -92,6 +94,7 @@ class Client:
 
         def done(request: Request) -> None:
             self.under_way -= 1
+            self._add_to_tally(request)
             if self.is_alive:
                 then(request)
 
@@ -99,10 +102,21 @@ class Client:
         request = Request(op, args, payload, wait_ms=int(args.get("wait_ms", 0)), then=done)
         if op == "append" and args["count"] == 1 and payload and args.keys() <= {"queue", "count", "ids", "priority"}:
             (body,), headers = unpack_payload(payload)
-            if not (headers and KEY in (headers[0] or ())):
-                request = Submission(dict(args), body, headers and headers[0])
-                request.then = done
+            request = make_submission(dict(args), body, headers and headers[0])
+            request.then = done
         self.session.ask(request, self.world.now_ms)
+
+    def _add_to_tally(self, request: Request) -> None:
+        kind, has_succeeded = request.op, request.error is None
+        if request.op == "group_seek":
+            kind = f"group_seek to {request.args['start']}"
+        elif request.op == "pull":
+            has_succeeded = has_succeeded and request.body["lease"] is not None
+        self.world.tally.count(self._feature, kind, has_succeeded)
+        if isinstance(request, Submission) and has_succeeded:
+            previous, self._last_submission = self._last_submission, (self.session.epoch, request.sequence)
+            kind = "jobs with ids" if "ids" in request.args else "jobs"
+            self.world.tally.count(MERGING, kind, previous == self._last_submission)
 
     def note(self, kind: str, queue: str, ids: list[str], **more: Any) -> None:
         actor = more.pop("actor", self.name)

@@ -10,7 +10,8 @@ from functools import partial
 
 import click
 
-from . import planted_node, planted_queues, planted_raft, planted_tables  # noqa: F401  each registers its bugs
+# Each of these modules registers its bugs.
+from . import planted_client, planted_node, planted_queues, planted_raft, planted_tables  # noqa: F401
 from .plan import Outcome, run
 from .planting import BUGS, planted
 

@@ -26,6 +26,8 @@ REFUSED_MS = 1500  # until a node with an older copy of its disk has stopped,
 REFUSED_WRITES = 3  # and so many writes: it starts, asks the others, and may write once more before they answer
 NODES_MAX = 9  # that ever join a world
 VOTERS_MAX = 5
+ACKED_BEFORE_STORM = 15
+STORM_START_MAX_MS = 4_000
 
 
 class Nemesis:
@@ -69,10 +71,18 @@ class Nemesis:
         """The world is there: the first blow falls in a while."""
         for host in self.world.hosts.values():
             host.offset_ms += self.random.randrange(100_000)
-        self.world.at(self.random.randrange(3000), self.strike)
+        # A storm that starts at once often keeps the queues from being created, and then tests only consensus.
+        first = self.strike if self.random.random() < 0.25 else self._strike_when_in_use
+        self.world.at(self.random.randrange(3000), first)
         if self.world.seed % 4 == 3:
             self.world.at(500, self._bug)
         self.world.at(1000, self._probe)
+
+    def _strike_when_in_use(self) -> None:
+        if self.world.checks.acked >= ACKED_BEFORE_STORM or self.world.now_ms >= STORM_START_MAX_MS:
+            self.strike()
+        else:
+            self.world.at(self.world.now_ms + 100, self._strike_when_in_use)
 
     def _probe(self) -> None:
         """Ask all who take themselves for the primary: each could be the one who does not know that it is none."""

@@ -22,16 +22,18 @@ from penstock.peers.raft import core
 from .checks import Broken
 from .consumers import Sender
 from .disk import File
-from .features import FEATURES
+from .features import FEATURES, Feature
 from .features.jobs import STEPS
 from .features.survivors import SURVIVORS
 from .nemesis import Nemesis
+from .tally import THINNING, Tally
 from .workloads import JOBS, TOPIC, WORKLOADS, Producer
 from .world import World
 
 logging.getLogger("penstock").addHandler(logging.NullHandler())  # that a disk is damaged is no news here
 
 STORM_MS = 16_000
+LONG_LOG_MS = 11_000  # A seed that has drawn a long log keeps it for this part of the storm.
 RECOVERY_MS = 10_000  # ten election time-outs
 DRAIN_MS = 60_000  # then everything that anybody published is done: leases and sessions of the dead run out first
 CALM_MS = 3_000
@@ -53,6 +55,7 @@ class Outcome(NamedTuple):
     recovery_ms: int
     turns: int
     thinned: int
+    tally: Tally
 
 
 def run(seed: int, feature: str = "") -> Outcome:
@@ -66,9 +69,10 @@ def run(seed: int, feature: str = "") -> Outcome:
             fault, story = f"{type(problem).__name__}: {problem}", world.story()
             check = problem.check if isinstance(problem, Broken) else type(problem).__name__
     checks = world.checks
+    world.tally.count(THINNING, "seeds", checks.thinned > 0)
     terms = max(checks.primaries, default=0)
     counts = checks.acked, checks.answered, recovery_ms, world.turns.count, checks.thinned
-    return Outcome(seed, fault, check, story, terms, *counts)
+    return Outcome(seed, fault, check, story, terms, *counts, world.tally)
 
 
 @contextmanager
@@ -108,16 +112,17 @@ def _tight(world: World) -> Iterator[None]:
 
 def _play(world: World, feature: str) -> int:
     nemesis = Nemesis(world)
-    features = world.random.sample(FEATURES, world.random.choice(PLAYED))
+    features = _draw_features(world)
     if feature:
         features = [known for known in FEATURES if known.name == feature]
-    if SURVIVORS in features:  # Only entries below the log's floor are thinned. `_tight` restores the limit.
-        checkpoint_policy.RETAIN_ENTRIES = min(checkpoint_policy.RETAIN_ENTRIES, 60)
-        world.limits.checkpoint_entries = min(world.limits.checkpoint_entries, 40)
+    if SURVIVORS in features:
+        _shorten_log(world)
         nemesis.pace_ms = max(nemesis.pace_ms, 400)  # Batches must get far enough to leave survivors.
         nemesis.rot_thinned()
     world.populate(WORKLOADS, tuple(features))
     nemesis.begin()
+    world.run_until(LONG_LOG_MS)
+    _shorten_log(world)
     world.run_until(STORM_MS)
     nemesis.stop()
     recovery_ms = _recover(world)
@@ -129,6 +134,22 @@ def _play(world: World, feature: str) -> int:
     _judge_features(world)
     _stay_calm(world)
     return recovery_ms
+
+
+def _draw_features(world: World) -> list[Feature]:
+    """Draw the features of a seed. The first features take turns, so that a run cannot miss a feature by chance."""
+    cycle, place = divmod(world.seed, len(FEATURES))
+    first = Random(cycle).sample(FEATURES, len(FEATURES))[place]
+    _, *others = world.random.sample(FEATURES, world.random.choice(PLAYED))
+    return [first, *(other for other in others if other is not first)]
+
+
+def _shorten_log(world: World) -> None:
+    """Let the log's floor rise, because only entries below it are thinned. `_tight` restores the limit."""
+    checkpoint_policy.RETAIN_ENTRIES = min(checkpoint_policy.RETAIN_ENTRIES, 60)
+    world.limits.checkpoint_entries = min(world.limits.checkpoint_entries, 40)
+    for host in world.hosts.values():
+        world.operators.change_limits(host)
 
 
 def _recover(world: World) -> int:

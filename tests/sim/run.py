@@ -16,8 +16,12 @@ from pathlib import Path
 
 import click
 
+from .features import FEATURES
 from .plan import Outcome, run
+from .tally import COMMON, MERGING, THINNING, Tally
 
+COUNTED = (COMMON, MERGING, THINNING, *sorted(feature.name for feature in FEATURES))
+COMPLETE_SEEDS = 100  # In a run of this many seeds, every feature must succeed.
 ID_DIGITS = 7  # of the commit's id: so many that two commits hardly ever share seeds, and short enough to type
 YOUNG_OBJECTS = 100_000  # between two collections of garbage; as they come, these take a tenth of the time
 
@@ -34,6 +38,7 @@ def main() -> int:
     seeds = range(first_seed, first_seed + options.seeds)
     began = time.monotonic()
     failed: list[Outcome] = []
+    tally = Tally()
     acked = answered = terms = worst_ms = thinned = 0
     # Unlike multiprocessing.Pool it sends so if a worker dies, and does not wait forever.
     with ProcessPoolExecutor(options.jobs, initializer=gc.set_threshold, initargs=(YOUNG_OBJECTS,)) as pool:
@@ -41,6 +46,7 @@ def main() -> int:
             acked, answered, terms = acked + outcome.acked, answered + outcome.answered, terms + outcome.terms
             worst_ms = max(worst_ms, outcome.recovery_ms)
             thinned += outcome.thinned
+            tally.add(outcome.tally)
             if outcome.fault is not None:
                 failed.append(outcome)
                 click.echo(f"seed {outcome.seed}: {outcome.fault}")
@@ -53,11 +59,22 @@ def main() -> int:
         first = min(failed)
         click.echo(f"\n{first.story}\n\nseed {first.seed}: {first.fault}\nagain: {command(1, first.seed)}")
         return 1
+    if not report_features(tally, len(seeds)):
+        return 1
     click.echo(
         f"{len(seeds)} seeds held in {time.monotonic() - began:.0f} s: {acked} writes acknowledged, "
         f"{answered} reads answered, {thinned} entries thinned, {terms} terms; slowest recovery {worst_ms} ms"
     )
     return 0
+
+
+def report_features(tally: Tally, seeds: int) -> bool:
+    """Print how often each feature succeeded, and return whether that is enough for this number of seeds."""
+    click.echo("\n".join(["Successes and tries of each feature:", *tally.describe(COUNTED)]))
+    if seeds >= COMPLETE_SEEDS and (gaps := tally.find_gaps(COUNTED)):
+        click.echo(f"These never succeeded in {seeds} seeds, so the simulation does not test them: {', '.join(gaps)}")
+        return False
+    return True
 
 
 def choose_first_seed(folder: Path = Path(__file__).parent) -> tuple[int, str]:

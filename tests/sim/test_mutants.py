@@ -36,6 +36,8 @@ FOUND_SOON = (
     "an old record of the journal is taken for a new one",
     "a torn record of the journal is believed",
     "thinning does not count the references",
+    "jobs with a key are merged",
+    "the ids of merged jobs are permuted",
 )
 
 

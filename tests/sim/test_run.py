@@ -1,11 +1,12 @@
-"""Where `make sim` begins if nobody says so."""
+"""The seeds that `make sim` chooses, and its report on the features."""
 
 import subprocess
 import time
 from pathlib import Path
 
 from sim.features import FEATURES
-from sim.run import choose_first_seed
+from sim.run import COUNTED, choose_first_seed, report_features
+from sim.tally import Tally
 
 
 def test_each_commit_begins_at_seeds_of_its_own(tmp_path: Path) -> None:
@@ -39,3 +40,18 @@ def test_without_git_it_begins_at_the_time_and_says_so(tmp_path: Path, monkeypat
 def test_no_two_features_create_the_same_queue() -> None:
     names = [args["name"] for feature in FEATURES for op, args in feature.founds if op == "create"]
     assert sorted(names) == sorted(set(names))
+
+
+def test_a_long_run_fails_if_a_feature_or_one_of_its_requests_never_succeeded(capsys):
+    tally = Tally()
+    for feature in COUNTED:
+        tally.count(feature, "append", feature != "tenants")
+    for _ in range(30):
+        tally.count("seeks", "group_seek to latest", False)
+    assert report_features(tally, 99)
+    assert "  seeks: append 1/1, group_seek to latest 0/30\n" in capsys.readouterr().out
+    assert not report_features(tally, 100)
+    assert capsys.readouterr().out.endswith(": tenants, group_seek to latest in seeks\n")
+    tally.count("tenants", "append", True)
+    tally.count("seeks", "group_seek to latest", True)
+    assert report_features(tally, 100)

@@ -25,6 +25,7 @@ from .ledger import Ledger
 from .machine import Config, Machine, address_of
 from .network import Network
 from .operators import Operators
+from .tally import Tally
 from .timeline import Timeline
 from .turns import Turns
 
@@ -48,6 +49,7 @@ class World(Timeline):
         self.features: tuple[Feature, ...] = ()
         self.hosts: dict[int, Host] = {}
         self.checks = Checks(self.hosts)
+        self.tally = Tally()
         self.limits = Limits(session_timeout_ms=3000)
         self.pace_ms = 100  # of each client
         self.is_ending = False  # clients finish what there is, and begin nothing new

@@ -15,7 +15,8 @@ from .feature import Feature, queue
 LANES, RELAY, PORTERS = "lanes", "relay", "porters"
 KEYS = ("a", "b", "c", "d", "")  # the last one: none
 FAILURES_MAX = 4
-OPTIONS = {"ordered_by": "key", "max_failures": FAILURES_MAX}
+MESSAGE_MAX = 1024
+OPTIONS = {"ordered_by": "key", "max_failures": FAILURES_MAX, "max_message": MESSAGE_MAX}
 NEVER = 1 << 60
 
 
@@ -25,6 +26,10 @@ class Shipper(Sender):
     queue = LANES
 
     def send(self) -> None:
+        if self.random.random() < 0.1:  # If these jobs were merged, the large job would make its neighbour late.
+            key = self.random.choice(KEYS[:-1])
+            for id in (*self.fresh_ids(2), "x" * MESSAGE_MAX):
+                self.publish([f"{id}|{key}"], headers=[{"penstock-key": key}])
         keys = [self.random.choice(KEYS) for _ in range(self.random.choice((1, 1, 3, 5)))]
         ids = [f"{id}|{key}" for id, key in zip(self.fresh_ids(len(keys)), keys, strict=True)]
         self.publish(ids, headers=[{"penstock-key": key} if key else None for key in keys])
@@ -59,11 +64,21 @@ class Stower(LeaseConsumer):
 def judge(ledger: Ledger) -> Iterator[str]:
     for name, group in ((LANES, ""), (RELAY, PORTERS)):
         yield from one_at_a_time(ledger, name, group)
+        yield from _stored_in_order(ledger, name)
         yield from _in_order(ledger, name, group)
         yield from left_behind(ledger, name, group, _free(ledger, name, group))
         yield from _none_lost(ledger, name, group)
     for name in Stower.queues:
         yield from one_at_a_time(ledger, name)
+
+
+def _stored_in_order(ledger: Ledger, name: str) -> Iterator[str]:
+    latest: dict[tuple[str, str], int] = {}  # The last offset of each sender and key.
+    for asked in ledger.done("append", queue=name):
+        for offset, id in enumerate(asked.ids, asked.body["offset"]):
+            if _key(id) and offset < latest.get((asked.actor, _key(id)), 0):
+                yield f"{name}/{offset} ({id}) overtook an earlier message with the same sender and key"
+            latest[asked.actor, _key(id)] = offset
 
 
 def _in_order(ledger: Ledger, name: str, group: str) -> Iterator[str]:

@@ -58,7 +58,9 @@ class Teacher(Asker):
 
     def _seek(self) -> None:
         start = self.random.choice(("earliest", "latest", "offset", "offset"))
-        args = {"topic": SCROLL, "group": GROUP, "start": start, "at": self.random.randrange(self._next + 1)}
+        args = {"topic": SCROLL, "group": GROUP, "start": start}
+        if start == "offset":
+            args["at"] = self.random.randrange(self._next + 1)
         self.do("group_seek", args, queue=SCROLL, group=GROUP)
 
     def _read(self, request: Request) -> None:
@@ -76,7 +78,7 @@ def judge(ledger: Ledger) -> Iterator[str]:
     yield from one_at_a_time(ledger, SCROLL, GROUP, seeks)
     yield from one_at_a_time(ledger, SCROLL, OTHER)
     for asked in ledger.done("group_seek", queue=SCROLL):
-        wanted = {"earliest": 0, "offset": asked.args["at"]}.get(asked.args["start"], asked.body["floor"])
+        wanted = {"earliest": 0, "offset": asked.args.get("at")}.get(asked.args["start"], asked.body["floor"])
         if asked.body["floor"] != wanted:
             yield f"a group that sought {wanted} at {asked.index} went to {asked.body['floor']}"
     given, sent = ledger.given(SCROLL, GROUP), ledger.sent(SCROLL)

@@ -25,6 +25,13 @@ class Buyer(Sender):
             for id, name in zip(self.fresh_ids(3), self.random.choices(NAMES, k=3), strict=True):
                 self.publish([f"{id}|{name}"], {"ids": [name]})
             return
+        if self.random.random() < 0.2:  # These jobs are merged and accepted. The repeated id must name the last job.
+            names = self.fresh_ids(3)
+            for name in names:
+                self.publish([f"{name}|{name}"], {"ids": [name]})
+            first, second = self.fresh_ids(2)
+            self.publish([f"{first}|{first}", f"{second}|{names[-1]}"], {"ids": [first, names[-1]]})
+            return
         names = self.random.sample(NAMES, self.random.choice((1, 1, 2)))
         self.publish(
             [f"{id}|{name}" for id, name in zip(self.fresh_ids(len(names)), names, strict=True)], {"ids": names}
