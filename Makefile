@@ -15,6 +15,7 @@ PACKAGE   := $(VENV)/.package
 TESTS     := $(VENV)/.tests
 READY     := $(VENV)/.ready
 EXTRAS    := $(VENV)/.extras
+LONG      := $(VENV)/.long
 SOURCES   := $(VENV)/sources
 SNAKEMAKE := $(VENV)/snakemake
 
@@ -36,16 +37,13 @@ ENDLESS := -o faulthandler_timeout=0
 demo: $(PACKAGE) ## Compute forecasts on MPI ranks while the primary of three nodes is killed.
 	@$(BIN)/penstock demo forecast --failover --jobs 20000
 
-# Two processes take one half each. With pytest-xdist, both would compile and collect all tests, which costs as much as
-# running a third of them. On a machine with many cores, `make test JOBS=8` uses it all the same.
+# Two processes take one half each. On a machine with many cores, `make test JOBS=8` uses pytest-xdist instead.
 HALF := tests/alloc tests/broker tests/client tests/common tests/peers tests/protocol tests/sim
-test: $(TESTS) ## Run the quick tests, in less than two minutes.
+test: $(TESTS) ## Run the quick tests, in about a minute.
 ifeq ($(origin JOBS),command line)
 	$(PYTEST) --tier quick
 else
-	@$(BIN)/pytest -q --tier quick $(HALF) >$(VENV)/half.log 2>&1 & \
-		$(BIN)/pytest -q --tier quick $(addprefix --ignore=,$(HALF)); own=$$?; \
-		wait $$!; other=$$?; cat $(VENV)/half.log; exit $$((own ? own : other))
+	@$(BIN)/python -P tests/kit/halves.py $(HALF)
 endif
 
 help: ## List the targets.
@@ -57,11 +55,12 @@ check: lint types imports docs test test-slow ## Run everything that continuous 
 
 # These tests often wait for other processes, so two cores can run more of them at once.
 test-slow: JOBS := 4
-test-slow: install-all ## Run the tests marked `slow`, in 20 to 30 minutes.
-	$(PYTEST) --tier slow
+test-slow: install-all ## Run the tests marked `slow`, in about 20 minutes: [ONLY=tests/executor].
+	$(PYTEST) --tier slow --durations 10 $(ONLY)
 
-test-long: install-all ## Run the tests marked `long`, which `make check` leaves out.
-	$(PYTEST) $(ENDLESS) --tier long
+test-long: JOBS := 3
+test-long: install-all $(LONG) $(if $(ONLY),,types-macos) ## Run the tests marked `long`, which `make check` leaves out: [ONLY=tests/executor].
+	$(PYTEST) $(ENDLESS) --tier long --durations 10 $(ONLY)
 
 test-celery: $(SOURCES)/.celery ## Run Celery's own integration tests for tasks and canvas. They need redis-server.
 	@$(INSTALL) "redis>=5"
@@ -74,9 +73,11 @@ lint: $(READY) ## Check the style of all code with ruff.
 	$(BIN)/ruff check
 	$(BIN)/ruff format --check
 
-types: $(READY) ## Check the types of the source with mypy, for Linux and for macOS.
-	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin & darwin=$$!; \
-		$(BIN)/mypy --platform linux; linux=$$?; wait $$darwin && exit $$linux
+types: $(READY) ## Check the types of the source with mypy.
+	$(BIN)/mypy --platform linux
+
+types-macos: $(READY) ## Check the types for macOS. `make test-long` includes this check.
+	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin
 
 imports: $(READY) ## Check that each directory imports only from those below it.
 	$(BIN)/lint-imports --no-cache
@@ -237,6 +238,10 @@ $(READY): $(TESTS)
 
 $(EXTRAS): $(READY)
 	@$(INSTALL) --no-compile -e ".[plot]" --group check
+	@touch $@
+
+$(LONG): $(EXTRAS)
+	@$(INSTALL) --no-compile --group long
 	@touch $@
 
 # The site has a page on the command line, so it needs the package, but none of its extras.

@@ -89,16 +89,17 @@ def test_a_process_imports_only_what_it_needs(code, unwanted) -> None:
     assert not unwanted & {*modules.split()}
 
 
-@pytest.mark.parametrize("extra", ["dev", "check", "release"])
-def test_the_extras_for_developers_have_the_tools_of_their_dependency_groups(extra: str) -> None:
+@pytest.mark.parametrize(("extra", "group"), [("dev", "dev"), ("check", "long"), ("release", "release")])
+def test_the_extras_for_developers_have_the_tools_of_their_dependency_groups(extra: str, group: str) -> None:
     def tools(group: str) -> list[str]:
         entries = PYPROJECT["dependency-groups"][group]
         each = ([it.partition("==")[0]] if isinstance(it, str) else tools(it["include-group"]) for it in entries)
         return [name for names in each for name in names]
 
-    assert PYPROJECT["project"]["optional-dependencies"][extra] == tools(extra)
+    assert PYPROJECT["project"]["optional-dependencies"][extra] == tools(group)
 
 
+@pytest.mark.slow
 def test_no_folder_with_code_lacks_an_init() -> None:
     for name in DIRECTORIES:
         for path in (ROOT / name).rglob("*.py"):
@@ -126,6 +127,7 @@ def names_without_a_place(text: str) -> list[str]:
     return [found[0] for command in commands for found in name.finditer(command)]
 
 
+@pytest.mark.slow
 def test_nobody_is_advised_to_install_what_no_index_has() -> None:
     folders = (*DIRECTORIES, "benchmarks", "deploy", "docs", "examples", "tests")
     texts = [path for name in folders for path in (ROOT / name).rglob("*") if "__pycache__" not in path.parts]

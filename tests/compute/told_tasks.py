@@ -3,6 +3,7 @@
 import asyncio
 import os
 import signal
+import sys
 import time
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -110,11 +111,15 @@ def one_raises(comm, at):
     hang(at)
 
 
-@penstock.around_job
 def outlast_the_limit(job):
     yield
     if job.task == "just_in_time":
         wait_for(lambda: signal.getsignal(system.STACK_SIGNAL).has_arrived)
+
+
+# A hook applies to all tasks of its process. In pytest's process, it would slow down `run_tasks` in all other tests.
+if "pytest" not in sys.modules:
+    penstock.around_job(outlast_the_limit)
 
 
 @task(queue="work")

@@ -18,8 +18,10 @@ UNTIDY = {
     "compiled_open_receive": 2, "unheard_collective": 2, "attached_buffer": 2, "compiled_end": 2,
     "unequal_roots": 2, "unequal_collectives": 2, "other_serializer": 2, "fatal_errors": 2,
 }  # fmt: skip
-SIZES = CLEAN | {"nested_sampling": (2, 2), "first_answer": (3, 3), "compiled_first_answer": (3, 3)}
+SIZES = CLEAN | {"first_answer": (3, 3), "compiled_first_answer": (3, 3)}
 RUNS = [(name, ranks, 5 + 10 * index) for name, sizes in SIZES.items() for index, ranks in enumerate(sizes)]
+# These runs need UltraNest, which takes a minute to compile. Only the long tier installs it.
+SAMPLER_RUNS = [("nested_sampling", 2, 5), ("nested_sampling", 2, 15)]
 
 
 def install(directory, compiler=BIN / "mpicc"):
